@@ -4,7 +4,7 @@
 //!
 //! While the request's body is open, a publication counts as delivered only when the client has answered its end with a chunk.
 //! A chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written.
-//! A named follower has come only that far.
+//! A named follower has come only that far. Its node also reports a digest of what it was given, so that a fork is detected.
 
 use std::{
     convert::Infallible,
@@ -17,6 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::{Label, TrackName};
+use banyan_proto::unstable::history::Digest;
 use banyan_runtime::{Followed, Follower, Node, WrittenPosition, delivery::ledger::Written};
 use banyan_system::lock;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -35,25 +36,38 @@ use super::{
     unwritten::Unwritten,
 };
 
-/// Follows a track. A follower that `is_named` leaves a trace in the mesh, so reading alone gives no right to that.
+/// Whether a follower has a name. That leaves a trace in the mesh, so reading alone gives no right to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Naming {
+    Nameless,
+    /// Holds the digest of what the client has got in earlier requests, if it tells one.
+    Named(Option<Digest>),
+}
+
+/// Follows a track.
 pub(super) async fn follow(
     node: &Node,
     track: TrackName,
     uri: &Uri,
     request: Body,
     pace: Pace,
-    is_named: bool,
+    naming: Naming,
 ) -> Result<Response, ApiError> {
+    let is_named = naming != Naming::Nameless;
     let (from, mut name) = query::follow(uri, is_named)?;
     if is_named && name.is_none() {
         let status = node.status().await?;
         name = Some(Label::new(&status.label.unwrap_or(status.peer_id))?);
     }
     let mut follower = node.follow(track, from).await?;
+    let digest = match naming {
+        Naming::Named(Some(digest)) => digest,
+        Naming::Named(None) | Naming::Nameless => Digest::at(follower.position()),
+    };
     let mut progress = None;
     if let Some(name) = name {
         follower.set_name(name);
-        progress = Some(Arc::new(Progress::new(&follower)));
+        progress = Some(Arc::new(Progress::new(&follower, digest)));
     }
     follower.need_confirmation();
     let gone = CancellationToken::new();
@@ -61,7 +75,7 @@ pub(super) async fn follow(
     banyan_system::spawn(read_confirmations(request, follower.written(), progress.clone(), confirm, gone.clone()));
     let mut start = BytesMut::new();
     write_notice(&mut start, NoticeKind::Start, &follower);
-    let feed = Feed { follower, pace, progress, confirmations, gone: gone.clone(), is_at_end: false };
+    let feed = Feed { follower, pace, progress, digest, confirmations, gone: gone.clone(), is_at_end: false };
     let batches = stream::unfold(feed, async |mut feed| Some((feed.next_batch().await?, feed)));
     let body =
         stream::iter([start.freeze()]).chain(batches).take_until(gone.cancelled_owned()).map(Ok::<_, Infallible>);
@@ -104,8 +118,9 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(follower: &Follower) -> Self {
+    fn new(follower: &Follower, digest: Digest) -> Self {
         let position = follower.written_position();
+        position.set_digest(digest);
         position.set(follower.position());
         Self { unwritten: Mutex::new(Unwritten::new(follower.position())), position }
     }
@@ -125,6 +140,8 @@ struct Feed {
     follower: Follower,
     pace: Pace,
     progress: Option<Arc<Progress>>,
+    /// The digest of what a named follower was given.
+    digest: Digest,
     /// Closed if the client confirms nothing.
     confirmations: mpsc::Receiver<()>,
     gone: CancellationToken,
@@ -147,22 +164,29 @@ impl Feed {
         loop {
             self.is_at_end = matches!(followed, Followed::Complete | Followed::BrokenOff);
             let mut object = None;
-            if let Followed::Object { id, .. } = followed {
-                object = Some(id);
+            if let Followed::Object { id, payload } = &followed {
+                object = Some(*id);
                 self.pace.count();
+                if self.progress.is_some() {
+                    self.digest.add(self.follower.position().epoch(), *id, payload);
+                }
             }
             if let Some(progress) = &self.progress {
                 progress.change(|unwritten| unwritten.give(object, self.follower.position()));
             }
             write(&mut batch, followed, &self.follower);
             if self.is_at_end || batch.len() >= BATCH_BYTES || !self.pace.has_room() {
-                return Some(batch.freeze());
+                break;
             }
             match self.follower.next_ready() {
                 Ok(Some(next)) => followed = next,
-                Ok(None) | Err(_) => return Some(batch.freeze()),
+                Ok(None) | Err(_) => break,
             }
         }
+        if let Some(progress) = &self.progress {
+            progress.position.set_digest(self.digest);
+        }
+        Some(batch.freeze())
     }
 }
 
@@ -173,7 +197,11 @@ fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
             batch.put_slice(&framing::head(id, payload.len()));
             return batch.put_slice(&payload);
         }
-        Followed::Publication { .. } => NoticeKind::Publication,
+        Followed::Publication { epoch } => {
+            write_notice(batch, NoticeKind::Publication, follower);
+            let Some(earlier) = follower.repeats(epoch) else { return };
+            NoticeKind::Repeats { epoch: earlier.epoch(), from: earlier.id().unwrap_or(0) }
+        }
         Followed::Gap { from, to } => NoticeKind::Gap { from, to },
         Followed::Complete => NoticeKind::Complete,
         Followed::BrokenOff => NoticeKind::BrokenOff,

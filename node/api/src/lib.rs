@@ -240,8 +240,13 @@ async fn track(
         (Action::Follow, Method::GET) if sse::is_wanted(&headers) => {
             sse::follow(&shared.node, track, &uri, &headers, pace).await
         }
-        (Action::Follow, Method::GET) => follow::follow(&shared.node, track, &uri, body, pace, false).await,
-        (Action::Follow, Method::POST) => follow::follow(&shared.node, track, &uri, body, pace, true).await,
+        (Action::Follow, Method::GET) => {
+            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Nameless).await
+        }
+        (Action::Follow, Method::POST) => {
+            let digest = query::header(&headers, &subscribe::DIGEST_HEADER)?;
+            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Named(digest)).await
+        }
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }

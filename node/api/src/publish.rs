@@ -11,7 +11,8 @@
 //!
 //! With `reconnect`, the response begins as soon as the publication has, and names its epoch. The node's shutdown then leaves
 //! the publication open, and the client continues it on the next node with `resume`. With `stored` the client's own end
-//! leaves it open too, unless the body is complete.
+//! leaves it open too, unless the body is complete. If such a publication forks or is taken over, the error tells the client from
+//! which object on it must publish again.
 
 use std::{
     convert::Infallible,
@@ -54,6 +55,9 @@ use super::{
 /// The response header with the epoch of a publication that its client may resume.
 pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
 
+/// The request header with the position in an earlier publication that a stored publication's first object had.
+pub const REPEATS_HEADER: HeaderName = HeaderName::from_static("banyan-repeats");
+
 /// The request header which says that a live publication, such as a film, is to end in order when the node stops.
 pub const SHOW_HEADER: HeaderName = HeaderName::from_static("banyan-show");
 
@@ -70,7 +74,7 @@ const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
 
 /// Publishes a request body.
 pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &HeaderMap, body: Body) -> Response {
-    let arguments = match query::publish(uri) {
+    let arguments = match parse_arguments(uri, headers) {
         Ok(arguments) => arguments,
         Err(error) => return refuse(body, error).into_response(),
     };
@@ -79,15 +83,23 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
     let publisher = match begin(node, &track, &arguments, report, &mut source).await {
         // Interrupt the track even if this task is dropped because the client disconnected during a blocked send.
         Ok(publisher) => publisher.interrupt_on_drop(),
-        Err(error) => return refuse(source.body, error).into_response(),
+        Err(mut error) => {
+            if let Some(resume) = &arguments.resume
+                && source.must_begin_again(&error)
+            {
+                error = error.with_objects(first_to_repeat(node, &track, resume.epoch, resume.end()).await);
+            }
+            return refuse(source.body, error).into_response();
+        }
     };
     let epoch = publisher.epoch();
     let objects = arguments.resume.as_ref().map_or(0, query::Resume::end);
     let published = Published { track: track.to_string(), epoch, objects, bytes: 0 };
     let is_show = source.live && headers.get(SHOW_HEADER).is_some_and(|value| value == "true");
     let show = if is_show { Some(node.video().add_show()) } else { None };
+    let node = node.clone();
     let delivered = async move {
-        let delivered = deliver(publisher, report, &mut source, published, show).await;
+        let delivered = deliver((&node, &track), publisher, report, &mut source, published, show).await;
         delivered.map_err(|error| refuse(source.body, error))
     };
     if !arguments.reconnect {
@@ -114,6 +126,23 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
     let answer = answer.map(Ok::<_, Infallible>);
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json")), (EPOCH_HEADER, epoch.into())];
     (headers, Body::from_stream(answer)).into_response()
+}
+
+fn parse_arguments(uri: &Uri, headers: &HeaderMap) -> Result<query::Publish, ApiError> {
+    let mut arguments = query::publish(uri)?;
+    if let (Some(keep), Some(position)) = (arguments.keep, query::header(headers, &REPEATS_HEADER)?) {
+        arguments.keep = Some(keep.repeating(position));
+    }
+    Ok(arguments)
+}
+
+/// The first object of the publication `epoch` that a named follower may lack. The node has taken those below `taken`.
+async fn first_to_repeat(node: &Node, track: &TrackName, epoch: u64, taken: u64) -> u64 {
+    match node.confirmed_objects(track, epoch).await {
+        Ok(confirmed) => confirmed.unwrap_or(taken).min(taken),
+        // The node has stopped. A repeated object is better than a lost one.
+        Err(_) => 0,
+    }
 }
 
 /// Drains the rest of `body` in the background, and returns `error`.
@@ -155,15 +184,22 @@ async fn begin(
 
 /// Publishes the rest of the body, and ends the publication.
 async fn deliver(
+    (node, track): (&Node, &TrackName),
     publisher: Publisher,
     report: Report,
     source: &mut Source,
     mut published: Published,
     show: Option<Show>,
 ) -> Result<Delivered, ApiError> {
+    let taken_over = publisher.taken_over();
     let mut inlet = Inlet::new(publisher);
     let sent = match &show {
         Some(show) => show.stopping.run_until_cancelled(source.publish(&mut inlet)).await,
+        // The store has objects that wait for the next publication, so its client must not have to send one more to find out.
+        None if source.is_stored => tokio::select! {
+            sent = source.publish(&mut inlet) => Some(sent),
+            error = taken_over => Some(Err(error.into())),
+        },
         None => Some(source.publish(&mut inlet).await),
     };
     let Some(mut sent) = sent else {
@@ -187,7 +223,13 @@ async fn deliver(
         }
         Err(error) => Err(error),
     };
-    let delivery = ended.map_err(|error| error.with_objects(published.objects))?;
+    let delivery = match ended {
+        Ok(delivery) => delivery,
+        Err(error) if source.must_begin_again(&error) => {
+            return Err(error.with_objects(first_to_repeat(node, track, published.epoch, published.objects).await));
+        }
+        Err(error) => return Err(error.with_objects(published.objects)),
+    };
     let mut delivered = Delivered::new(published, delivery);
     delivered.paused = pauses;
     Ok(delivered)
@@ -260,6 +302,11 @@ impl Source {
         let lasted = self.started_at.map(|at| at.elapsed()).unwrap_or_default();
         let is_media = self.cutter.is_media() || self.is_cut_video;
         self.live && is_media && lasted >= LIVE_DURATION_MIN && 2 * self.waited >= lasted
+    }
+
+    /// Whether `error` makes the client read its store again, for a new publication.
+    fn must_begin_again(&self, error: &ApiError) -> bool {
+        self.is_stored && error.view.code == "taken_over"
     }
 
     /// Publishes the rest of the body.

@@ -1,10 +1,10 @@
 //! Parsing the query parameters of requests.
 
-use std::time::Duration;
+use std::{fmt::Display, str::FromStr, time::Duration};
 
 use axum::{
     extract::Query,
-    http::{HeaderMap, Uri},
+    http::{HeaderMap, HeaderName, Uri},
 };
 use banyan_gossip::Label;
 use banyan_proto::{
@@ -198,6 +198,15 @@ pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Opti
         }
     }
     Ok((position.map_or(FollowFrom::Start(from), FollowFrom::Position), name))
+}
+
+/// Parses a header, if present. An argument is a header if older nodes must ignore it: they refuse an unknown parameter.
+pub(super) fn header<T: FromStr<Err: Display>>(headers: &HeaderMap, name: &HeaderName) -> Result<Option<T>, ApiError> {
+    let Some(value) = headers.get(name) else { return Ok(None) };
+    match value.to_str().unwrap_or_default().parse() {
+        Ok(value) => Ok(Some(value)),
+        Err(error) => Err(ApiError::bad_argument(format!("the header {name} is invalid: {error}"), "leave it out")),
+    }
 }
 
 /// Parses how much of a track is kept: a time (`10m`) or a size (`100MB`, `64MiB`), with its unit.

@@ -33,6 +33,13 @@ pub enum NoticeKind {
     Start,
     /// The next objects belong to the publication that the position names.
     Publication,
+    /// The publication that has just begun repeats an earlier one, which has forked or was taken over.
+    Repeats {
+        /// The earlier publication.
+        epoch: u64,
+        /// The id in it that corresponds to the new publication's first object.
+        from: u64,
+    },
     /// The objects `from..to` are missing.
     Gap {
         /// The first missing id.
@@ -63,7 +70,12 @@ impl NoticeKind {
         match self {
             Self::Gap { .. } | Self::PassedOver => Some(Severity::Harm),
             Self::BrokenOff | Self::Forgotten | Self::OriginLost => Some(Severity::Doubt),
-            Self::Start | Self::Publication | Self::Complete | Self::OriginBack | Self::Unknown => None,
+            Self::Start
+            | Self::Publication
+            | Self::Repeats { .. }
+            | Self::Complete
+            | Self::OriginBack
+            | Self::Unknown => None,
         }
     }
 }

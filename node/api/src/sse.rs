@@ -109,7 +109,7 @@ pub(super) async fn follow(
     let arguments = arguments(&uri)?;
     let awaits_oldest = arguments.iter().any(|(key, value)| key == "from" && value == "oldest")
         && !arguments.iter().any(|(key, _)| key == "position");
-    let body = match follow::follow(node, track, &uri, Body::empty(), pace, false).await {
+    let body = match follow::follow(node, track, &uri, Body::empty(), pace, follow::Naming::Nameless).await {
         Ok(records) => records.into_body().into_data_stream(),
         Err(error) => return Ok(refusal(error)),
     };

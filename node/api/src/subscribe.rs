@@ -41,6 +41,9 @@ use super::{
     records::{self, Notice, NoticeKind},
 };
 
+/// The request header with the digest of what a named follower has got in earlier requests.
+pub const DIGEST_HEADER: HeaderName = HeaderName::from_static("banyan-digest");
+
 /// The trailer that says how a subscription ended.
 pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
 /// The value of [`END_TRAILER`] for a published body whose source has failed.

@@ -25,8 +25,9 @@ pub use crate::{
 pub mod history {
     pub use crate::relay::{
         history::{
-            Fetch, Follow, Followed, HistoryMessage, Holdings, Keep, Lending, Losses, NamedFollowers, Position,
-            PositionError, Promise, REGISTERED_MAX, Reached, Register, Replay, Taking,
+            Digest, DigestError, Fetch, Follow, Followed, FollowerReport, HistoryMessage, Holdings, Keep, Lending,
+            Losses, NamedFollowers, Position, PositionError, Promise, REGISTERED_MAX, Reached, Register, Replay,
+            Taking,
         },
         memory::history_share,
     };

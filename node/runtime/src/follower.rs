@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use banyan_gossip::Label;
 use banyan_proto::{
     relay::epochs::PlaceId,
-    unstable::history::{self, Follow, Position},
+    unstable::history::{self, Digest, Follow, Position},
 };
 use banyan_system::now_ms;
 use bytes::Bytes;
@@ -106,6 +106,13 @@ impl Follower {
     #[must_use]
     pub fn position(&self) -> Position {
         self.follow.position()
+    }
+
+    /// The position in an earlier publication from which the publication `epoch` repeats it, if it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repeats(&self, epoch: u64) -> Option<Position> {
+        self.shared.lock().epochs.repeats(epoch)
     }
 
     /// How far the follower may fall behind the current publication before it skips; `None` if it never does.
@@ -239,6 +246,11 @@ pub struct WrittenPosition {
 }
 
 impl WrittenPosition {
+    /// Records the digest of what the follower was given. Call it before the position passes these objects.
+    pub fn set_digest(&self, digest: Digest) {
+        self.shared.lock().epochs.set_digest(self.place, digest);
+    }
+
     /// Records that everything before `position` is written.
     pub fn set(&self, position: Position) {
         self.shared.lock().epochs.set_written(self.place, position);

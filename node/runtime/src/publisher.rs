@@ -133,6 +133,21 @@ impl Publisher {
         self.line.epoch
     }
 
+    /// Completes with the error when the publication is taken over, also while nothing is sent.
+    #[doc(hidden)]
+    pub fn taken_over(&self) -> impl Future<Output = NodeError> + Send + use<> {
+        let (line, track) = (Arc::clone(&self.line), self.track.clone());
+        async move {
+            loop {
+                let times = line.followed.times();
+                if line.is_taken_over() {
+                    return NodeError::TakenOver(track);
+                }
+                line.followed.rung_since(times).await;
+            }
+        }
+    }
+
     /// Publishes an object; waits while a reliable track applies backpressure. Returns the object's id.
     /// Cancel-safe: a cancelled call has published nothing.
     ///

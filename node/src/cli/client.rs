@@ -3,11 +3,12 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use banyan_api::{
-    publish::{EPOCH_HEADER, SHOW_HEADER, STOPPED_TRAILER},
+    publish::{EPOCH_HEADER, REPEATS_HEADER, SHOW_HEADER, STOPPED_TRAILER},
     receivers::{PREFER, PREFER_RECEIVERS},
     records, socket,
-    subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
+    subscribe::{DIGEST_HEADER, END_TRAILER, INTERRUPTED, PAUSED},
 };
+use banyan_proto::unstable::history::{Digest, Position};
 use banyan_system::platform::local;
 use bytes::Bytes;
 use futures::stream;
@@ -310,11 +311,12 @@ impl Client {
         self.open_stream(request).await
     }
 
-    /// Follows a track. Each of the `confirmations` says that a publication was written to its end.
+    /// Follows a track after the objects that `digest` covers. Each of the `confirmations` says that a publication was written to its end.
     pub(crate) async fn stream_with_confirmations(
         &self,
         method: Method,
         path: &str,
+        digest: Digest,
         confirmations: mpsc::Receiver<()>,
         progress: Progress,
     ) -> Outcome<Streamed> {
@@ -331,6 +333,7 @@ impl Client {
         });
         let mut request = request(method, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        request.headers_mut().insert(DIGEST_HEADER, digest.to_string().parse().expect("it has digits and colons"));
         self.open_stream(request).await
     }
 
@@ -347,11 +350,15 @@ impl Client {
     pub(crate) async fn publish_resumable(
         &self,
         path: &str,
+        repeats: Option<Position>,
         frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
     ) -> Outcome<(u64, Streamed)> {
         let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
         let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().insert(header::TRAILER, HeaderValue::from_static("banyan-end, banyan-stopped"));
+        if let Some(position) = repeats {
+            request.headers_mut().insert(REPEATS_HEADER, position.to_string().parse().expect("a position is ASCII"));
+        }
         let stream = self.open_stream(request).await?;
         let epoch = stream.headers.get(EPOCH_HEADER).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
         Ok((epoch.ok_or_else(|| self.not_understood())?, stream))

@@ -4,7 +4,8 @@ use std::{fmt::Write as _, time::Duration};
 
 use banyan_api::records::{Notice, NoticeKind, Record, RecordReader};
 use banyan_gossip::TrackName;
-use banyan_runtime::{ending::sleep_until_deadline, retrying::RETRY_PAUSE};
+use banyan_proto::unstable::history::Digest;
+use banyan_runtime::{ending::sleep_until_deadline, logfile::Overlap, retrying::RETRY_PAUSE};
 use banyan_system::platform::Signal;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -98,6 +99,10 @@ pub(super) struct Follower<'a> {
     from: From,
     /// The position that the node has told.
     reached: Option<Position>,
+    /// The digest of the objects that have come, by which the publisher's node detects a fork.
+    digest: Digest,
+    /// Set while a publication repeats lines that the output may have.
+    overlap: Option<Overlap>,
     /// Whether `--from oldest` counts, and no object has come yet.
     awaits_oldest: bool,
     /// Whether the output is a new file, which its user takes for the whole feed.
@@ -130,6 +135,8 @@ impl<'a> Follower<'a> {
             position,
             from,
             reached: position,
+            digest: output.digest().or(position.map(Digest::at)).unwrap_or_default(),
+            overlap: None,
             awaits_oldest: position.is_none() && from == From::Oldest,
             output,
             notices: Notices::new(track.clone()),
@@ -201,6 +208,10 @@ impl Follower<'_> {
         }
     }
 
+    const fn is_named(&self) -> bool {
+        self.args.name.is_some() || self.args.output.is_some()
+    }
+
     fn deadline(&self) -> Option<Instant> {
         self.args.timeout.map(|timeout| self.last_object_at + timeout)
     }
@@ -217,13 +228,13 @@ impl Follower<'_> {
         if let Some(name) = &self.args.name {
             write!(query, "&name={name}").expect("a string takes everything");
         }
-        let method = if self.args.name.is_some() || self.args.output.is_some() { Method::POST } else { Method::GET };
+        let method = if self.is_named() { Method::POST } else { Method::GET };
         let path = format!("/v1/tracks/{}/follow?{query}", self.track);
         let progress = Progress::new(self.output.progress());
         let (confirm, confirmations) = mpsc::channel(1);
         let mut stream = tokio::select! {
             biased;
-            stream = self.client.stream_with_confirmations(method, &path, confirmations, progress) => stream.map_err(name_old_node)?,
+            stream = self.client.stream_with_confirmations(method, &path, self.digest, confirmations, progress) => stream.map_err(name_old_node)?,
             () = sleep_until_deadline(self.deadline()), if !self.absence.is_away() => return Err(nothing_came()),
         };
         self.absence.end();
@@ -264,7 +275,17 @@ impl Follower<'_> {
     async fn take(&mut self, record: Record) {
         match record {
             Record::Object { id, payload } => {
-                self.output.write(id, payload).await;
+                if let Some(reached) = self.reached
+                    && self.is_named()
+                {
+                    self.digest.add(reached.epoch(), id, &payload);
+                }
+                self.overlap.take_if(|overlap| !overlap.reaches(id));
+                if self.overlap.as_mut().is_some_and(|overlap| overlap.has(id, &payload)) {
+                    self.output.skip();
+                } else {
+                    self.output.write(id, payload).await;
+                }
                 if std::mem::take(&mut self.awaits_oldest) && id > 0 && self.is_new_file {
                     let text = format!("the first {id} objects of {} are no longer kept", self.track);
                     self.troubles.mishap(&self.track, &text);
@@ -275,7 +296,18 @@ impl Follower<'_> {
             }
             Record::Notice(Notice { kind, position }) => {
                 self.notices.tell(kind);
+                let former = self.reached.map(|reached| reached.epoch());
                 self.reached = position.and_then(|position| position.parse().ok()).or(self.reached);
+                if self.reached.map(|reached| reached.epoch()) != former {
+                    self.overlap = None;
+                }
+                let end = self.digest.end();
+                if let NoticeKind::Repeats { epoch, from } = kind
+                    && end.epoch() == epoch
+                    && let Some(count) = end.id().and_then(|next| next.checked_sub(from))
+                {
+                    self.overlap = self.output.overlap(count).await;
+                }
                 // A position at a publication's beginning would turn the objects that nobody keeps any more into a gap.
                 let is_in_publication = self.reached.is_some_and(|reached| reached.epoch() != Position::FIRST.epoch());
                 if self.awaits_oldest && is_in_publication {
@@ -285,7 +317,7 @@ impl Follower<'_> {
         }
         self.position = self.reached;
         if let Some(position) = self.position {
-            self.output.set_position(position);
+            self.output.set_position(position, self.digest);
         }
     }
 }

@@ -81,7 +81,11 @@ impl Notices {
                 );
             }
             NoticeKind::OriginBack => eprintln!("{track} has a publisher again"),
-            NoticeKind::Start | NoticeKind::Publication | NoticeKind::Complete | NoticeKind::Unknown => {}
+            NoticeKind::Start
+            | NoticeKind::Publication
+            | NoticeKind::Repeats { .. }
+            | NoticeKind::Complete
+            | NoticeKind::Unknown => {}
         }
     }
 

@@ -230,7 +230,12 @@ impl Log<'_> {
             match (failure.view.code.as_str(), failure.exit) {
                 (_, Exit::Unreachable | Exit::Timeout) => self.absence.begin(&failure),
                 ("taken_over", _) => {
-                    eprintln!("{}; the log goes on as a new publication", one_line(&failure.view.message));
+                    let text = format!(
+                        "the publication of {} has forked: its machine was restored from a snapshot, or the track has had \
+                         another publisher. The log goes on as a new publication, and lines may come twice",
+                        self.path.display()
+                    );
+                    self.troubles.mishap(&self.args.track, &text);
                     let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
                     self.with_tail(move |tail| tail.give_up(taken.unwrap_or(u64::MAX))).await?;
                 }
@@ -257,6 +262,7 @@ impl Log<'_> {
         self.client.expect_running().await?;
         let (body, frames) = mpsc::channel(1);
         let publication = lock(&self.tail).publication();
+        let repeats = lock(&self.tail).repeats();
         let mut target = self.target.clone();
         let mut history = None;
         if let Some(Publication { epoch, began_ms }) = publication {
@@ -277,7 +283,7 @@ impl Log<'_> {
                 lock(&self.tail).forget_history();
                 return Ok(());
             }
-            accepted = self.client.publish_resumable(&target, frames) => accepted?,
+            accepted = self.client.publish_resumable(&target, repeats, frames) => accepted?,
         };
         if publication.is_none() {
             self.with_tail(move |tail| tail.begin(Publication { epoch, began_ms: now_ms() })).await?;

@@ -38,6 +38,8 @@ pub(crate) enum LagRequest {
     Holders(TrackName, Reply),
     /// Pauses a stored publication of so many objects, and tells what its named followers lack.
     Pause { track: TrackName, epoch: u64, objects: u64, reply: Reply },
+    /// The id below which all named followers are known to have a publication.
+    Confirmed { track: TrackName, epoch: u64, reply: oneshot::Sender<Option<u64>> },
     /// The tracks that this node is publishing to others.
     Publications(oneshot::Sender<Vec<TrackName>>),
 }
@@ -89,6 +91,9 @@ impl Core {
             }
             LagRequest::Pause { track, epoch, objects, reply } => {
                 drop(reply.send(self.pause_stored(&track, epoch, objects).ok_or(NodeError::UnknownTrack(track))));
+            }
+            LagRequest::Confirmed { track, epoch, reply } => {
+                let _ = reply.send(self.followers.confirmed(&track, epoch));
             }
             LagRequest::Publications(reply) => drop(reply.send(self.running_publications())),
         }

@@ -679,6 +679,7 @@ impl Core {
         self.holds.clear();
         self.doors.stop().await;
         self.save_book_at_shutdown().await;
+        self.followers.save_at_shutdown().await;
         self.user_events.close().await;
         self.links.clear();
         tokio::time::sleep(FLUSH_AT_SHUTDOWN).await;

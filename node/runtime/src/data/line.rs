@@ -45,7 +45,7 @@ pub(crate) struct Line {
     detached: AtomicBool,
     /// At the origin: whether objects wait in the publisher's store for a follower.
     unread: AtomicBool,
-    /// Notifies such a publisher when a follower has advanced.
+    /// Notifies such a publisher when a follower has advanced, or the publication is taken over.
     pub(crate) followed: Bell,
     /// At the origin: when the publisher ended the publication.
     pub(crate) ended: OnceLock<Instant>,
@@ -118,9 +118,10 @@ impl Line {
         Offered { line: self, feeder }
     }
 
-    /// Records that another origin has taken over the track, and wakes the publisher.
+    /// Records that another origin has taken over the track or that the publication has forked, and wakes the publisher.
     pub(crate) fn take_over(&self) {
         self.taken_over.store(true, Ordering::Relaxed);
+        self.followed.ring();
         self.acks.ring();
     }
 

@@ -42,6 +42,11 @@ impl Drift {
         Ok(if lines.is_empty() { None } else { Some(Self { lines, next: None }) })
     }
 
+    /// The hashes of the lines, the oldest first.
+    pub(super) fn into_lines(self) -> Vec<u64> {
+        self.lines
+    }
+
     /// Compares the feed's next `bytes`. Returns how many of them the files have, and the index of the line after those.
     pub(super) fn compare(&self, bytes: &[u8]) -> (usize, usize) {
         let mut new = bytes.split_inclusive(|byte| *byte == b'\n').map(|line| (line.len(), hash(line))).peekable();

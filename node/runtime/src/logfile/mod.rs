@@ -13,6 +13,7 @@ mod drift;
 mod lines;
 mod note;
 mod output;
+mod overlap;
 mod rotated;
 mod tail;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub use self::{
     lines::{CUT_LINE_BYTES, CUT_MARK},
     note::{parse_plain_position, track_of_position},
     output::OutputFile,
+    overlap::Overlap,
     tail::{History, Publication, Tail},
 };
 

@@ -6,11 +6,11 @@
 use std::io;
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Position;
+use banyan_proto::unstable::history::{Digest, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    File, Folder, Print,
+    File, Folder, Overlap, Print,
     drift::Drift,
     note::{Found, Notes},
     rotated,
@@ -26,6 +26,8 @@ const AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 struct Note {
     /// `None` before the feed has told one.
     position: Option<String>,
+    /// The digest of the objects before the position. Earlier versions have none.
+    digest: Option<Digest>,
     inode: u64,
     end: Print,
 }
@@ -39,6 +41,7 @@ pub struct OutputFile<D: Folder> {
     length: u64,
     notes: Notes<D::File>,
     position: Option<Position>,
+    digest: Option<Digest>,
     /// The length at the last note; `None` if the note says all there is to say.
     noted_length: Option<u64>,
     /// What the output has beyond the position.
@@ -62,6 +65,7 @@ impl<D: Folder> OutputFile<D> {
             length,
             notes,
             position: None,
+            digest: None,
             noted_length: None,
             ahead: Vec::new(),
             drift: None,
@@ -70,6 +74,7 @@ impl<D: Folder> OutputFile<D> {
         match found {
             Found::Note(note) => {
                 output.position = note.position.as_ref().and_then(|position| position.parse().ok());
+                output.digest = note.digest;
                 output.recover(&note, has_lines)?;
             }
             Found::Plain(position) => output.position = Some(position),
@@ -144,6 +149,28 @@ impl<D: Folder> OutputFile<D> {
     /// The position from which to follow; `None` if there is none yet.
     pub const fn position(&self) -> Option<Position> {
         self.position
+    }
+
+    /// The digest that belongs to the position, if one is known.
+    pub const fn digest(&self) -> Option<Digest> {
+        self.digest
+    }
+
+    /// Sets the digest that belongs to the position of the last [`OutputFile::append`].
+    pub const fn set_digest(&mut self, digest: Digest) {
+        self.digest = Some(digest);
+    }
+
+    /// Prepares for a publication whose first `count` lines have the places of the last ones before the position. Returns what
+    /// the output has of them; the caller appends only the others.
+    pub fn overlap(&mut self, count: u64) -> io::Result<Option<Overlap>> {
+        if self.drift.is_some() {
+            return Ok(None);
+        }
+        let Some(last) = Drift::read(&self.folder, &self.name)? else { return Ok(None) };
+        // These lines of the former publication will not come again.
+        let unnoted = std::mem::take(&mut self.ahead).iter().filter(|byte| **byte == b'\n').count();
+        Ok(Some(Overlap::new(last.into_lines(), count.saturating_add(unnoted as u64))))
     }
 
     /// Whether the output has lines and no position. The feed should then begin at its oldest line.
@@ -230,7 +257,7 @@ impl<D: Folder> OutputFile<D> {
         let about = self.file.about()?;
         let end = Print::of(&mut self.file, about.length)?;
         let position = self.position.map(|position| position.to_string());
-        self.notes.save(&Note { position, inode: about.inode, end })?;
+        self.notes.save(&Note { position, digest: self.digest, inode: about.inode, end })?;
         self.noted_length = None;
         Ok(())
     }

@@ -2,6 +2,9 @@
 //!
 //! One rule ties each line to its id for good: **a line leaves only when it is on the disk, and so is the position after it.**
 //! So no follower can have more than the position says, and whatever a follower lacks can be read again.
+//!
+//! A restore from a snapshot breaks that rule, and leaves no trace in the files. The node detects it by the followers' digests,
+//! and [`Tail::give_up`] goes back to the last line that they are known to have.
 
 use std::{
     collections::VecDeque,
@@ -10,6 +13,7 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, unstable::sort};
+use banyan_proto::unstable::history::Position;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -42,6 +46,9 @@ pub struct Publication {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Journal {
     publication: Option<Publication>,
+    /// The epoch of the publication that was given up, and the id in it of this one's first line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeats: Option<(u64, u64)>,
     /// The id of the next line.
     next: u64,
     /// The inode that the log's own name had when it was last read. If that stays through a rotation, the log was truncated.
@@ -151,14 +158,22 @@ impl<D: Folder> Tail<D> {
         self.journal.next
     }
 
+    /// The position that the publication's first line had in the one that was given up.
+    pub fn repeats(&self) -> Option<Position> {
+        self.journal.repeats.map(|(epoch, id)| Position::new(epoch, id))
+    }
+
     /// Notes the publication that a node has begun. Call it before [`Tail::read`].
     pub fn begin(&mut self, publication: Publication) -> io::Result<()> {
         self.save(Journal { publication: Some(publication), ..self.journal.clone() })
     }
 
-    /// Gives up the publication, of which a node has taken the lines below the id `taken`. The next one begins with that line.
+    /// Gives up the publication, whose followers have the lines below the id `taken`. The next one begins with that line, or
+    /// else with the oldest that can be read again.
     pub fn give_up(&mut self, taken: u64) -> io::Result<()> {
+        let taken = taken.clamp(self.history()?.first, self.journal.next);
         let mut journal = self.journal.clone();
+        journal.repeats = journal.publication.map(|publication| (publication.epoch, taken));
         while let Some(last) = journal.stretches.back().copied()
             && journal.next > taken
             && let Some(mut file) = self.find(&last)?

@@ -439,3 +439,92 @@ fn a_real_folder_is_read_through_a_packed_file_and_an_overlong_line() {
     assert!(read_history(&tail) == (0, lines.to_vec()));
     assert_eq!(tail.take_warnings().len(), 1);
 }
+
+#[test]
+fn after_a_fork_an_output_gets_every_new_line_and_no_unique_one_twice() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let (mut rng, mut now) = (Rng::with_seed(seed), Instant::now());
+        let (source, sink) = (Disk::default(), Disk::default());
+        // Empty lines stand for those that two branches may have in common by chance.
+        let branch = |rng: &mut Rng, name: &str| -> Vec<Vec<u8>> {
+            let count = rng.usize(..20);
+            let line = |number| if rng.u8(..4) == 0 { "\n".to_owned() } else { format!("{name} {number}\n") };
+            [format!("{name}\n")].into_iter().chain((0..count).map(line)).map(String::into_bytes).collect()
+        };
+        let common = [vec![b"\n".to_vec(); 2], branch(&mut rng, "common")].concat();
+        let old = [common.clone(), branch(&mut rng, "old")].concat();
+        let new = [common.clone(), branch(&mut rng, "new")].concat();
+
+        source.append("log", &common.concat());
+        let mut tail = open_tail(&source, 1 << 20);
+        tail.begin(Publication { epoch: 7, began_ms: 0 }).expect("it is noted");
+        drain(&mut tail, &mut now);
+        if rng.bool() {
+            source.rotate(rng.bool(), rng.bool());
+        }
+        source.append("log", &new[common.len()..].concat());
+        drain(&mut tail, &mut now);
+        let confirmed = rng.usize(..=common.len());
+        tail.give_up(confirmed as u64).expect("it is noted");
+        let mut tail = open_tail(&source, 1 << 20);
+        assert_eq!(tail.repeats(), Some(Position::new(7, confirmed as u64)));
+
+        // The follower has read on past the reused ids, and may have been killed with lines after its position.
+        let had: Vec<_> = old.iter().chain(new.iter().skip(old.len()).take(rng.usize(..9))).cloned().collect();
+        let noted = rng.usize(confirmed.max(3)..=had.len());
+        let open = || OutputFile::open(sink.clone(), "log", sink.file("position"), &track(), true).expect("it opens");
+        let mut output = open();
+        output.append(&had[..noted].concat(), Some(Position::new(7, noted as u64))).expect("it is written");
+        output.note().expect("it is noted");
+        if rng.bool() {
+            sink.rotate(false, rng.bool());
+        }
+        output.append(&had[noted..].concat(), None).expect("it is written");
+        let mut output = open();
+        let mut overlap = output.overlap((noted - confirmed) as u64).expect("it is read").expect("it has lines");
+        for (id, line) in (0..).zip(drain(&mut tail, &mut now)) {
+            if !overlap.has(id, line.trim_ascii_end()) {
+                output.append(&line, Some(Position::new(8, id + 1))).expect("it is written");
+            }
+        }
+        let missing = (common.len()..new.len()).filter(|id| had.get(*id) != Some(&new[*id]) || new[*id] == b"\n");
+        let expected: Vec<_> = had.iter().cloned().chain(missing.map(|id| new[id].clone())).collect();
+        assert_eq!(String::from_utf8(sink.all()), String::from_utf8(expected.concat()));
+    }
+}
+
+#[test]
+fn a_publication_that_is_given_up_goes_back_only_as_far_as_its_files_exist() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    disk.append("log", b"1\n");
+    let mut tail = open_tail(&disk, 1 << 20);
+    tail.begin(Publication { epoch: 7, began_ms: 0 }).expect("it is noted");
+    for line in [b"2\n", b"3\n"] {
+        drain(&mut tail, &mut now);
+        disk.rotate(false, false);
+        disk.append("log", line);
+    }
+    drain(&mut tail, &mut now);
+    disk.files.borrow_mut().remove("log.2");
+    tail.give_up(0).expect("it is noted");
+    assert_eq!(tail.repeats(), Some(Position::new(7, 1)));
+    assert_eq!(drain(&mut tail, &mut now), [b"2\n", b"3\n"]);
+}
+
+#[test]
+fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
+    let disk = Disk::default();
+    disk.append("log", b"1\n");
+    let (inode, end) = (disk.file("log").about().expect("it is open").inode, Print::new(2, b"1\n"));
+    let (mut notes, _) = note::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
+    notes.save(&serde_json::json!({ "position": "7:1", "inode": inode, "end": end })).expect("it is noted");
+    let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true).expect("it opens");
+    let mut output = open();
+    assert_eq!((output.position(), output.digest()), (Some(Position::new(7, 1)), None));
+    let digest = "7:1:2:345".parse().expect("valid");
+    output.append(b"2\n", Some(Position::new(7, 2))).expect("it is written");
+    output.set_digest(digest);
+    output.note().expect("it is noted");
+    assert_eq!((open().digest(), disk.all()), (Some(digest), b"1\n2\n".to_vec()));
+}

@@ -7,7 +7,8 @@ use std::{
 
 use banyan_api::framing::Framing;
 use banyan_gossip::TrackName;
-use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile};
+use banyan_proto::unstable::history::Digest;
+use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile, Overlap};
 
 use super::{Batch, Reports, Target, Writes};
 use crate::{
@@ -94,10 +95,22 @@ impl Target for FileTarget {
         Writes::Whole
     }
 
+    fn digest(&self) -> Option<Digest> {
+        self.file.digest()
+    }
+
+    fn overlap(&mut self, count: u64) -> Option<Overlap> {
+        // A file that cannot be read back gets the lines twice, of which the publisher has warned.
+        self.file.overlap(count).ok()?
+    }
+
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
         let appended = self.file.append(&batch.bytes, batch.position());
         if !self.has_room(appended)? {
             return Ok(false);
+        }
+        if batch.position().is_some() {
+            self.file.set_digest(batch.digest);
         }
         if !batch.bytes.is_empty() && std::mem::take(&mut self.is_full) {
             self.troubles.end(&self.track);

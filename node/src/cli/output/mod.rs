@@ -9,6 +9,8 @@ mod stdout;
 use std::{io, sync::Arc, thread, time::Duration};
 
 use banyan_api::framing::{self, Framing};
+use banyan_proto::unstable::history::Digest;
+use banyan_runtime::logfile::Overlap;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::{
     runtime::Handle,
@@ -45,6 +47,8 @@ pub(super) struct Batch {
     objects: u64,
     /// The follower's positions within the batch, each with the number of the output's objects before it.
     positions: Vec<(u64, Position)>,
+    /// The follower's digest at the last of these positions.
+    digest: Digest,
 }
 
 impl Batch {
@@ -78,6 +82,16 @@ pub(super) enum Writes {
 pub(super) trait Target: Send + 'static {
     fn writes(&self) -> Writes;
 
+    /// The digest that was stored with the position, if there is one.
+    fn digest(&self) -> Option<Digest> {
+        None
+    }
+
+    /// What the target has of a publication that repeats its last `count` lines; `None` if it cannot tell.
+    fn overlap(&mut self, _count: u64) -> Option<Overlap> {
+        None
+    }
+
     /// Called once, before the first write.
     fn begin(&mut self, _: &Reports) {}
 
@@ -110,6 +124,7 @@ pub(super) trait Target: Send + 'static {
 enum Order {
     Write(Batch),
     Settle(oneshot::Sender<()>),
+    Overlap(u64, oneshot::Sender<Option<Overlap>>),
     Reopen,
 }
 
@@ -152,6 +167,7 @@ pub(super) struct Output {
     label: Bytes,
     batch: BytesMut,
     positions: Vec<(u64, Position)>,
+    digest: Option<Digest>,
     /// The number of objects that were added, and of those that were queued.
     objects: u64,
     queued: u64,
@@ -165,6 +181,7 @@ impl Output {
         let reports = Reports { written: watch::Sender::new(0), ended: CancellationToken::new() };
         let valve = Valve(Arc::new(Mutex::new(true)));
         let writes = target.writes();
+        let digest = target.digest();
         let writer = Writer { queue, reports: reports.clone(), valve: valve.clone(), runtime: Handle::current() };
         let ended = reports.ended.clone();
         let run = move || {
@@ -185,6 +202,7 @@ impl Output {
             label: Bytes::new(),
             batch: BytesMut::new(),
             positions: Vec::new(),
+            digest,
             objects: 0,
             queued: 0,
             has_failed: false,
@@ -208,7 +226,8 @@ impl Output {
         }
         if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Any {
             self.flush().await;
-            let batch = Batch { bytes: payload, objects: self.objects, positions: Vec::new() };
+            let batch =
+                Batch { bytes: payload, objects: self.objects, positions: Vec::new(), digest: Digest::default() };
             self.has_failed |= self.orders.send(Order::Write(batch)).await.is_err();
         } else {
             self.batch.put_slice(&payload);
@@ -219,9 +238,30 @@ impl Output {
         self.objects += 1;
     }
 
-    /// Records the position after the objects that were added.
-    pub(super) fn set_position(&mut self, position: Position) {
+    /// Counts an object that the target already has.
+    pub(super) const fn skip(&mut self) {
+        self.objects += 1;
+    }
+
+    /// Records the position after the objects that were added, and their digest.
+    pub(super) fn set_position(&mut self, position: Position, digest: Digest) {
         self.positions.push((self.objects, position));
+        self.digest = Some(digest);
+    }
+
+    /// The digest of the last position, also if an earlier run has stored it.
+    pub(super) const fn digest(&self) -> Option<Digest> {
+        self.digest
+    }
+
+    /// See [`Target::overlap`]. All that was added is written first.
+    pub(super) async fn overlap(&mut self, count: u64) -> Option<Overlap> {
+        let (reply, overlap) = oneshot::channel();
+        if self.framing != Framing::Lines || !self.flush().await {
+            return None;
+        }
+        self.orders.send(Order::Overlap(count, reply)).await.ok()?;
+        overlap.await.ok()?
     }
 
     /// Queues what was added. Returns `false` if writing has failed; [`Output::finish`] then returns the error. Cancel-safe.
@@ -235,7 +275,13 @@ impl Output {
             };
             self.queued = self.objects;
             let positions = std::mem::take(&mut self.positions);
-            room.send(Order::Write(Batch { bytes: self.batch.split().freeze(), objects: self.objects, positions }));
+            let digest = self.digest.unwrap_or_default();
+            room.send(Order::Write(Batch {
+                bytes: self.batch.split().freeze(),
+                objects: self.objects,
+                positions,
+                digest,
+            }));
         }
         !self.has_failed
     }
@@ -317,6 +363,7 @@ impl Writer {
                     // A signal may have ended the wait.
                     let _ = waiter.send(());
                 }
+                Some(Order::Overlap(count, reply)) => drop(reply.send(target.overlap(count))),
                 Some(Order::Reopen) => target.reopen()?,
                 None => return Ok(()),
             }

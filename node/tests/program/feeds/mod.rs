@@ -1,6 +1,8 @@
 //! Feeds through restarts: `publish --keep` and `--reconnect`, `subscribe --follow` and `--position`, and gaps that are told.
 
 mod followers;
+#[cfg(target_os = "linux")]
+mod forks;
 mod gaps;
 mod heirs;
 #[cfg(target_os = "linux")]

@@ -32,7 +32,7 @@ use super::{Mesh, explain::inspect, extension::Extension};
 use crate::relay::{
     Epochs, Track, TrackConfig,
     epochs::{Line, YOUNG},
-    history::{Fetch, HistoryMessage, Holdings, Keep, Need, Position, Promise, Register, without},
+    history::{Fetch, FollowerReport, HistoryMessage, Holdings, Keep, Need, Position, Promise, Register, without},
 };
 
 /// How long a fetch waits for further answers, which may name a better holder.
@@ -114,14 +114,17 @@ impl Replica {
             HistoryMessage::Keep(epoch, promise) => {
                 self.promised = Some((epoch, promise.keep()));
                 if promise.takes_reports {
-                    self.reports.takers.insert(from);
+                    self.reports.takers.insert(from, promise.takes_digests);
                 }
             }
             HistoryMessage::Reached(follower, epoch, id) => {
-                // Only a child reports, so no report goes round in circles for longer than a loop in the tree lasts.
-                if mesh.tree(name).into_iter().flat_map(Tree::children).any(|(child, _)| child == from) {
-                    self.pass_report(mesh, name, follower, Position::new(epoch, id));
-                }
+                let report = FollowerReport { name: follower, position: Position::new(epoch, id), digest: None };
+                self.on_report(mesh, name, from, report);
+            }
+            HistoryMessage::ReachedWithDigest(follower, epoch, id, digest) => {
+                let report =
+                    FollowerReport { name: follower, position: Position::new(epoch, id), digest: Some(digest) };
+                self.on_report(mesh, name, from, report);
             }
             HistoryMessage::Ask => {
                 let mut holdings = Holdings::default();

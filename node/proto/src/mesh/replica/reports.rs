@@ -1,7 +1,7 @@
 //! The reports by which [named followers](crate::relay::history::NamedFollowers) tell the origin how far they have come.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -14,7 +14,7 @@ use crate::{
     relay::{
         Epochs,
         epochs::Line,
-        history::{HistoryMessage, Position},
+        history::{FollowerReport, HistoryMessage, Position},
     },
 };
 
@@ -27,17 +27,17 @@ const ADVANCE_BYTES: usize = 1024 * 1024;
 /// The reports of one node on one track.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The parents that have said that they take reports. Others would close the link.
-    pub(super) takers: BTreeSet<PeerId>,
+    /// The parents that have said that they take reports, and whether with digests. Others would close the link.
+    pub(super) takers: BTreeMap<PeerId, bool>,
     /// The last report of each local follower, and its time.
     sent: BTreeMap<Label, (Position, Instant)>,
     /// At the origin: the newest reports, until the driver takes them.
-    arrived: Vec<(Label, Position)>,
+    arrived: Vec<FollowerReport>,
 }
 
 impl Replica {
     /// The reports that have reached this node as the origin. Take them after each message and each tending.
-    pub fn take_reports(&mut self) -> Vec<(Label, Position)> {
+    pub fn take_reports(&mut self) -> Vec<FollowerReport> {
         std::mem::take(&mut self.reports.arrived)
     }
 
@@ -49,35 +49,45 @@ impl Replica {
         name: &TrackName,
         epochs: &Epochs<L>,
     ) {
-        self.reports.takers.retain(|peer| mesh.links.link(peer).is_some());
-        let positions = epochs.named_positions();
-        self.reports.sent.retain(|follower, _| positions.contains_key(follower));
-        for (follower, position) in positions {
+        self.reports.takers.retain(|peer, _| mesh.links.link(peer).is_some());
+        let reports = epochs.named_reports();
+        self.reports.sent.retain(|follower, _| reports.contains_key(follower));
+        for (follower, report) in reports {
+            let position = report.position;
             let is_due = match self.reports.sent.get(&follower) {
                 None => true,
                 Some((last, at)) if *last == position => now >= *at + REPEAT_INTERVAL,
                 Some((last, at)) => now >= *at + ADVANCE_INTERVAL || is_far(epochs, *last, position),
             };
-            if is_due && self.pass_report(mesh, name, follower.clone(), position) {
+            if is_due && self.pass_report(mesh, name, report) {
                 self.reports.sent.insert(follower, (position, now));
             }
         }
     }
 
+    /// Handles the report that the peer `from` has sent.
+    pub(super) fn on_report(&mut self, mesh: &mut Mesh, name: &TrackName, from: PeerId, report: FollowerReport) {
+        // Only a child reports, so no report goes round in circles for longer than a loop in the tree lasts.
+        if mesh.tree(name).into_iter().flat_map(Tree::children).any(|(child, _)| child == from) {
+            self.pass_report(mesh, name, report);
+        }
+    }
+
     /// Passes a report on towards the origin. Returns `false` if there is no way.
-    pub(super) fn pass_report(&mut self, mesh: &mut Mesh, name: &TrackName, follower: Label, at: Position) -> bool {
+    fn pass_report(&mut self, mesh: &mut Mesh, name: &TrackName, report: FollowerReport) -> bool {
         if mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin) {
-            self.reports.arrived.push((follower, at));
+            self.reports.arrived.push(report);
             return true;
         }
-        match mesh.tree(name).and_then(Tree::parent) {
-            Some(parent) if self.reports.takers.contains(&parent) => {
-                let (epoch, id) = at.parts();
-                mesh.send_history(parent, name, HistoryMessage::Reached(follower, epoch, id));
-                true
-            }
-            _ => false,
-        }
+        let Some(parent) = mesh.tree(name).and_then(Tree::parent) else { return false };
+        let Some(&takes_digests) = self.reports.takers.get(&parent) else { return false };
+        let (epoch, id) = report.position.parts();
+        let message = match report.digest {
+            Some(digest) if takes_digests => HistoryMessage::ReachedWithDigest(report.name, epoch, id, digest),
+            _ => HistoryMessage::Reached(report.name, epoch, id),
+        };
+        mesh.send_history(parent, name, message);
+        true
     }
 }
 

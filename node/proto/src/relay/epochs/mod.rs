@@ -17,7 +17,7 @@ use banyan_gossip::Label;
 
 use super::{
     Mode, Start, Track,
-    history::{Archive, Position},
+    history::{Archive, Digest, FollowerReport, Position},
     memory::RINGS_BYTES_MAX,
     ring::RingConfig,
     track::ReaderId,
@@ -90,6 +90,15 @@ struct LocalSubscriber<L> {
     has_position: bool,
 }
 
+/// A local follower that has a name.
+#[derive(Debug)]
+struct Named {
+    name: Label,
+    /// How far it has written, if it tells that.
+    written: Option<Position>,
+    digest: Option<Digest>,
+}
+
 /// The epochs of a track at one node.
 #[derive(Debug)]
 pub struct Epochs<L> {
@@ -106,8 +115,7 @@ pub struct Epochs<L> {
     /// The memory for the track's rings: the ordinary share, and the extra for kept publications.
     room: (usize, usize),
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
-    /// The names of those followers that have one, and how far they have written, if they tell that.
-    names: BTreeMap<PlaceId, (Label, Option<Position>)>,
+    names: BTreeMap<PlaceId, Named>,
     next_place: u64,
 }
 
@@ -294,6 +302,14 @@ impl<L: Line> Epochs<L> {
         }
     }
 
+    /// The position in an earlier publication from which the publication `epoch` repeats it, if it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repeats(&self, epoch: u64) -> Option<Position> {
+        // A ring learns what is kept only after its first objects, but a follower has asked the members before it enters.
+        self.archive.repeats(epoch).or_else(|| self.stored(epoch)?.with(|track| track.keep())?.repeats())
+    }
+
     /// Whether members have told of a publication that has begun after the current one, and has a greater epoch.
     #[doc(hidden)]
     #[must_use]
@@ -403,27 +419,36 @@ impl<L: Line> Epochs<L> {
     /// Gives a follower a name, under which the origin remembers it.
     #[doc(hidden)]
     pub fn set_name(&mut self, id: PlaceId, name: Label) {
-        self.names.insert(id, (name, None));
+        self.names.insert(id, Named { name, written: None, digest: None });
     }
 
     /// Sets how far a named follower has written. That is reported to the origin, in place of what it was given.
     #[doc(hidden)]
     pub fn set_written(&mut self, id: PlaceId, position: Position) {
-        if let Some((_, written)) = self.names.get_mut(&id) {
-            *written = Some(position);
+        if let Some(named) = self.names.get_mut(&id) {
+            named.written = Some(position);
         }
     }
 
-    /// The position of each named follower. Of several with one name, the last counts.
-    pub(crate) fn named_positions(&self) -> BTreeMap<Label, Position> {
-        let mut positions = BTreeMap::new();
-        for (id, (name, written)) in &self.names {
-            if let Some(position) = written.or(self.archive.position(*id)) {
-                let least = positions.entry(name.clone()).or_insert(position);
-                *least = position.min(*least);
+    /// Sets the digest of what a named follower was given, which is reported with its position.
+    #[doc(hidden)]
+    pub fn set_digest(&mut self, id: PlaceId, digest: Digest) {
+        if let Some(named) = self.names.get_mut(&id) {
+            named.digest = Some(digest);
+        }
+    }
+
+    /// The report of each named follower. Of several with one name, the one that is furthest behind counts.
+    pub(crate) fn named_reports(&self) -> BTreeMap<Label, FollowerReport> {
+        let mut reports = BTreeMap::<Label, FollowerReport>::new();
+        for (id, Named { name, written, digest }) in &self.names {
+            if let Some(position) = written.or(self.archive.position(*id))
+                && reports.get(name).is_none_or(|other| position < other.position)
+            {
+                reports.insert(name.clone(), FollowerReport { name: name.clone(), position, digest: *digest });
             }
         }
-        positions
+        reports
     }
 
     /// Hands a follower's first reader over to the follower.

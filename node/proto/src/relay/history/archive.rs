@@ -62,6 +62,8 @@ struct Known<L> {
     doubt: Duration,
     /// Whether a member has said that it holds objects of the publication.
     is_offered: bool,
+    /// See [`Keep::repeats`](super::Keep::repeats), as far as a member has told it.
+    repeats: Option<Position>,
     /// For the current publication, only what other members have told.
     extent: Extent,
     /// The ring of an earlier publication, as long as the node keeps any of its objects.
@@ -128,7 +130,16 @@ impl<L: Line> Archive<L> {
     fn insert(&mut self, epoch: u64, began: Option<Instant>, doubt: Duration, first: usize, last: usize) -> usize {
         let serial = self.heard;
         self.heard += 1;
-        let new = Known { epoch, serial, began, doubt, is_offered: false, extent: Extent::default(), line: None };
+        let new = Known {
+            epoch,
+            serial,
+            began,
+            doubt,
+            is_offered: false,
+            repeats: None,
+            extent: Extent::default(),
+            line: None,
+        };
         let earlier = self.publications[first..last].iter().take_while(|known| known.precedes(&new)).count();
         self.publications.insert(first + earlier, new);
         first + earlier
@@ -163,6 +174,9 @@ impl<L: Line> Archive<L> {
                 self.insert(held.epoch, now.checked_sub(Duration::from_millis(held.age_ms)), doubt, first, last)
             });
             self.publications[index].is_offered |= !held.spans.is_empty();
+            if let Some(repeats) = held.keep.and_then(|keep| keep.repeats()) {
+                self.publications[index].repeats = Some(repeats);
+            }
             first = first.max(index + 1);
             if Some(held.epoch) != running {
                 self.publications[index].extent = self.publications[index].extent.merge(held.extent);
@@ -187,6 +201,11 @@ impl<L: Line> Archive<L> {
 
     pub(crate) fn line(&self, epoch: u64) -> Option<&L> {
         self.publications[self.index_of(epoch)?].line.as_ref()
+    }
+
+    /// What members have told that the publication `epoch` repeats.
+    pub(crate) fn repeats(&self, epoch: u64) -> Option<Position> {
+        self.publications[self.index_of(epoch)?].repeats
     }
 
     /// The extent of a publication, by this node's ring of it and by what other members have told.

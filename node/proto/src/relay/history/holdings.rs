@@ -5,7 +5,7 @@ use std::time::Duration;
 use banyan_gossip::Label;
 use serde::{Deserialize, Serialize};
 
-use super::Keep;
+use super::{Digest, Keep};
 use crate::relay::Mode;
 
 /// Maximum number of publications that a node remembers of one track, and lists in [`Holdings`].
@@ -34,9 +34,12 @@ pub enum HistoryMessage {
     /// Child to parent, if the parent [takes reports](Promise): a named follower is at this epoch and id.
     #[serde(rename = "p")]
     Reached(Label, u64, u64),
+    /// The same with the follower's digest, if the parent [takes digests](Promise).
+    #[serde(rename = "d")]
+    ReachedWithDigest(Label, u64, u64, Digest),
 }
 
-/// A [`Keep`] as a parent tells it: the same encoding, and one more field.
+/// A [`Keep`] as a parent tells it: the same encoding, and two more fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
@@ -45,18 +48,24 @@ pub struct Promise {
     bytes: Option<u64>,
     #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
     is_stored: bool,
+    #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
+    repeats: Option<(u64, u64)>,
     /// Whether the parent understands [`HistoryMessage::Reached`].
     #[serde(rename = "p", default)]
     pub(crate) takes_reports: bool,
+    /// Whether the parent understands [`HistoryMessage::ReachedWithDigest`].
+    #[serde(rename = "d", default)]
+    pub(crate) takes_digests: bool,
 }
 
 impl Promise {
     pub(crate) const fn new(keep: Keep) -> Self {
-        Self { time_ms: keep.time_ms, bytes: keep.bytes, is_stored: keep.is_stored, takes_reports: true }
+        let Keep { time_ms, bytes, is_stored, repeats } = keep;
+        Self { time_ms, bytes, is_stored, repeats, takes_reports: true, takes_digests: true }
     }
 
     pub(crate) const fn keep(self) -> Keep {
-        Keep { time_ms: self.time_ms, bytes: self.bytes, is_stored: self.is_stored }
+        Keep { time_ms: self.time_ms, bytes: self.bytes, is_stored: self.is_stored, repeats: self.repeats }
     }
 }
 
@@ -178,6 +187,7 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     use super::*;
+    use crate::relay::history::Position;
 
     fn recoded<T: DeserializeOwned>(value: &impl Serialize) -> T {
         let mut bytes = Vec::new();
@@ -187,10 +197,11 @@ mod tests {
 
     #[test]
     fn a_promise_and_a_keep_are_read_as_each_other() {
-        for keep in [Keep::for_time(Duration::from_secs(9)), Keep::for_bytes(7).stored()] {
+        let stored = Keep::for_bytes(7).stored();
+        for keep in [Keep::for_time(Duration::from_secs(9)), stored, stored.repeating(Position::new(3, 4))] {
             assert_eq!(recoded::<Keep>(&Promise::new(keep)), keep);
             let promise: Promise = recoded(&keep);
-            assert_eq!((promise.keep(), promise.takes_reports), (keep, false));
+            assert_eq!((promise.keep(), promise.takes_reports, promise.takes_digests), (keep, false, false));
         }
     }
 }

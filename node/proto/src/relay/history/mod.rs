@@ -9,9 +9,10 @@
 //! | [`Replica`](crate::mesh::unstable::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], decides when a hole is a gap, and hands the history over when the node stops |
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
 //! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
-//! | [`NamedFollowers`] | lets an origin know how far its followers have come, also while they are away |
+//! | [`NamedFollowers`] | lets an origin know how far its followers have come, also while they are away, and detect a fork by their [`Digest`]s |
 
 mod archive;
+mod digest;
 mod fetch;
 mod follow;
 mod holdings;
@@ -31,11 +32,12 @@ pub(crate) use self::{
     holdings::{Ending, Extent, Held, without},
 };
 pub use self::{
+    digest::{Digest, DigestError},
     fetch::{Fetch, Lending},
     follow::{Follow, Followed},
     holdings::{HistoryMessage, Holdings, Promise, Taking},
     losses::Losses,
-    named::{NamedFollowers, Reached},
+    named::{FollowerReport, NamedFollowers, Reached},
     register::{REGISTERED_MAX, Register},
     replay::Replay,
 };
@@ -50,6 +52,8 @@ pub struct Keep {
     bytes: Option<u64>,
     #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
     is_stored: bool,
+    #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
+    repeats: Option<(u64, u64)>,
 }
 
 /// The least that a publisher with a store gives to a restarted node, in bytes. Half of it is twice a reliable track's window.
@@ -59,13 +63,18 @@ impl Keep {
     /// Keeps each object for `time`.
     #[must_use]
     pub fn for_time(time: Duration) -> Self {
-        Self { time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)), bytes: None, is_stored: false }
+        Self {
+            time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            bytes: None,
+            is_stored: false,
+            repeats: None,
+        }
     }
 
     /// Keeps the newest objects whose payloads add up to `bytes`.
     #[must_use]
     pub const fn for_bytes(bytes: u64) -> Self {
-        Self { time_ms: None, bytes: Some(bytes), is_stored: false }
+        Self { time_ms: None, bytes: Some(bytes), is_stored: false, repeats: None }
     }
 
     /// What a publisher with a store keeps unless it is told otherwise.
@@ -84,6 +93,20 @@ impl Keep {
     #[must_use]
     pub const fn is_stored(&self) -> bool {
         self.is_stored
+    }
+
+    /// The same, of a publication that [repeats](Keep::repeats) an earlier one from `position` on.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn repeating(self, position: Position) -> Self {
+        Self { repeats: Some(position.parts()), ..self }
+    }
+
+    /// The position in an earlier publication that this one's first object had, if the publisher has read its store again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repeats(&self) -> Option<Position> {
+        self.repeats.map(|(epoch, id)| Position::new(epoch, id))
     }
 
     /// How many bytes a publisher with a store gives to a restarted node.

@@ -2,6 +2,9 @@
 //!
 //! A named follower's node reports its position up the tree. The origin keeps the last report while the follower is away, so
 //! it can say who is about to lose objects, and can make a publisher with a [store](super::Keep::is_stored) wait instead.
+//!
+//! The reports also reveal a *fork*: a store that has gone back to an earlier state, and reuses ids. A report that contradicts
+//! the publication is never entered, so the entries tell from where the next publication must repeat the store.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +14,8 @@ use std::{
 
 use banyan_gossip::{Label, TrackName};
 
-use super::Position;
+use super::{Digest, Position};
+use crate::relay::Track;
 
 /// Maximum number of names that a node remembers: of one track, and in all. Further followers count as nameless.
 const OF_TRACK_MAX: usize = 64;
@@ -19,7 +23,7 @@ const NAMES_MAX: usize = 8192;
 /// How long a follower without progress holds up those that have some. A reliable track waits as long for any reader.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The named followers of a node's publications. The text has a line `TRACK NAME POSITION` for each.
+/// The named followers of a node's publications. The text has a line `TRACK NAME POSITION [DIGEST]` for each.
 #[derive(Debug, Default)]
 pub struct NamedFollowers {
     tracks: BTreeMap<TrackName, BTreeMap<Label, Entry>>,
@@ -28,8 +32,28 @@ pub struct NamedFollowers {
 #[derive(Debug)]
 struct Entry {
     position: Position,
+    /// The last digest that the publication did not contradict.
+    digest: Option<Digest>,
     /// When the follower last advanced, or reported that it has everything.
     progress_at: Instant,
+}
+
+impl Entry {
+    /// The first object of the publication `epoch` that the follower has not written.
+    const fn next_in(&self, epoch: u64) -> u64 {
+        if self.position.epoch == epoch { self.position.id } else { 0 }
+    }
+}
+
+/// What a named follower's node tells the origin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FollowerReport {
+    /// The follower's name.
+    pub name: Label,
+    /// How far it has written.
+    pub position: Position,
+    /// The digest of what it was given; `None` if its node, or one on the way, knows no digests.
+    pub digest: Option<Digest>,
 }
 
 /// How far a named follower has come in one publication.
@@ -50,27 +74,84 @@ impl NamedFollowers {
         let mut followers = Self::default();
         for line in text.lines() {
             let words: Vec<&str> = line.split(' ').collect();
-            let [track, name, position] = words[..] else { return None };
+            let (track, name, position, digest) = match words[..] {
+                [track, name, position] => (track, name, position, None),
+                [track, name, position, digest] => (track, name, position, Some(digest.parse().ok()?)),
+                _ => return None,
+            };
             let position = position.parse().ok()?;
-            followers.note(now, &track.parse().ok()?, name.parse().ok()?, position, position);
+            let report = FollowerReport { name: name.parse().ok()?, position, digest };
+            followers.note(now, &track.parse().ok()?, report, position);
         }
         Some(followers)
     }
 
-    /// Enters a follower's report. `newest` is the position after the track's newest object. Returns whether the name is new.
-    pub fn note(&mut self, now: Instant, track: &TrackName, name: Label, position: Position, newest: Position) -> bool {
+    /// Whether `report` shows that the stored publication `epoch`, which is in `ring`, has forked. Do not enter such a report.
+    pub fn detect_fork(
+        &mut self,
+        now: Instant,
+        track: &TrackName,
+        report: &FollowerReport,
+        (epoch, ring): (u64, &mut Track),
+    ) -> bool {
+        let entry = self.tracks.get(track).and_then(|names| names.get(&report.name));
+        let verified = entry.and_then(|entry| entry.digest);
+        let newest = Position::new(epoch, ring.newest());
+        let mut has_forked = has_overtaken(entry.map(|entry| entry.position), report.position, newest);
+        if let Some(digest) = report.digest {
+            has_forked |= has_overtaken(verified.map(|verified| verified.end()), digest.end(), newest)
+                || digest.epoch == epoch && digest.contradicts(verified, ring);
+        }
+        if has_forked && entry.is_none() {
+            // The follower has come after the snapshot, so nothing that it has is verified.
+            let nothing = FollowerReport { name: report.name.clone(), position: Position::FIRST, digest: None };
+            self.note(now, track, nothing, newest);
+        }
+        has_forked
+    }
+
+    /// Whether a follower has had objects of a publication from `end` on. A store that ends there has gone back.
+    #[must_use]
+    pub fn is_any_beyond(&self, track: &TrackName, end: Position) -> bool {
+        self.entries(track).any(|entry| {
+            is_beyond(entry.position, end) || entry.digest.is_some_and(|digest| is_beyond(digest.end(), end))
+        })
+    }
+
+    /// The id below which every follower is known to have the objects of the publication `epoch`; `None` without followers.
+    #[must_use]
+    pub fn confirmed(&self, track: &TrackName, epoch: u64) -> Option<u64> {
+        let confirmed = |entry: &Entry| match entry.digest {
+            Some(digest) if digest.epoch == epoch => entry.next_in(epoch).min(digest.next),
+            Some(_) => 0,
+            None => entry.next_in(epoch),
+        };
+        self.entries(track).map(confirmed).min()
+    }
+
+    fn entries(&self, track: &TrackName) -> impl Iterator<Item = &Entry> {
+        self.tracks.get(track).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// Enters a follower's report. `newest` is the position after the track's newest object. Returns whether the follower is
+    /// new, or new in its publication.
+    pub fn note(&mut self, now: Instant, track: &TrackName, report: FollowerReport, newest: Position) -> bool {
+        let FollowerReport { name, position, digest } = report;
         if let Some(entry) = self.tracks.get_mut(track).and_then(|names| names.get_mut(&name)) {
             let has_all = position.epoch == newest.epoch && position.id >= newest.id;
             if has_all || entry.position != position {
-                *entry = Entry { position, progress_at: now };
+                entry.position = position;
+                entry.progress_at = now;
             }
-            return false;
+            let former = entry.digest.map(|digest| digest.epoch);
+            entry.digest = digest.or(entry.digest);
+            return former != entry.digest.map(|digest| digest.epoch);
         }
         let all: usize = self.tracks.values().map(BTreeMap::len).sum();
         if all >= NAMES_MAX || self.tracks.get(track).is_some_and(|names| names.len() >= OF_TRACK_MAX) {
             return false;
         }
-        self.tracks.entry(track.clone()).or_default().insert(name, Entry { position, progress_at: now });
+        self.tracks.entry(track.clone()).or_default().insert(name, Entry { position, digest, progress_at: now });
         true
     }
 
@@ -87,7 +168,7 @@ impl NamedFollowers {
     pub fn reached(&self, now: Instant, track: &TrackName, epoch: u64) -> Vec<Reached> {
         let mut all = Vec::new();
         for (name, entry) in self.tracks.get(track).into_iter().flatten() {
-            let next = if entry.position.epoch == epoch { entry.position.id } else { 0 };
+            let next = entry.next_in(epoch);
             all.push(Reached { name: name.clone(), next, idle: now.saturating_duration_since(entry.progress_at) });
         }
         all
@@ -105,11 +186,26 @@ impl NamedFollowers {
     }
 }
 
+/// Whether `position` lies in the publication of `end`, and after it.
+fn is_beyond(position: Position, end: Position) -> bool {
+    position.epoch == end.epoch && position.id().is_some_and(|id| id > end.id)
+}
+
+/// Whether a follower that has moved from `former` to `position` has objects that its origin, which is at `newest`, cannot have
+/// sent. It has left for a later publication if the same snapshot was restored before.
+fn has_overtaken(former: Option<Position>, position: Position, newest: Position) -> bool {
+    let has_left = position.epoch > newest.epoch && former.is_some_and(|former| former.epoch == newest.epoch);
+    has_left || is_beyond(position, newest)
+}
+
 impl fmt::Display for NamedFollowers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (track, names) in &self.tracks {
             for (name, entry) in names {
-                writeln!(f, "{track} {name} {}", entry.position)?;
+                match entry.digest {
+                    Some(digest) => writeln!(f, "{track} {name} {} {digest}", entry.position)?,
+                    None => writeln!(f, "{track} {name} {}", entry.position)?,
+                }
             }
         }
         Ok(())
@@ -119,9 +215,14 @@ impl fmt::Display for NamedFollowers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::relay::{Mark, Mode, TrackConfig, history::Keep};
 
     fn label(text: &str) -> Label {
         Label::new(text).expect("valid")
+    }
+
+    fn report(name: &str, position: Position) -> FollowerReport {
+        FollowerReport { name: label(name), position, digest: None }
     }
 
     #[test]
@@ -130,14 +231,14 @@ mod tests {
         let mut followers = NamedFollowers::default();
         assert_eq!(followers.needed(start, &track, 7), None);
         let at = |id| Position::new(7, id);
-        assert!(followers.note(start, &track, label("dead"), at(10), at(50)));
-        assert!(followers.note(start, &track, label("well"), at(20), at(50)));
+        assert!(followers.note(start, &track, report("dead", at(10)), at(50)));
+        assert!(followers.note(start, &track, report("well", at(20)), at(50)));
         assert_eq!(followers.needed(start, &track, 7), Some(10));
 
         let later = start + PATIENCE;
         // A report without progress is that of a follower whose disk is full.
-        followers.note(later, &track, label("dead"), at(10), at(50));
-        followers.note(later, &track, label("well"), at(30), at(50));
+        followers.note(later, &track, report("dead", at(10)), at(50));
+        followers.note(later, &track, report("well", at(30)), at(50));
         assert_eq!(followers.needed(later, &track, 7), Some(30));
         assert_eq!(followers.needed(later + PATIENCE, &track, 7), Some(30));
         assert_eq!(followers.needed(later, &track, 8), Some(0));
@@ -154,8 +255,111 @@ mod tests {
         let (now, track) = (Instant::now(), TrackName::new("log").expect("valid"));
         let mut followers = NamedFollowers::default();
         for number in 0..2 * OF_TRACK_MAX {
-            followers.note(now, &track, label(&number.to_string()), Position::FIRST, Position::FIRST);
+            followers.note(now, &track, report(&number.to_string(), Position::FIRST), Position::FIRST);
         }
         assert_eq!(followers.reached(now, &track, 1).len(), OF_TRACK_MAX);
+    }
+
+    const EPOCH: u64 = 7;
+
+    /// An origin with a store.
+    struct Origin {
+        track: TrackName,
+        objects: Vec<Vec<u8>>,
+        ring: Track,
+        followers: NamedFollowers,
+    }
+
+    impl Origin {
+        /// Starts with the `objects` of its store, of which it replays those from `first` on, and its list of `followers`.
+        fn start(objects: &[Vec<u8>], first: usize, followers: &str) -> Self {
+            let now = Instant::now();
+            let mut ring = Track::new_resumed_origin(TrackConfig::default(), Mode::Reliable, first as u64);
+            ring.set_keep(Some(Keep::OF_STORE.stored()));
+            for (id, object) in objects.iter().enumerate().skip(first) {
+                ring.replay(now, id as u64, object, Mark::Plain);
+            }
+            let followers = NamedFollowers::parse(now, followers).expect("it is read back");
+            Self { track: TrackName::new("log").expect("valid"), objects: objects.to_vec(), ring, followers }
+        }
+
+        /// Few different objects, so that two branches are often equal in parts. Some take several chunks.
+        fn publish(&mut self, rng: &mut fastrand::Rng, count: usize) {
+            for _ in 0..count {
+                let object = vec![rng.u8(..2); if rng.u8(..40) == 0 { 70_000 } else { 9 * rng.usize(..2) }];
+                self.ring.publish(Instant::now(), &object);
+                self.objects.push(object);
+            }
+        }
+
+        /// Handles the report of a follower that has `objects`. Returns whether it reveals a fork.
+        fn hear(&mut self, name: &str, objects: &[Vec<u8>]) -> bool {
+            let mut digest = Digest::at(Position::new(EPOCH, 0));
+            for (id, object) in (0..).zip(objects) {
+                digest.add(EPOCH, id, object);
+            }
+            self.take(FollowerReport { digest: Some(digest), ..report(name, digest.end()) })
+        }
+
+        fn take(&mut self, report: FollowerReport) -> bool {
+            let now = Instant::now();
+            let has_forked = self.followers.detect_fork(now, &self.track, &report, (EPOCH, &mut self.ring));
+            if !has_forked {
+                self.followers.note(now, &self.track, report, Position::new(EPOCH, self.ring.newest()));
+            }
+            has_forked
+        }
+    }
+
+    #[test]
+    fn a_fork_is_detected_exactly_if_a_follower_has_other_objects_and_nothing_after_it_counts_as_confirmed() {
+        for _ in 0..300 {
+            let seed = fastrand::u64(..);
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut origin = Origin::start(&[], 0, "");
+            let mut snapshots = Vec::new();
+            // Ordinary life: followers advance and go back, and the origin restarts with any history and an outdated list.
+            let mut saved = String::new();
+            for _ in 0..12 {
+                let count = rng.usize(..6);
+                origin.publish(&mut rng, count);
+                let had = origin.objects[..rng.usize(..=origin.objects.len())].to_vec();
+                assert!(!origin.hear(if rng.bool() { "a" } else { "b" }, &had), "seed {seed}");
+                match rng.u8(..4) {
+                    0 => saved = origin.followers.to_string(),
+                    1 => origin = Origin::start(&origin.objects, rng.usize(..=origin.objects.len()), &saved),
+                    _ => {}
+                }
+                let end = Position::new(EPOCH, origin.objects.len() as u64);
+                assert!(!origin.followers.is_any_beyond(&origin.track, end), "seed {seed}");
+                snapshots.push((origin.objects.clone(), saved.clone()));
+            }
+
+            let (objects, saved) = &snapshots[rng.usize(..snapshots.len())];
+            let mut restored = Origin::start(objects, 0, saved);
+            let count = rng.usize(..50);
+            restored.publish(&mut rng, count);
+            for name in ["a", "b"] {
+                // Before its report arrives, a follower may read on past the ids that were reused.
+                let mut had = origin.objects[..rng.usize(..=origin.objects.len())].to_vec();
+                had.extend(restored.objects.iter().skip(had.len()).take(rng.usize(..20)).cloned());
+                let common = had.iter().zip(&restored.objects).take_while(|(old, new)| old == new).count();
+                assert_eq!(restored.hear(name, &had), common < had.len(), "seed {seed}");
+                let confirmed = restored.followers.confirmed(&restored.track, EPOCH);
+                assert!(confirmed.is_some_and(|id| id <= common as u64), "seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_follower_without_a_digest_reveals_a_fork_by_being_ahead_or_in_a_later_publication() {
+        let mut origin = Origin::start(&vec![Vec::new(); 20], 0, "log old 7:15\n");
+        assert!(origin.take(report("old", Position::new(EPOCH, 21))));
+        assert!(origin.take(report("old", Position::new(EPOCH + 1, 0))));
+        assert_eq!(origin.followers.confirmed(&origin.track, EPOCH), Some(15));
+        assert!(origin.followers.is_any_beyond(&origin.track, Position::new(EPOCH, 14)));
+        assert!(!origin.take(report("old", Position::new(EPOCH, 20))));
+        // An earlier publication has a greater epoch if its origin's clock was ahead.
+        assert!(!origin.take(report("other", Position::new(EPOCH + 1, 50))));
     }
 }

@@ -31,10 +31,11 @@ const FOLLOWER_BEHIND: Kind = Kind::harm("follower_behind").after(CATCHING_UP);
 /// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A
 /// machine reboots in less.
 const STORE_PATIENCE: Duration = Duration::from_secs(300);
-/// The intervals at which the followers are judged, and at which new positions are written. A new name is written at once.
+/// The intervals at which the followers are judged, and at which new positions are written. A new name, or a follower's
+/// first digest of a publication, is written at once.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Bound of the file, in bytes. The largest valid file has 2 MiB.
+/// Bound of the file, in bytes. The largest valid file has 3 MiB.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum number of tracks that a problem names.
 const TRACKS_NAMED_MAX: usize = 4;
@@ -88,6 +89,31 @@ impl Followers {
         }
     }
 
+    /// See [`NamedFollowers::is_any_beyond`].
+    pub(super) fn is_any_beyond(&self, track: &TrackName, end: Position) -> bool {
+        self.named.is_any_beyond(track, end)
+    }
+
+    /// See [`NamedFollowers::confirmed`].
+    pub(in crate::core) fn confirmed(&self, track: &TrackName, epoch: u64) -> Option<u64> {
+        self.named.confirmed(track, epoch)
+    }
+
+    /// Writes the last positions. A fork is repeated from them, and snapshots are often taken of a stopped machine.
+    pub(in crate::core) async fn save_at_shutdown(&mut self) {
+        self.finish_saving().await;
+        if let Some(due) = self.save_at {
+            self.save_if_due(due);
+            self.finish_saving().await;
+        }
+    }
+
+    async fn finish_saving(&mut self) {
+        if let Some(task) = self.saving.take() {
+            let _ = task.await;
+        }
+    }
+
     /// The tracks whose publisher at this node was killed, or has failed.
     pub(super) fn without_publisher(&self) -> impl Iterator<Item = &TrackName> {
         self.stops.iter().filter(|(_, stop)| !stop.is_orderly).map(|(track, _)| track)
@@ -129,8 +155,18 @@ impl Core {
         let Some(line) = &local.published else { return };
         let newest = Position::new(line.epoch, line.lock().newest());
         let followers = &mut self.followers;
-        for (name, position) in reports {
-            if followers.named.note(now, track, name, position, newest) {
+        for report in reports {
+            // The entries must stay as they are until the publisher has learned where to begin again.
+            if line.is_taken_over() {
+                break;
+            }
+            let mut ring = line.lock();
+            let is_open_store = ring.is_stored() && ring.end().is_none();
+            if is_open_store && followers.named.detect_fork(now, track, &report, (line.epoch, &mut ring)) {
+                drop(ring);
+                logging::warn!(%track, follower = %report.name, "the publication has forked: a follower has other objects than the publisher");
+                line.take_over();
+            } else if followers.named.note(now, track, report, newest) {
                 followers.save_at = Some(now);
             }
             followers.save_at.get_or_insert(now + SAVE_INTERVAL);

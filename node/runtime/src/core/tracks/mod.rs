@@ -21,6 +21,7 @@ use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_proto::{
     mesh::{Mesh, RequestError, Whereabouts, inspect, offload::Volume},
     relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
+    unstable::history::Position,
     views::Tracks,
 };
 use banyan_transport::host::Stream;
@@ -270,6 +271,12 @@ impl Core {
         }
         let now = Instant::now();
         let Publishing { terms, keep, is_resumable, resumption } = publishing;
+        // The store has gone back, although this node has not.
+        if let Some(resumed) = resumption.as_ref().filter(|resumed| resumed.track.is_stored())
+            && self.followers.is_any_beyond(&track, Position::new(resumed.epoch, resumed.track.newest()))
+        {
+            return Err(NodeError::TakenOver(track));
+        }
         // The periodic work may not have noticed yet that the previous publication has ended.
         self.note_end(now, &track);
         let signed = terms.integrity == Integrity::Signed;
