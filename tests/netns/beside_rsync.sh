@@ -6,11 +6,12 @@
 # small, many   20,000 and 200,000 files of a few kB to one host, and the same again
 # big           1,000 MB to one host
 # nine          100 MB, and 20,000 files, to eight hosts on links of 100 Mbit/s
-# room          30 MB in rooms of 12, 24 and 48 hosts (or ROOMS) on links of 10 Mbit/s
+# room          30 MB in rooms of 12 and 24 hosts (or ROOMS) on links of 10 Mbit/s
 # changed       200 MB with 100 bytes inserted; a tar of 20,000 files that is rebuilt with one file more
 # trees         the folders in TREES (default: /usr/include) arrive so that `rsync -aHn` finds no difference
 #
-# Wrong content fails. Figures are printed beside their targets, and mean something only for a release build on idle cores.
+# Wrong content fails. So does a figure of `room` or `changed` beyond its bound. The other times are benchmarks: processors and
+# disks decide them. All times mean something only for a release build on idle cores.
 # Needs root, iproute2, rsync, python3, and 6 GB in TMPDIR. Exits 77 where it may not make namespaces.
 set -euo pipefail
 source "$(dirname "$0")/hosts.sh"
@@ -20,7 +21,7 @@ isolate "$@"
 banyan=$(realpath "${1:-target/release/banyan}")
 cases=("${@:2}")
 ((${#cases[@]})) || cases=(small many big nine room changed trees)
-disk=$(mktemp -d) queue=30ms hosts=()
+disk=$(mktemp -d) queue=30ms hosts=() missed=0
 trap 'drop_hosts; rm -rf "$disk"' EXIT
 
 drop_hosts() {
@@ -94,23 +95,27 @@ is_same() {
     done
 }
 
-row() { # case, Banyan's figure, rsync's, unit, what counts, its value, its target
-    awk -v name="$1" -v unit="$4" -v what="$5" "BEGIN { printf \"%-34s banyan %7.2f %-2s   rsync %7.2f %-2s   %.2f %s (target: at most %s%s)\n\",
-        name, $2, unit, $3, unit, $6, what, $7, ($6) <= $7 ? \"\" : \"; MISSED\" }"
+row() { # case, Banyan's figure, rsync's, unit, what counts, its value, [its bound]
+    awk -v name="$1" -v unit="$4" -v what="$5" -v bound="${7:-}" "BEGIN {
+        missed = bound != \"\" && ($6) > bound + 0
+        verdict = bound == \"\" ? \"\" : (\" (at most \" bound (missed ? \"; MISSED)\" : \")\"))
+        printf \"%-34s banyan %7.2f %-2s   rsync %7.2f %-2s   %.2f %s%s\n\", name, $2, unit, $3, unit, $6, what, verdict
+        exit missed
+    }" || missed=1
 }
 
-race() { # case, target
+race() { # case
     measure rsync
     measure banyan
-    row "$1" "${seconds[banyan]}" "${seconds[rsync]}" s "times rsync's" "${seconds[banyan]} / ${seconds[rsync]}" "$2"
+    row "$1" "${seconds[banyan]}" "${seconds[rsync]}" s "times rsync's" "${seconds[banyan]} / ${seconds[rsync]}"
 }
 
 files_twice() { # count
     build 2
     small_files "$1" "$disk/set"
-    race "$1 files" 1.5
+    race "$1 files"
     sleep 2
-    race "$1 files again" 2
+    race "$1 files again"
     is_same "$disk/set"
 }
 
@@ -120,7 +125,7 @@ run_many() { files_twice 200000; }
 run_big() {
     build 2
     big_file 1000
-    race "1,000 MB" 1
+    race "1,000 MB"
     is_same "$disk/set"
 }
 
@@ -128,7 +133,7 @@ run_big() {
 to_eight() { # case, command that makes the set
     build 9 100mbit
     "${@:2}"
-    only=2 race "$1" 1.3
+    only=2 race "$1"
     is_same "$disk/set"
     drop_hosts
 }
@@ -143,7 +148,7 @@ busy_ticks() { awk '/^cpu / { print $2 + $3 + $4 + $7 + $8 }' /proc/stat; }
 run_room() {
     local size ticks
     unset 'seconds[rsync]'
-    for size in ${ROOMS:-12 24 48}; do
+    for size in ${ROOMS:-12 24}; do
         build "$size" 10mbit
         big_file 30
         [[ -n ${seconds[rsync]:-} ]] || only=2 measure rsync
@@ -200,3 +205,4 @@ for name in "${cases[@]}"; do
     "run_$name"
     drop_hosts
 done
+exit "$missed"

@@ -3,8 +3,8 @@
 #
 #   tests/programs/array.sh [path to banyan] [MEGABYTES] [MBIT] [RECEIVERS]        default: 1000 100 11
 #
-# It fails if an array differs. It prints the time beside that of one copy (the goal is 1.25 times), and the peak memory of programs
-# and of nodes beside the array's size (the goal is twice).
+# A benchmark: it prints the time beside that of one copy, and the peak memory of programs and of nodes beside the array's size.
+# It fails if an array differs.
 # Needs root, a release build, idle cores, and the Python that node/python/check makes.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")

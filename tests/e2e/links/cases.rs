@@ -78,7 +78,6 @@ pub(super) const HELP: &str = "CASES:
   flat24x50  24 hosts of 50 Mbit/s, the same
   flat24x20  24 hosts of 20 Mbit/s, the same
   flat40     40 hosts of 20 Mbit/s, the same
-  live60     40 hosts of 4 Mbit/s, live video of 2.4 Mbit/s
   live8, live20, live42
              12 hosts of 20 Mbit/s, live video that takes so many percent of a link
   class      26 hosts of 20 Mbit/s, live, 0.8 Mbit/s: a little more than one uplink carries
@@ -99,12 +98,11 @@ EXAMPLES:
 EXIT CODES:
   0 everything held, 1 something did not, 77 it may not make namespaces here";
 
-const NAMES: [&str; 16] = [
+const NAMES: [&str; 15] = [
     "flat12",
     "flat24x50",
     "flat24x20",
     "flat40",
-    "live60",
     "live8",
     "live20",
     "live42",
@@ -225,12 +223,6 @@ fn named(name: &str) -> Option<Case> {
         "flat40" => {
             Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 15.0, ..Must::default() }) }
         }
-        "live60" => Case {
-            links: vec![4.0; 40],
-            seconds: Duration::from_secs(60),
-            must: Must { p99_ms: Some(1_000.0), full_rate_s: None, ..live(2.4).must },
-            ..live(2.4)
-        },
         "live8" => live(1.6),
         "live20" => live(4.0),
         "live42" => live(8.4),

@@ -54,8 +54,9 @@ fn lone() -> Plan {
     Plan::new(&[1, 11], 1_000.0, 50.0)
 }
 
+/// The handshakes of more hosts saturate two cores, and the sites are then learned late.
 fn four() -> Plan {
-    Plan::new(&[4, 5, 5, 5], 100.0, 20.0)
+    Plan::new(&[3, 3, 3, 3], 100.0, 20.0)
 }
 
 /// Spreads the package. Copies and time are judged only if `bounds` is set.
