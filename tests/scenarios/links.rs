@@ -8,7 +8,7 @@ use banyan_node::{mesh::Config, relay::Mode};
 use super::{Params, setup};
 use crate::{
     check::Settling,
-    measure::Report,
+    measure::{Report, percentile},
     queue::{MS, Nanos, SECOND},
     world::World,
 };
@@ -175,6 +175,9 @@ impl Flow {
         report.set("moves_mean", moves.iter().map(|(_, count)| count).sum::<usize>() as f64 / followers as f64);
         report.set("moves_max", moves.first().map_or(0, |(_, count)| *count) as f64);
         world.report_depth(report, 5);
+        let latencies = world.measure.latencies();
+        report.set_some("latency_p50_ms", percentile(&latencies, 0.5, MS));
+        report.set_some("latency_p99_ms", percentile(&latencies, 0.99, MS));
         super::demand(world, report, "settled_s", SETTLED_MAX as f64 / 1e9);
         super::demand(world, report, "moves_mean", MOVES_MEAN);
         super::demand(world, report, "moves_max", MOVES_MAX);

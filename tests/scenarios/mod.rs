@@ -40,7 +40,7 @@ mod waiting_crowd;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::{measure::Report, sites::CASES, world::World};
+use crate::{bounds::Verdict, measure::Report, sites::CASES, world::World};
 
 /// What a scenario is run with.
 #[derive(Debug, Clone, PartialEq)]
@@ -244,10 +244,12 @@ impl Scenario {
     }
 }
 
-/// A goal of speed or cost: the measured figure `name` should be at most `most`.
+/// A goal of speed or cost: the measured figure `name` should be at most `most`, or within the bound of a known miss.
 fn demand(world: &World, report: &Report, name: &str, most: f64) {
     let value = measured(world, report, name);
-    if value > most || value.is_nan() {
+    let mut verdict = Verdict::new("sim", &report.scenario);
+    verdict.at_most(name, value, Some(most));
+    if !verdict.holds() || value.is_nan() {
         world.miss(&format!("{name} is {value}, at most {most} was claimed"));
     }
 }

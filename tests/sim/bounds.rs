@@ -1,13 +1,20 @@
-//! The verdict on a run: safety must always hold, and speed must reach its goal or the figure of a known miss.
+//! The verdict on a run: safety must always hold, and speed must reach its goal or the bound of a known miss. Over many seeds,
+//! a scenario of the simulator must also stay near its baseline.
 
 use std::fmt;
 
+use crate::measure::Report;
+
 /// The goals that are known to be missed. The file explains its columns.
 const KNOWN_MISSES: &str = include_str!("../known-misses.txt");
+/// The figures that the simulator's scenarios reach. The file explains its columns.
+const BASELINE: &str = include_str!("baseline.txt");
 /// With a greater share of the processors in use, the times of a run measure the machine.
 const SATURATED: f64 = 0.9;
 /// So many seeds of a hundred must reach the goals of a scenario.
 const SEEDS_PERCENT: f64 = 95.0;
+/// So many seeds of a hundred must stay within each bound of the baseline. These bounds ignore the tail, and so can be tight.
+const BASELINE_PERCENT: f64 = 80.0;
 
 /// A line of [`KNOWN_MISSES`].
 #[derive(Debug, PartialEq)]
@@ -15,16 +22,48 @@ struct Miss<'a> {
     rig: &'a str,
     case: &'a str,
     figure: &'a str,
-    measured: f64,
     goal: f64,
+    measured: f64,
+    bound: f64,
 }
 
 impl<'a> Miss<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let mut words = line.split_whitespace();
         let (rig, case, figure) = (words.next()?, words.next()?, words.next()?);
-        Some(Self { rig, case, figure, measured: words.next()?.parse().ok()?, goal: words.next()?.parse().ok()? })
+        let mut number = || words.next()?.parse().ok();
+        Some(Self { rig, case, figure, goal: number()?, measured: number()?, bound: number()? })
     }
+}
+
+/// A line of [`BASELINE`].
+#[derive(Debug, PartialEq)]
+struct Baseline<'a> {
+    scenario: &'a str,
+    figure: &'a str,
+    median: f64,
+    bound: f64,
+}
+
+impl<'a> Baseline<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut words = line.split_whitespace();
+        let (scenario, figure) = (words.next()?, words.next()?);
+        Some(Self { scenario, figure, median: words.next()?.parse().ok()?, bound: words.next()?.parse().ok()? })
+    }
+
+    /// Whether a run is within the bound. A run that lacks the figure is not.
+    fn admits(&self, report: &Report) -> bool {
+        let Some(value) = report.get(self.figure) else { return false };
+        if self.bound < self.median { value >= self.bound } else { value <= self.bound }
+    }
+}
+
+/// Whether `passed` of `runs` agrees with the claim that `percent` runs of a hundred pass. The runs are a sample, so their failures
+/// may exceed the expected number by three standard deviations.
+fn agrees(passed: usize, runs: usize, percent: f64) -> bool {
+    let expected = runs as f64 * (100.0 - percent) / 100.0;
+    (runs - passed) as f64 <= expected + 3.0 * expected.sqrt()
 }
 
 fn lines(file: &str) -> impl Iterator<Item = &str> {
@@ -34,7 +73,7 @@ fn lines(file: &str) -> impl Iterator<Item = &str> {
 /// The findings on one case.
 #[derive(Debug, Clone)]
 pub struct Verdict {
-    /// The figures of this case that are known to miss their goals, as measured.
+    /// The figures of this case that are known to miss their goals, each with its bound.
     listed: Vec<(&'static str, f64)>,
     is_saturated: bool,
     is_safe: bool,
@@ -51,7 +90,7 @@ impl Verdict {
 
     fn with_misses(file: &'static str, rig: &str, case: &str) -> Self {
         let listed = lines(file).filter_map(Miss::parse).filter(|miss| miss.rig == rig && miss.case == case);
-        let listed = listed.map(|miss| (miss.figure, miss.measured)).collect();
+        let listed = listed.map(|miss| (miss.figure, miss.bound)).collect();
         Self { listed, is_saturated: false, is_safe: true, broken: Vec::new(), excused: Vec::new() }
     }
 
@@ -75,27 +114,21 @@ impl Verdict {
     /// Judges a `figure` that should not exceed `goal`, if there is one.
     pub fn at_most(&mut self, figure: &str, value: f64, goal: Option<f64>) {
         if let Some(goal) = goal.filter(|goal| value > *goal) {
-            self.miss(figure, value, goal);
+            self.note(figure, value, goal, |bound| value <= bound);
         }
     }
 
     /// Judges a `figure` that should reach `goal`.
     pub fn at_least(&mut self, figure: &str, value: f64, goal: f64) {
         if value < goal {
-            self.miss(figure, value, goal);
+            self.note(figure, value, goal, |bound| value >= bound);
         }
     }
 
-    /// Judges the claim that `goal` runs of a hundred pass, if `passed` of `runs` did. The runs are a sample, so their failures
-    /// may exceed the expected number by three standard deviations.
+    /// Judges the claim that `goal` runs of a hundred pass, if `passed` of a sample of `runs` did.
     pub fn quantile(&mut self, figure: &str, passed: usize, runs: usize, goal: f64) {
-        let agrees = |percent: f64| {
-            let expected = runs as f64 * (100.0 - percent) / 100.0;
-            (runs - passed) as f64 <= expected + 3.0 * expected.sqrt()
-        };
-        if !agrees(goal) {
-            let is_known = self.measured(figure).is_some_and(agrees);
-            self.note(figure, 100.0 * passed as f64 / runs as f64, goal, is_known);
+        if !agrees(passed, runs, goal) {
+            self.note(figure, 100.0 * passed as f64 / runs as f64, goal, |bound| agrees(passed, runs, bound));
         }
     }
 
@@ -104,18 +137,26 @@ impl Verdict {
         self.quantile("percent-of-seeds", passed, runs, SEEDS_PERCENT);
     }
 
-    /// A run is clearly worse than a known miss if it is more than twice as far from the goal.
-    fn miss(&mut self, figure: &str, value: f64, goal: f64) {
-        let is_known = self.measured(figure).is_some_and(|known| (value - goal).abs() <= 2.0 * (known - goal).abs());
-        self.note(figure, value, goal, is_known);
+    /// Compares the `reports` of several seeds with the baseline of their `scenario`, which holds for its default parameters.
+    pub fn baseline(&mut self, scenario: &str, reports: &[Report]) {
+        self.baseline_in(BASELINE, scenario, reports);
     }
 
-    fn measured(&self, figure: &str) -> Option<f64> {
-        self.listed.iter().find(|(listed, _)| *listed == figure).map(|(_, measured)| *measured)
+    fn baseline_in(&mut self, file: &str, scenario: &str, reports: &[Report]) {
+        for line in lines(file).filter_map(Baseline::parse).filter(|line| line.scenario == scenario) {
+            let (passed, runs) = (reports.iter().filter(|report| line.admits(report)).count(), reports.len());
+            if !agrees(passed, runs, BASELINE_PERCENT) {
+                let Baseline { figure, median, bound, .. } = line;
+                let failed = runs - passed;
+                self.broken.push(format!("{figure} is beyond {bound} in {failed} of {runs} seeds, and was {median}"));
+            }
+        }
     }
 
-    fn note(&mut self, figure: &str, value: f64, goal: f64, is_known: bool) {
+    /// Records a missed goal. It is excused if it is a known miss, and `is_within` its bound.
+    fn note(&mut self, figure: &str, value: f64, goal: f64, is_within: impl Fn(f64) -> bool) {
         let words = format!("{figure} is {} instead of {goal}", (value * 100.0).round() / 100.0);
+        let is_known = self.listed.iter().any(|(listed, bound)| *listed == figure && is_within(*bound));
         if is_known || self.is_saturated { &mut self.excused } else { &mut self.broken }.push(words);
     }
 
@@ -152,8 +193,10 @@ impl fmt::Display for Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenarios;
 
-    const FILE: &str = "# comment\ne2e slow p99-ms 300 200 why\ne2e slow share 0.7 0.8\ne2e slow percent 80 95\n";
+    const FILE: &str =
+        "# comment\ne2e slow p99-ms 200 300 350 why\ne2e slow share 0.8 0.7 0.6\ne2e slow percent 95 82 80\n";
 
     fn holds(rig: &str, judge: impl FnOnce(&mut Verdict)) -> bool {
         let mut verdict = Verdict::with_misses(FILE, rig, "slow");
@@ -162,16 +205,48 @@ mod tests {
     }
 
     #[test]
-    fn every_line_of_the_known_misses_is_one() {
+    fn every_known_miss_has_a_bound_near_its_measured_figure() {
         for line in lines(KNOWN_MISSES) {
-            assert!(Miss::parse(line).is_some_and(|miss| miss.measured != miss.goal), "{line}");
+            let Miss { rig, case, figure, goal, measured, bound } = Miss::parse(line).expect(line);
+            assert!(["sim", "e2e", "topics"].contains(&rig), "nothing judges {line}");
+            assert!(rig != "sim" || scenarios::find(case).is_some(), "{line}");
+            assert_ne!(figure, "percent-of-seeds", "bound the figure that misses its goal: {line}");
+            let margin = (bound - measured) * (measured - goal).signum();
+            assert!(measured != goal && (0.0..=measured / 4.0).contains(&margin), "{line}");
         }
     }
 
     #[test]
-    fn a_known_miss_excuses_a_run_that_is_not_clearly_worse() {
+    fn every_line_of_the_baseline_names_a_scenario() {
+        for line in lines(BASELINE) {
+            assert!(Baseline::parse(line).is_some_and(|line| scenarios::find(line.scenario).is_some()), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_baseline_fails_if_most_seeds_are_beyond_a_bound() {
+        let holds = |bad: &[(&str, f64)], bad_seeds| {
+            let report = |seed| {
+                let mut report = Report::default();
+                for (figure, value) in if seed < bad_seeds { bad } else { &[("ms", 12.0), ("share", 0.8)] } {
+                    report.set(figure, *value);
+                }
+                report
+            };
+            let reports: Vec<Report> = (0..20).map(report).collect();
+            let mut verdict = Verdict::with_misses(FILE, "sim", "one");
+            verdict.baseline_in("one ms 10 12\none share 0.9 0.8\nother ms 1 2\n", "one", &reports);
+            verdict.holds()
+        };
+        for bad in [&[("ms", 13.0), ("share", 0.9)][..], &[("ms", 10.0), ("share", 0.7)], &[("ms", 10.0)]] {
+            assert_eq!([holds(bad, 10), holds(bad, 11)], [true, false], "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_known_miss_excuses_a_run_within_its_bound() {
         let p99 = |rig, ms| holds(rig, |verdict| verdict.at_most("p99-ms", ms, Some(200.0)));
-        assert_eq!([p99("e2e", 390.0), p99("e2e", 410.0), p99("sim", 210.0)], [true, false, false]);
+        assert_eq!([p99("e2e", 350.0), p99("e2e", 351.0), p99("sim", 210.0)], [true, false, false]);
         let share = |share| holds("e2e", |verdict| verdict.at_least("share", share, 0.8));
         assert_eq!([0.65, 0.55].map(share), [true, false]);
     }

@@ -59,7 +59,8 @@ struct Args {
     /// Where computing costs time or there are sites: report the figures also if they are beyond the scenario's bounds.
     #[arg(long)]
     no_bounds: bool,
-    /// With --seeds: safety must hold for every seed, but the goals of speed and cost only for 95 of 100.
+    /// With --seeds: safety must hold for every seed, but the goals of speed and cost only for 95 of 100. With default
+    /// parameters, the figures must also stay near those of tests/sim/baseline.txt.
     #[arg(long, requires = "seeds")]
     quantile: bool,
     /// Encode and decode every message.
@@ -149,6 +150,24 @@ fn use_huge_pages() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 const fn use_huge_pages() {}
 
+fn params(scenario: &Scenario, args: &Args, capacity: Option<u16>, seed: u64) -> Params {
+    Params {
+        nodes: args.nodes.unwrap_or(scenario.nodes),
+        seed,
+        wire: args.wire,
+        quick_probes: args.quick_probes,
+        table_rows: args.table_rows,
+        tracks: args.tracks,
+        cores: args.cores.map(usize::from),
+        capacity,
+        bounds: !args.no_bounds,
+        kill: args.kill,
+        strict: args.strict,
+        log: args.log,
+        timeline: args.timeline,
+    }
+}
+
 /// Runs the seeds on all cores, and passes on each result as it comes.
 fn run_seeds(
     scenario: &Scenario,
@@ -157,21 +176,7 @@ fn run_seeds(
     each: impl FnMut(Result<(Report, Option<String>), String>),
 ) {
     let run = |seed| {
-        let params = Params {
-            nodes: args.nodes.unwrap_or(scenario.nodes),
-            seed,
-            wire: args.wire,
-            quick_probes: args.quick_probes,
-            table_rows: args.table_rows,
-            tracks: args.tracks,
-            cores: args.cores.map(usize::from),
-            capacity,
-            bounds: !args.no_bounds,
-            kill: args.kill,
-            strict: args.strict,
-            log: args.log,
-            timeline: args.timeline,
-        };
+        let params = params(scenario, args, capacity, seed);
         let started = Instant::now();
         let (mut report, missed) = scenario.run_with_misses(&params)?;
         report.set("wall_s", started.elapsed().as_secs_f64());
@@ -198,18 +203,26 @@ fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
     let is_drawn = DRAWS.iter().any(|(name, _)| *name == scenario.name);
     let mut tally = (is_drawn && args.seeds.is_some()).then(Tally::default);
     let share = if scenario.name == "drawn-settled" { "settled_share" } else { "slowest_share" };
+    let has_baseline = args.quantile && params(scenario, args, capacity, 0) == Params::new(scenario.nodes, 0);
+    let mut reports = Vec::new();
     let began = Instant::now();
     run_seeds(scenario, args, capacity, |result| {
         if let Some(tally) = &mut tally {
             tally.add(result.as_ref().ok().and_then(|(report, _)| report.get(share)).unwrap_or(0.0));
         }
         match result {
-            Ok((_, Some(line))) => {
-                missed += 1;
-                eprintln!("missed {line}");
+            Ok((report, miss)) => {
+                if let Some(line) = miss {
+                    missed += 1;
+                    eprintln!("missed {line}");
+                }
+                if !args.quiet {
+                    show(&report, args.format);
+                }
+                if has_baseline {
+                    reports.push(report);
+                }
             }
-            Ok(_) if args.quiet => {}
-            Ok((report, None)) => show(&report, args.format),
             Err(line) => {
                 failed += 1;
                 eprintln!("VIOLATED {line}");
@@ -228,9 +241,10 @@ fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
         println!("{tally}: {verdict}");
         failed += usize::from(!verdict.holds() && !args.no_bounds);
     }
-    if missed > 0 {
+    if args.quantile {
         let mut verdict = Verdict::new("sim", scenario.name);
         verdict.seeds(done - missed, done);
+        verdict.baseline(scenario.name, &reports);
         println!("{missed} of {done} runs miss a goal: {verdict}");
         failed += usize::from(!verdict.holds());
     }

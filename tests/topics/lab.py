@@ -32,6 +32,12 @@ def figure(what, value, unit, most=None, least=None):
     print(f"{what}: {shown} {unit}" + (f" (target: {target}{'; MISSED' * is_missed})" if target else ""), flush=True)
 
 
+def known_miss(case, name):
+    """The bound that replaces the goal of a figure."""
+    with open(os.path.join(os.path.dirname(__file__), "../known-misses.txt")) as lines:
+        return next(float(words[5]) for words in map(str.split, lines) if words[:3] == ["topics", case, name])
+
+
 def count(what, found, wanted):
     print(f"{what}: {found} of {wanted}", flush=True)
     assert found == wanted, what

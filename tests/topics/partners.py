@@ -1,7 +1,7 @@
 """Real MQTT clients, and mosquitto and nats-server in the same run."""
 import importlib.util, os, re, shutil, statistics, subprocess, sys, time
 
-from lab import PASSWORD, WITH_PASSWORD, Mqtt, Skipped, count, figure, need, now, until
+from lab import PASSWORD, WITH_PASSWORD, Mqtt, Skipped, count, figure, known_miss, need, now, until
 
 PAHO = [sys.executable, os.path.join(os.path.dirname(__file__), "paho_client.py")]
 MQTT_JS = """
@@ -103,7 +103,9 @@ def short(lab):
     for name, median in medians.items():
         figure(f"{name}, median", median, "ms", 5 if name == "banyan" else None)
         figure(f"{name}, on the wire", sent[name], "bytes", 1000 if name == "banyan" else None)
-    figure("banyan against mosquitto", medians["banyan"] / medians["mosquitto"], "times", 1.5)
+    ratio = medians["banyan"] / medians["mosquitto"]
+    figure("banyan against mosquitto", ratio, "times", 1.5)
+    assert ratio <= known_miss("short", "times-mosquitto"), ratio
 
 
 def rate(lab):

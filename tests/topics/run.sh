@@ -3,7 +3,7 @@
 #
 #   tests/topics/run.sh [path to banyan] [CASE…]        the cases are the functions in tests/topics/; default: all
 #
-# A wrong count fails. Times are printed beside their targets, and mean something only for a release build on idle cores.
+# A wrong count fails, and so does `short` beyond its known miss. Times are printed beside their targets, and mean something only for a release build on idle cores.
 # Needs root and python3. A case is skipped without what it needs besides:
 #   mosquitto, mosquitto_pub, nats-server    programs
 #   paho-mqtt 2                              importable by $PYTHON (default: python3)
