@@ -36,7 +36,7 @@ mod whereabouts;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, table::PeerTable};
@@ -107,6 +107,8 @@ pub struct Mesh {
     life: u64,
     /// When this node started.
     started: Instant,
+    /// How far the wall clock was ahead of `life` and the time since `started`, when the driver last read it.
+    clock_lead: Duration,
     /// The epoch of this node's last publication.
     last_epoch: u64,
     slots: SlotPool,
@@ -175,6 +177,7 @@ impl Mesh {
             offload: BTreeMap::new(),
             life,
             started: now,
+            clock_lead: Duration::ZERO,
             last_epoch: 0,
             slots: SlotPool::new(capacity),
             sites: Sites::default(),

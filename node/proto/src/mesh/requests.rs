@@ -43,11 +43,22 @@ impl Mesh {
         }
     }
 
+    /// Tells the node the Unix time, for the epochs of its next publications. A clock that was set back is ignored.
+    #[doc(hidden)]
+    pub fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
+        self.clock_lead = unix_time.saturating_sub(self.clock_since_start(now));
+    }
+
+    /// The Unix time as it follows from the first incarnation, which is the time of the node's start in milliseconds. It lags
+    /// by as long as the start has taken and the machine has slept, but it never runs backwards.
+    fn clock_since_start(&self, now: Instant) -> Duration {
+        Duration::from_millis(self.life) + now.saturating_duration_since(self.started)
+    }
+
     /// The epoch of a new publication: the Unix time in microseconds, unless a known epoch is greater. So epochs ascend even
     /// where the origins know nothing of each other, as far as their clocks agree.
     fn next_epoch(&mut self, now: Instant, track: &TrackName) -> u64 {
-        // The first incarnation is the Unix time of the node's start, in milliseconds.
-        let clock = Duration::from_millis(self.life) + now.saturating_duration_since(self.started);
+        let clock = self.clock_since_start(now).saturating_add(self.clock_lead);
         let clock = u64::try_from(clock.as_micros()).unwrap_or(u64::MAX);
         let seen = self.table().iter_live().filter_map(|row| row.tracks.get(track)).map(|entry| entry.epoch);
         let seen = seen.filter(|epoch| *epoch > self.last_epoch);

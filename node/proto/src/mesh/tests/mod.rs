@@ -657,6 +657,22 @@ fn no_two_publications_of_a_node_have_the_same_epoch() {
     assert_eq!(epochs.len(), 5);
 }
 
+/// Subscribers follow the greater epoch, so a later publication with a lesser one would reach nobody.
+#[test]
+fn epochs_follow_the_wall_clock_however_long_a_start_has_taken_but_never_run_backwards() {
+    let mut world = World::new(1, |_| {});
+    let unix_time = Duration::from_secs(1_800_000_000);
+    let mut epoch_at = |name: &str, unix_time: Duration| {
+        world.run(Duration::from_secs(1));
+        let (now, name) = (world.now, TrackName::new(name).expect("valid"));
+        world.mesh(0).set_wall_clock(now, unix_time);
+        Duration::from_micros(world.mesh(0).publish(now, &name, Terms::default()).expect("publishes"))
+    };
+    let first = epoch_at("a", unix_time);
+    assert!((unix_time..unix_time + Duration::from_millis(1)).contains(&first), "{first:?}");
+    assert!(epoch_at("b", Duration::ZERO) > first);
+}
+
 #[test]
 fn a_track_that_is_published_elsewhere_or_one_too_many_is_refused() {
     let mut world = World::new(3, |_| {});

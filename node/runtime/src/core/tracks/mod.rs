@@ -14,7 +14,7 @@ mod trial;
 use std::{
     collections::BTreeMap,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
@@ -294,6 +294,7 @@ impl Core {
                 (resumption.epoch, resumption.track)
             }
             (None, _) => {
+                self.mesh.set_wall_clock(Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default());
                 let epoch = self.mesh.publish(now, &track, terms).map_err(|error| node_error(error, &track))?;
                 let new = if signed { Track::new_signing_origin } else { Track::new_origin };
                 (epoch, new(self.track_config, terms.mode))
