@@ -2,8 +2,8 @@
 
 use std::{borrow::Borrow, cmp::Ordering, fmt, str::FromStr};
 
-use icu_normalizer::DecomposingNormalizerBorrowed;
 use serde::{Deserialize, Serialize};
+use unicode_normalization::UnicodeNormalization;
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 4096;
@@ -209,11 +209,9 @@ pub fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }
-    let normalizer = DecomposingNormalizerBorrowed::new_nfd();
-    let folded: String =
-        normalizer.normalize(text).chars().flat_map(char::to_uppercase).flat_map(char::to_lowercase).collect();
+    let folded = text.nfd().flat_map(char::to_uppercase).flat_map(char::to_lowercase);
     // Case mapping can change the decomposition, so normalize again.
-    normalizer.normalize(&folded).into_owned()
+    folded.nfd().collect()
 }
 
 impl fmt::Display for PackagePath {
