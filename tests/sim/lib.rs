@@ -23,7 +23,6 @@ pub mod net;
 pub mod plot;
 mod processor;
 pub mod queue;
-#[path = "../scenarios/mod.rs"]
 pub mod scenarios;
 pub mod sites;
 pub mod sweep;

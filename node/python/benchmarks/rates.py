@@ -1,6 +1,6 @@
 """Messages of 100 bytes from one Python process to another, by a track, by a topic, and by both ways of nats-py.
 
-    target/python/bin/python tests/programs/rates.py [path to banyan] [MESSAGES]
+    target/python/bin/python node/python/benchmarks/rates.py [path to banyan] [MESSAGES]
 
 Everything runs on loopback. Banyan has a node for each process, and NATS one server, which must be in PATH. The time runs from the
 first send to the last receipt. `node/python/check` makes that Python.

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use banyan_node::{LibraryError, Targets, views::library::JobView};
 
-use crate::nodes::{Mortal, Shared, content, fetched_once, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, content, fetched_once, folders, package, same, select, until};
 
 fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))

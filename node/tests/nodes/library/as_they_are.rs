@@ -7,7 +7,7 @@ use std::{
 
 use banyan_node::LibraryError;
 
-use crate::nodes::{Mortal, Shared, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, folders, package, same, select, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn folder_arrives_as_it_is() {

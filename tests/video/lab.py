@@ -1,4 +1,4 @@
-"""Nodes, sources and browsers on the hosts that tests/watch/run.sh has made."""
+"""Nodes, sources and browsers on the hosts that tests/video/browsers.sh has made."""
 
 import base64, contextlib, json, os, shutil, signal, socket, subprocess, sys, tempfile, threading, time
 

@@ -6,6 +6,7 @@ mod feeds;
 mod firewall;
 mod identity;
 mod kit;
+mod library;
 mod many_tracks;
 mod mesh;
 mod rules;

@@ -8,7 +8,7 @@ use std::{
 
 use banyan_node::LibraryError;
 
-use crate::nodes::{Mortal, Shared, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, folders, package, same, select, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn package_is_fetched_installed_uninstalled_and_removed() {

@@ -1,6 +1,6 @@
 //! Hundreds of tracks a node, on real nodes and sockets.
 //!
-//! `BANYAN_NODES=50 BANYAN_TRACKS=100 cargo test --release -p banyan-tests --test nodes everybody -- --nocapture` is
+//! `BANYAN_NODES=50 BANYAN_TRACKS=100 cargo test --release -p banyan-node --test nodes everybody -- --nocapture` is
 //! the same in large.
 
 use std::{

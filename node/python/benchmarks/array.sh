@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # An array from one Python process to several, on hosts with limited links.
 #
-#   tests/programs/array.sh [path to banyan] [MEGABYTES] [MBIT] [RECEIVERS]        default: 1000 100 11
+#   node/python/benchmarks/array.sh [path to banyan] [MEGABYTES] [MBIT] [RECEIVERS]        default: 1000 100 11
 #
 # A benchmark: it prints the time beside that of one copy, and the peak memory of programs and of nodes beside the array's size.
 # It fails if an array differs.
 # Needs root, a release build, idle cores, and the Python that node/python/check makes.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
-source "$here/../netns/hosts.sh"
-python=${PYTHON:-$here/../../target/python/bin/python}
+source "$here/../../../tests/netns/hosts.sh"
+python=${PYTHON:-$here/../../../target/python/bin/python}
 needs "$python"
 isolate "$@"
 banyan=$(realpath "${1:-target/release/banyan}") megabytes=${2:-1000} mbit=${3:-100} receivers=${4:-11}

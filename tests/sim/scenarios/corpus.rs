@@ -1,7 +1,7 @@
 //! Replays the corpus of each fuzz target.
 
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "some targets have no corpus")]
-#[path = "../fuzz/src/lib.rs"]
+#[path = "../../fuzz/src/lib.rs"]
 mod targets;
 
 use std::{fs, panic, path::Path};

@@ -13,7 +13,7 @@ use banyan_node::{Accept, Targets};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::nodes::{Mortal, Shared, copy_tree, select, tree, until};
+use super::nodes::{Mortal, Shared, copy_tree, select, tree, until};
 
 const STEPS: usize = 80;
 /// Paths that the author and the guests both write to.

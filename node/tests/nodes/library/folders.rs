@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use banyan_node::{Node, views::library::RootView};
 
-use crate::nodes::{Shared, folders, package, same, select, until};
+use super::nodes::{Shared, folders, package, same, select, until};
 
 async fn start(data_dir: &Path, library: Option<&Path>) -> Result<Shared, banyan_node::BuildError> {
     let builder = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").data_dir(data_dir);

@@ -2,7 +2,7 @@
 # Video at both ends, with real partners: the page and sharing in Chromium and Firefox; RTSP with ffmpeg, GStreamer and MediaMTX; recording.
 # Prints the figures of docs/reference/video.md, and fails if one misses its target. The machine must be otherwise idle.
 #
-#   tests/watch/run.sh [path to banyan] [case …]       # the cases are in tests/watch/cases.py; SHOTS=DIR keeps screenshots
+#   tests/video/browsers.sh [path to banyan] [case …]       # the cases are in tests/video/cases.py; SHOTS=DIR keeps screenshots
 #
 # Needs root, ffmpeg, Chromium, Firefox, Xvfb, Openbox, xdotool, nftables and Python; exits 77 without. With chromium-headless-shell, two cores suffice.
 # Partners that are missing are named and left out.

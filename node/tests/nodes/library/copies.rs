@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use banyan_node::LibraryError;
 
-use crate::nodes::{Shared, copy_tree, fetched_once, folders, package, select, tree, until};
+use super::nodes::{Shared, copy_tree, fetched_once, folders, package, select, tree, until};
 
 /// Waits until the node has taken `folder` for the user's.
 async fn notices(node: &Shared, folder: &str) {

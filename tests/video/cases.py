@@ -1,4 +1,4 @@
-"""The cases of tests/watch/run.sh. Each prints its figures, and asserts its targets."""
+"""The cases of tests/video/browsers.sh. Each prints its figures, and asserts its targets."""
 
 import collections, glob, itertools, os, re, resource, select, shutil, statistics, subprocess, sys, threading, time, traceback, urllib.parse
 

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
-use crate::nodes::{Shared, folders, select};
+use super::nodes::{Shared, folders, select};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holes_long_names_empty_and_many_files_arrive() {

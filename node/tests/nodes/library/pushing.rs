@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use banyan_node::{Accept, LibraryError, Targets, views::library::JobView};
 use tempfile::TempDir;
 
-use crate::nodes::{Mortal, Shared, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, folders, package, same, select, until};
 
 /// A node that takes what is pushed.
 async fn taker(folder: &Path, bootstrap: &Shared) -> Shared {

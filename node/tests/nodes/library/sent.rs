@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use crate::nodes::{Mortal, Shared, folders, package, select, tree};
+use super::nodes::{Mortal, Shared, folders, package, select, tree};
 
 fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))
