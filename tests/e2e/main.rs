@@ -88,8 +88,7 @@ fn main() -> ExitCode {
 
 fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
     if matches!(what, What::Faults(_) | What::Sites(_)) && std::fs::File::open("/dev/net/tun").is_err() {
-        eprintln!("cannot make TAP devices here; skipped");
-        return Ok(ExitCode::from(network::SKIPPED));
+        return Ok(network::skip("the right to make TAP devices"));
     }
     if !matches!(what, What::Strangers(_) | What::Soak(_))
         && let Some(ended) = network::enter()?

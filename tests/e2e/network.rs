@@ -14,9 +14,15 @@ pub(crate) type Done<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 /// Set in a process that has namespaces of its own.
 const INSIDE: &str = "BANYAN_TEST_INSIDE";
 /// The exit code of a test that cannot run here.
-pub(crate) const SKIPPED: u8 = 77;
+const SKIPPED: u8 = 77;
 /// A folder in memory that only such a process sees, and that is gone with it.
 pub(crate) const FOLDER: &str = "/run/banyan-test";
+
+/// Reports that the run needs `what`, and returns the exit code that says so.
+pub(crate) fn skip(what: &str) -> ExitCode {
+    banyan_testkit::skip(what);
+    ExitCode::from(SKIPPED)
+}
 
 /// Runs this program again in new PID, mount and network namespaces, and returns its exit status. Everything created
 /// there disappears with it. Returns `None` inside that run.
@@ -32,8 +38,7 @@ pub(crate) fn enter() -> Done<Option<ExitCode>> {
     let apart = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
     let allowed = Command::new("unshare").args(apart).arg("true").stderr(Stdio::null()).status();
     if !allowed.is_ok_and(|status| status.success()) {
-        eprintln!("cannot make network namespaces here: run it as root, with util-linux and iproute2; skipped");
-        return Ok(Some(ExitCode::from(SKIPPED)));
+        return Ok(Some(skip("root, util-linux and iproute2, to make network namespaces")));
     }
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(apart);

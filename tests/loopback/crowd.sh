@@ -8,7 +8,8 @@
 # Exits 1 if 95 % of the answers of a kind take longer than 50 ms. Needs curl and jq.
 set -euo pipefail
 
-command -v curl >/dev/null && command -v jq >/dev/null || { echo "needs curl and jq; skipped"; exit 77; }
+source "$(dirname "$0")/../kit/skip.sh"
+needs curl jq
 ulimit -n "$(ulimit -Hn)"
 nodes=${1:-200} calls=${2:-50} programs=$(realpath "${3:-target/release}")
 limit_ms=50 track=demo/crowd

@@ -7,7 +7,8 @@
 # Exits 1 if it ever takes longer than 2 s. Needs curl and jq.
 set -euo pipefail
 
-command -v curl >/dev/null && command -v jq >/dev/null || { echo "needs curl and jq; skipped"; exit 77; }
+source "$(dirname "$0")/../kit/skip.sh"
+needs curl jq
 banyan=$(realpath "${1:-target/release/banyan}") times=${2:-20} limit_ms=2000
 work=$(mktemp -d)
 pids=()

@@ -2,30 +2,20 @@
 # Hosts on a LAN of their own, for the scripts that source this file. Needs root, util-linux and iproute2.
 # Host N is the network namespace hN with the address 10.78.0.N; its cable is plugged into portN of a bridge.
 
-source "$(dirname "${BASH_SOURCE[0]}")/wait_for.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../kit/skip.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../kit/wait_for.sh"
 
 say() { printf '%s  %s\n' "$(date +%T)" "$*"; }
 fail() { say "FAILED: $*" >&2; tail -n 5 "$work"/*.log >&2 || true; exit 1; }
 
-# needs PROGRAM…: exits with 77 if one is missing, or fails if REQUIRE_TEST_TOOLS is set, as in the gate.
-needs() {
-    local tool
-    for tool; do
-        command -v "$tool" >/dev/null && continue
-        [[ -z ${REQUIRE_TEST_TOOLS:-} ]] || { echo "FAILED: needs $tool" >&2; exit 1; }
-        echo "needs $tool; skipped"
-        exit 77
-    done
-}
-
 # isolate ARGUMENT…: runs the script again in namespaces of its own for the network, mounts and processes, with the
-# folder $work in memory. Whatever it starts or makes there ends with it. Exits with 77 where that is not allowed.
+# folder $work in memory. Whatever it starts or makes there ends with it. Skips it where that is not allowed.
 # Ctrl-C and SIGKILL end such a script; other signals do only if they are sent to its process group.
 isolate() {
     local apart=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     if [[ -z ${BANYAN_TEST_INSIDE:-} ]]; then
         needs ip tc
-        "${apart[@]}" true 2>/dev/null || { echo "cannot make network namespaces here; skipped"; exit 77; }
+        "${apart[@]}" true 2>/dev/null || skip "root, to make network namespaces"
         BANYAN_TEST_INSIDE=1 exec "${apart[@]}" bash "$0" "$@"
     fi
     unset BANYAN_TEST_INSIDE http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY

@@ -10,10 +10,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-((EUID == 0)) || { echo "needs root; skipped"; exit 77; }
-for tool in systemd-nspawn jq mosquitto_pub; do
-    command -v $tool >/dev/null || { echo "needs $tool; skipped"; exit 77; }
-done
+source tests/kit/skip.sh
+((EUID == 0)) || skip root
+needs systemd-nspawn jq mosquitto_pub
 package=$(realpath "${1:-$(echo target/download/banyan_*.deb)}")
 # The guides link to pictures, alert rules and units, so the package needs all of the manual.
 diff <(git ls-files docs | sort) <(dpkg-deb --fsys-tarfile "$package" | tar -t | sed -n 's|^.*/doc/banyan/\(docs/.*[^/]\)$|\1|p' | sort)
@@ -36,7 +35,7 @@ container=$!
 inside() { nsenter --all --target "$(pgrep -P "$container" -x systemd)" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
 for ((tries = 0; ; tries++)); do
     inside systemctl is-active basic.target >/dev/null 2>&1 && break
-    ((tries < 150)) && kill -0 "$container" 2>/dev/null || { cat "$work/log"; echo "systemd does not start in a container here; skipped"; exit 77; }
+    ((tries < 150)) && kill -0 "$container" 2>/dev/null || { cat "$work/log"; skip "a system on which systemd starts in a container"; }
     sleep 0.2
 done
 

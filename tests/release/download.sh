@@ -8,7 +8,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-((EUID == 0)) && command -v jq >/dev/null || { echo "needs root and jq; skipped"; exit 77; }
+source tests/kit/skip.sh
+((EUID == 0)) || skip root
+needs jq
 files=$(realpath "${1:-target/download}")
 work=$(mktemp -d)
 pids=()
@@ -47,7 +49,7 @@ for program in "$files"/banyan-linux-*; do
     mknod "$root/dev/urandom" c 1 9
     cp "$program" "$root/banyan"
     if [[ $kind != "$(uname -m)" ]]; then
-        emulator=$(command -v "qemu-$kind-static") || { echo "$kind: needs qemu-user-static; skipped"; code=77; continue; }
+        emulator=$(command -v "qemu-$kind-static") || { (skip "qemu-user-static, for $kind") || code=$?; continue; }
         cp "$emulator" "$root/qemu"
         qemu=(/qemu)
     fi

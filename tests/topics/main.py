@@ -19,7 +19,7 @@ for name in names or known:
         try:
             known[name](lab)
         except Skipped as missing:
-            print(f"skipped: needs {missing}")
+            print(f"SKIPPED: {name} needs {missing}")
             if os.environ.get("REQUIRE_TEST_TOOLS"):
                 failed.append(name)
         except Exception:

@@ -13,8 +13,9 @@ cd "$(dirname "$0")/../.."
 
 banyan=$(realpath "${1:-target/debug/banyan}")
 exe=$(realpath "${2:-target/windows/x86_64-pc-windows-gnu/debug/banyan.exe}")
+source tests/kit/skip.sh
 source tests/windows/wine.sh
-[[ -n $wine ]] || { echo "no Wine; skipped"; exit 77; }
+[[ -n $wine ]] || skip Wine
 export WINEPREFIX=${BANYAN_WINEPREFIX:-$work/wine}
 
 prepare_exe "$exe" "$work/bin"

@@ -6,8 +6,9 @@
 # Leaves out what Wine 8 lacks, each with its reason. Exits 77 where there is no Wine.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+source tests/kit/skip.sh
 source tests/windows/wine.sh
-[[ -n $wine ]] || { echo "no Wine; skipped"; exit 77; }
+[[ -n $wine ]] || skip Wine
 work=$(mktemp -d)
 export WINEPREFIX=$work/wine
 trap 'end_wine; rm -rf "$work"' EXIT

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{Applied, Config, Event, Gossip, Input, Message, Output, PeerId, op::SignedOp, table::Status};
+use banyan_testkit::fresh_seeds;
 use proptest::prelude::*;
 
 use crate::world::{World, body, config, encode, machine, peer, picture};
@@ -10,32 +11,33 @@ use crate::world::{World, body, config, encode, machine, peer, picture};
 #[test]
 fn restarts_neither_revive_a_dead_peer_nor_keep_its_tombstone() {
     const NODES: usize = 6;
-    let seed = fastrand::u64(..);
-    let mut rng = fastrand::Rng::with_seed(seed);
-    let mut world = World::linked(NODES);
-    world.run(Duration::from_secs(5));
-    world.events.clear();
-    world.crash(1);
-    for incarnation in 2..8 {
-        world.run(Duration::from_secs(rng.u64(200..440)));
-        let restarted = rng.usize(2..NODES);
-        world.crash(restarted);
-        world.nodes.insert(restarted, machine(restarted, incarnation, world.now));
-        for other in [0, 2, 3, 4, 5] {
-            world.link(restarted, other);
+    for seed in fresh_seeds(1) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut world = World::linked(NODES);
+        world.run(Duration::from_secs(5));
+        world.events.clear();
+        world.crash(1);
+        for incarnation in 2..8 {
+            world.run(Duration::from_secs(rng.u64(200..440)));
+            let restarted = rng.usize(2..NODES);
+            world.crash(restarted);
+            world.nodes.insert(restarted, machine(restarted, incarnation, world.now));
+            for other in [0, 2, 3, 4, 5] {
+                world.link(restarted, other);
+            }
         }
-    }
-    world.run(Duration::from_secs(3600));
-    let mut deaths_at_witness = 0;
-    for (at, event) in &world.events {
-        match *event {
-            Event::Joined { peer: joined, .. } => assert_ne!(joined, peer(1), "seed {seed}, at {at}"),
-            Event::Died { peer: dead, .. } if dead == peer(1) && *at == 0 => deaths_at_witness += 1,
-            _ => {}
+        world.run(Duration::from_secs(3600));
+        let mut deaths_at_witness = 0;
+        for (at, event) in &world.events {
+            match *event {
+                Event::Joined { peer: joined, .. } => assert_ne!(joined, peer(1), "seed {seed}, at {at}"),
+                Event::Died { peer: dead, .. } if dead == peer(1) && *at == 0 => deaths_at_witness += 1,
+                _ => {}
+            }
         }
+        assert_eq!(deaths_at_witness, 1, "seed {seed}");
+        assert!(world.nodes.values().all(|node| node.table().status(&peer(1)).is_none()), "seed {seed}");
     }
-    assert_eq!(deaths_at_witness, 1, "seed {seed}");
-    assert!(world.nodes.values().all(|node| node.table().status(&peer(1)).is_none()), "seed {seed}");
 }
 
 #[test]
@@ -316,23 +318,25 @@ proptest! {
 
 #[test]
 fn a_full_table_gets_a_missed_row_within_a_minute_although_no_neighbour_holds_it() {
-    let seed = fastrand::u64(..);
-    let mut world = World::random(200, &Config { table_rows_max: 20, ..config() }, seed);
-    world.run(Duration::from_secs(120));
-    let holds = |world: &World, at: usize, of: usize| world.nodes[&at].table().row(&peer(of)).map(|row| row.free);
-    let neighbours = world.links_of(0);
-    let is_rare =
-        |of: &usize| holds(&world, 0, *of).is_some() && neighbours.iter().all(|at| holds(&world, *at, *of).is_none());
-    let authors: Vec<usize> = (1..200).filter(is_rare).take(5).collect();
-    for author in &authors {
-        world.input(*author, Input::Update(body(7)));
+    for seed in fresh_seeds(1) {
+        let mut world = World::random(200, &Config { table_rows_max: 20, ..config() }, seed);
+        world.run(Duration::from_secs(120));
+        let holds = |world: &World, at: usize, of: usize| world.nodes[&at].table().row(&peer(of)).map(|row| row.free);
+        let neighbours = world.links_of(0);
+        let is_rare = |of: &usize| {
+            holds(&world, 0, *of).is_some() && neighbours.iter().all(|at| holds(&world, *at, *of).is_none())
+        };
+        let authors: Vec<usize> = (1..200).filter(is_rare).take(5).collect();
+        for author in &authors {
+            world.input(*author, Input::Update(body(7)));
+        }
+        // Every push to node 0 is lost for a second.
+        for _ in 0..2_000 {
+            world.under_way.retain(|(_, _, to, message)| *to != 0 || !matches!(message, Message::Ops(_)));
+            world.run(Duration::from_micros(500));
+        }
+        assert!(authors.iter().any(|of| holds(&world, 0, *of) == Some(1)), "seed {seed}: nothing was missed");
+        world.run(Duration::from_secs(59));
+        assert!(authors.iter().all(|of| holds(&world, 0, *of) != Some(1)), "seed {seed}");
     }
-    // Every push to node 0 is lost for a second.
-    for _ in 0..2_000 {
-        world.under_way.retain(|(_, _, to, message)| *to != 0 || !matches!(message, Message::Ops(_)));
-        world.run(Duration::from_micros(500));
-    }
-    assert!(authors.iter().any(|of| holds(&world, 0, *of) == Some(1)), "seed {seed}: nothing was missed");
-    world.run(Duration::from_secs(59));
-    assert!(authors.iter().all(|of| holds(&world, 0, *of) != Some(1)), "seed {seed}");
 }

@@ -46,7 +46,7 @@ fn victims() -> Vec<usize> {
 
 #[test]
 fn an_op_comes_in_a_few_times_only_and_reaches_everyone() {
-    for seed in 0..2 {
+    for seed in banyan_testkit::seeds(0..2) {
         let mut world = settled(seed);
         let (before, changes) = (world.copies, 20);
         for author in 0..changes {
@@ -200,7 +200,7 @@ fn sites_spare_their_trunks_most_copies_of_an_op() {
 
 #[test]
 fn every_site_is_reached_when_its_gateways_crash() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = campus(4, 8, true, seed);
         (0..8).for_each(|lowest| world.crash(lowest));
         for author in [8, 17, 31] {

@@ -163,36 +163,37 @@ mod tests {
 
     #[test]
     fn a_listener_that_comes_back_gets_exactly_what_it_has_not_had() {
-        let seed = fastrand::u64(..);
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut bookmark = Bookmark::new(0);
-        // Each message with its time, and whether the listener has had it. Writer 0 is cut off now and then.
-        let mut written: Vec<(MessageId, u64, bool)> = Vec::new();
-        let mut cut = 0..0;
-        for second in 0..600 {
-            let now_ms = second * 1000;
-            if second >= cut.end && rng.u8(..60) == 0 {
-                cut = second..second + rng.u64(..100);
-            }
-            written.push((id(rng.u8(..20), second), now_ms, false));
-            for (message, _, has) in &mut written {
-                let is_cut_off = cut.contains(&second) && key(&message.writer) == 0;
-                if !*has && !is_cut_off {
-                    bookmark.take(*message, now_ms);
-                    *has = true;
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut bookmark = Bookmark::new(0);
+            // Each message with its time, and whether the listener has had it. Writer 0 is cut off now and then.
+            let mut written: Vec<(MessageId, u64, bool)> = Vec::new();
+            let mut cut = 0..0;
+            for second in 0..600 {
+                let now_ms = second * 1000;
+                if second >= cut.end && rng.u8(..60) == 0 {
+                    cut = second..second + rng.u64(..100);
+                }
+                written.push((id(rng.u8(..20), second), now_ms, false));
+                for (message, _, has) in &mut written {
+                    let is_cut_off = cut.contains(&second) && key(&message.writer) == 0;
+                    if !*has && !is_cut_off {
+                        bookmark.take(*message, now_ms);
+                        *has = true;
+                    }
+                }
+                // A cut is noticed 5 s late.
+                bookmark.advance(now_ms, !cut.contains(&second) || second < cut.start + 5);
+                let back: Bookmark = bookmark.to_string().parse().expect("it is read back");
+                for (message, at_ms, has) in &written {
+                    assert_eq!(*at_ms >= back.since_ms && !back.has(*message), !has, "seed {seed}, second {second}");
                 }
             }
-            // A cut is noticed 5 s late.
-            bookmark.advance(now_ms, !cut.contains(&second) || second < cut.start + 5);
-            let back: Bookmark = bookmark.to_string().parse().expect("it is read back");
-            for (message, at_ms, has) in &written {
-                assert_eq!(*at_ms >= back.since_ms && !back.has(*message), !has, "seed {seed}, second {second}");
+            for second in 600..700 {
+                bookmark.advance(second * 1000, true);
             }
+            assert!(bookmark.heard.is_empty() && bookmark.since_ms > 600_000, "seed {seed}: {bookmark}");
         }
-        for second in 600..700 {
-            bookmark.advance(second * 1000, true);
-        }
-        assert!(bookmark.heard.is_empty() && bookmark.since_ms > 600_000, "seed {seed}: {bookmark}");
     }
 
     #[test]

@@ -167,32 +167,33 @@ mod tests {
 
     #[test]
     fn records_are_the_same_however_the_stream_is_cut() {
-        let seed = fastrand::u64(..);
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut written = Vec::new();
-        let mut stream = BytesMut::new();
-        for id in 0..200 {
-            if rng.u8(..5) == 0 {
-                let notice =
-                    Notice { kind: NoticeKind::Gap { from: id, to: u64::MAX }, position: Some("7:end".into()) };
-                notice.encode(&mut stream);
-                written.push(Record::Notice(notice));
-            } else {
-                let payload = Bytes::from(vec![rng.u8(..); rng.usize(..40)]);
-                stream.put_slice(&framing::head(id, payload.len()));
-                stream.put_slice(&payload);
-                written.push(Record::Object { id, payload });
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut written = Vec::new();
+            let mut stream = BytesMut::new();
+            for id in 0..200 {
+                if rng.u8(..5) == 0 {
+                    let notice =
+                        Notice { kind: NoticeKind::Gap { from: id, to: u64::MAX }, position: Some("7:end".into()) };
+                    notice.encode(&mut stream);
+                    written.push(Record::Notice(notice));
+                } else {
+                    let payload = Bytes::from(vec![rng.u8(..); rng.usize(..40)]);
+                    stream.put_slice(&framing::head(id, payload.len()));
+                    stream.put_slice(&payload);
+                    written.push(Record::Object { id, payload });
+                }
             }
-        }
-        let mut reader = RecordReader::default();
-        let mut read = Vec::new();
-        while !stream.is_empty() {
-            reader.push(stream.split_to(rng.usize(1..100).min(stream.len())).freeze());
-            while let Some(record) = reader.next_record().expect("they are valid") {
-                read.push(record);
+            let mut reader = RecordReader::default();
+            let mut read = Vec::new();
+            while !stream.is_empty() {
+                reader.push(stream.split_to(rng.usize(1..100).min(stream.len())).freeze());
+                while let Some(record) = reader.next_record().expect("they are valid") {
+                    read.push(record);
+                }
             }
+            assert_eq!(read, written, "seed {seed}");
         }
-        assert_eq!(read, written, "seed {seed}");
     }
 
     #[test]

@@ -65,26 +65,27 @@ mod tests {
 
     #[test]
     fn the_position_is_that_of_the_first_unwritten_object_through_gaps_and_publications() {
-        let seed = fastrand::u64(..);
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let (mut epoch, mut id, mut written) = (1, 0, 0);
-        let (mut unwritten, mut given) = (Unwritten::new(Position::new(epoch, id)), Vec::new());
-        for _ in 0..1000 {
-            let mut object = None;
-            match rng.u8(..10) {
-                0 => (epoch, id) = (epoch + 1, 0),
-                1 => id += rng.u64(1..9),
-                2 => written = rng.usize(written..=given.len()),
-                _ => {
-                    given.push(Position::new(epoch, id));
-                    object = Some(id);
-                    id += 1;
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut epoch, mut id, mut written) = (1, 0, 0);
+            let (mut unwritten, mut given) = (Unwritten::new(Position::new(epoch, id)), Vec::new());
+            for _ in 0..1000 {
+                let mut object = None;
+                match rng.u8(..10) {
+                    0 => (epoch, id) = (epoch + 1, 0),
+                    1 => id += rng.u64(1..9),
+                    2 => written = rng.usize(written..=given.len()),
+                    _ => {
+                        given.push(Position::new(epoch, id));
+                        object = Some(id);
+                        id += 1;
+                    }
                 }
+                unwritten.give(object, Position::new(epoch, id));
+                unwritten.confirm(written as u64);
+                let expected = given.get(written).copied().unwrap_or(Position::new(epoch, id));
+                assert_eq!(unwritten.position(), expected, "seed {seed}");
             }
-            unwritten.give(object, Position::new(epoch, id));
-            unwritten.confirm(written as u64);
-            let expected = given.get(written).copied().unwrap_or(Position::new(epoch, id));
-            assert_eq!(unwritten.position(), expected, "seed {seed}");
         }
     }
 }

@@ -157,17 +157,18 @@ mod tests {
     #[test]
     fn insertion_or_deletion_costs_only_the_pieces_that_it_touches() {
         for _ in 0..6 {
-            let seed = fastrand::u64(..);
-            let mut rng = fastrand::Rng::with_seed(seed);
-            let mut old = vec![0; 7 * PIECE + rng.usize(..PIECE)];
-            rng.fill(&mut old);
-            let (mut new, at, bytes) = (old.clone(), rng.usize(..3 * PIECE), rng.usize(1..PIECE));
-            if rng.bool() {
-                new.splice(at..at, vec![7; bytes]);
-            } else {
-                new.drain(at..at + bytes);
+            for seed in banyan_testkit::fresh_seeds(1) {
+                let mut rng = fastrand::Rng::with_seed(seed);
+                let mut old = vec![0; 7 * PIECE + rng.usize(..PIECE)];
+                rng.fill(&mut old);
+                let (mut new, at, bytes) = (old.clone(), rng.usize(..3 * PIECE), rng.usize(1..PIECE));
+                if rng.bool() {
+                    new.splice(at..at, vec![7; bytes]);
+                } else {
+                    new.drain(at..at + bytes);
+                }
+                assert!(unfound(old, new).0 <= 2, "seed {seed}");
             }
-            assert!(unfound(old, new).0 <= 2, "seed {seed}");
         }
     }
 

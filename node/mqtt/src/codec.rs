@@ -309,25 +309,29 @@ mod tests {
 
     #[test]
     fn the_short_way_reads_a_publish_as_the_library_does() {
-        let seed = fastrand::u64(..);
-        let (mut rng, mut accepted) = (fastrand::Rng::with_seed(seed), 0);
-        let pieces = [&b"a"[..], b"b", b"/", b"$", b"#", b"+", b"\0", b"\x01", b"\xff", "ä".as_bytes()];
-        for _ in 0..50_000 {
-            let mut text = |most| {
-                (0..rng.usize(..=most)).flat_map(|_| pieces[rng.usize(..pieces.len())]).copied().collect::<Vec<u8>>()
-            };
-            let (name, head, payload) = (text(3), text(2), text(4));
-            let body = [&[0, name.len() as u8][..], &name, &head, &[0][..rng.usize(..2)], &payload].concat();
-            let (first, version) =
-                (0x30 | rng.u8(..16), [Protocol::V310, Protocol::V311, Protocol::V500][rng.usize(..3)]);
-            let Some(short) = Incoming::plain(first, &body, version) else { continue };
-            let packet = [&[first, body.len() as u8][..], &body].concat();
-            let long = decoded(&packet, version)
-                .unwrap_or_else(|| panic!("seed {seed}: {packet:?} is invalid in {version:?}"));
-            assert_eq!(*long.properties.clone().unwrap_or_default(), PublishProperties::default(), "seed {seed}");
-            assert_eq!(format!("{short:?}"), format!("{:?}", Incoming { properties: None, ..long }), "seed {seed}");
-            accepted += 1;
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let (mut rng, mut accepted) = (fastrand::Rng::with_seed(seed), 0);
+            let pieces = [&b"a"[..], b"b", b"/", b"$", b"#", b"+", b"\0", b"\x01", b"\xff", "ä".as_bytes()];
+            for _ in 0..50_000 {
+                let mut text = |most| {
+                    (0..rng.usize(..=most))
+                        .flat_map(|_| pieces[rng.usize(..pieces.len())])
+                        .copied()
+                        .collect::<Vec<u8>>()
+                };
+                let (name, head, payload) = (text(3), text(2), text(4));
+                let body = [&[0, name.len() as u8][..], &name, &head, &[0][..rng.usize(..2)], &payload].concat();
+                let (first, version) =
+                    (0x30 | rng.u8(..16), [Protocol::V310, Protocol::V311, Protocol::V500][rng.usize(..3)]);
+                let Some(short) = Incoming::plain(first, &body, version) else { continue };
+                let packet = [&[first, body.len() as u8][..], &body].concat();
+                let long = decoded(&packet, version)
+                    .unwrap_or_else(|| panic!("seed {seed}: {packet:?} is invalid in {version:?}"));
+                assert_eq!(*long.properties.clone().unwrap_or_default(), PublishProperties::default(), "seed {seed}");
+                assert_eq!(format!("{short:?}"), format!("{:?}", Incoming { properties: None, ..long }), "seed {seed}");
+                accepted += 1;
+            }
+            assert!(accepted > 1000, "seed {seed}: only {accepted} packets took the short way");
         }
-        assert!(accepted > 1000, "seed {seed}: only {accepted} packets took the short way");
     }
 }

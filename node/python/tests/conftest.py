@@ -18,8 +18,14 @@ def mesh() -> Iterator[Mesh]:
         mesh.close()
 
 
-@pytest.fixture
-def rng() -> random.Random:
-    seed = int(os.environ.get("BANYAN_SEED") or random.randrange(2**32))
-    print(f"BANYAN_SEED={seed}")
-    return random.Random(seed)
+def seeds() -> range:
+    """The seed (`7`) or the range without its end (`0..100`) that BANYAN_SEEDS names, or else one fresh seed."""
+    first, _, end = (os.environ.get("BANYAN_SEEDS") or str(random.randrange(2**32))).partition("..")
+    named = range(int(first), int(end) if end else int(first) + 1)
+    assert named, "BANYAN_SEEDS names no seed"
+    return named
+
+
+@pytest.fixture(params=seeds(), ids=lambda seed: f"BANYAN_SEEDS={seed}")
+def rng(request: pytest.FixtureRequest) -> random.Random:
+    return random.Random(request.param)

@@ -29,10 +29,15 @@ def until(what: str, holds: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
+def skip(what: str) -> None:
+    """Skips the running test, which needs `what`. It fails instead if REQUIRE_TEST_TOOLS is set, as it is in CI."""
+    assert not os.environ.get("REQUIRE_TEST_TOOLS"), f"this test needs {what}"
+    pytest.skip(f"needs {what}")
+
+
 def needs(tool: str) -> None:
     if not shutil.which(tool):
-        assert not os.environ.get("REQUIRE_TEST_TOOLS"), f"needs {tool}"
-        pytest.skip(f"needs {tool}")
+        skip(tool)
 
 
 def free_port() -> int:

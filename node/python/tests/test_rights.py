@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import banyan
 import pytest
-from lab import FULL, PROGRAM, READ_ONLY, ROOT, Mesh, Process, until
+from lab import FULL, PROGRAM, READ_ONLY, ROOT, Mesh, Process, skip, until
 
 PATHS = json.loads((ROOT / "docs/openapi.json").read_text())["paths"]
 READING = """/metrics /livez /readyz /watch /watch/{track} /segments/{track}/{file} /live/{track}.mp4 /live/{track}.ts
@@ -181,8 +181,9 @@ def connect_as(node: Process, group: int) -> http.client.HTTPConnection:
         os.setegid(0)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
 def test_the_group_of_the_socket_may_use_and_not_administer(mesh: Mesh) -> None:
+    if os.geteuid() != 0:
+        skip("root, to be another user")
     a, b = mesh.add("a", "--socket-group", "4711"), mesh.add("b")
     assert admitted({route: status(connect_as(a, 4711), route, {}) for route in ROUTES}) == USE
     assert status(a.connect(), "GET /v1/keys", {}) == 200

@@ -7,9 +7,10 @@ use banyan_node::{
     topics::{Item, ListenOptions, PutOptions},
     views::why::Why,
 };
+use banyan_testkit::asynchronous::{eventually, within};
 use bytes::Bytes;
 
-use crate::kit::{address, attached, builder, eventually, publish, receive_all, subscribe, within};
+use crate::kit::{address, attached, builder, publish, receive_all, subscribe};
 
 /// A node that accepts no connections: it advertises a port on which nothing answers.
 struct Hidden {

@@ -3,9 +3,10 @@
 use banyan_node::{
     End, From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, relay::TrackConfig,
 };
+use banyan_testkit::asynchronous::{eventually, within};
 use bytes::Bytes;
 
-use crate::kit::{attached, eventually, mesh, receive_all, track, within};
+use crate::kit::{attached, mesh, receive_all, track};
 
 async fn acquainted(nodes: &[Node]) {
     for node in nodes {

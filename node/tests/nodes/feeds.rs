@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use banyan_node::{Followed, Follower, Keep, Mode, NodeError, ResumablePublisher, RetryingPublisher, Start};
+use banyan_testkit::asynchronous::within;
 use bytes::Bytes;
 
-use crate::kit::{address, builder, mesh, track, within};
+use crate::kit::{address, builder, mesh, track};
 
 fn payload(id: u64) -> Bytes {
     Bytes::from(vec![id as u8; 100_000])

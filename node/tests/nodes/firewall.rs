@@ -12,8 +12,9 @@ use std::{
 };
 
 use banyan_node::{Node, views::Event};
+use banyan_testkit::{asynchronous::within, reserve_socket};
 
-use crate::kit::{attached, builder, publish, receive_all, subscribe, within};
+use crate::kit::{attached, builder, publish, receive_all, subscribe};
 
 /// A TCP proxy that can drop the bytes of its oldest connections without closing them.
 struct Firewall {
@@ -69,7 +70,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, is_forgotten: impl Fn() -> bool)
 /// A node that advertises the address of a firewall, and its own address. Peers that join at the latter have their link
 /// beside the firewall, and their data connections through it.
 async fn behind_firewall() -> (Node, String, Firewall) {
-    let own = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a port is free");
+    let own = reserve_socket();
     let firewall = Firewall::before(own);
     let node = Node::builder().mdns(false).listen(own.to_string()).advertise(firewall.address.to_string());
     (node.max_links(0).start().await.expect("starts"), own.to_string(), firewall)

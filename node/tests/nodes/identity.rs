@@ -3,9 +3,10 @@
 use std::{fs, path::Path};
 
 use banyan_node::{Builder, Node, views::checkup::Level};
+use banyan_testkit::asynchronous::eventually;
 use tokio::runtime::Runtime;
 
-use crate::kit::{address, builder, eventually};
+use crate::kit::{address, builder};
 
 /// Starts a node, and waits until `neighbour` has answered it.
 async fn join(neighbour: &Node, data_dir: &Path) -> Node {

@@ -1,16 +1,18 @@
 //! Real nodes on loopback within the test process.
 
-use std::{future::Future, time::Duration};
-
 use banyan_node::{
     Builder, From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, TrackName,
+};
+use banyan_testkit::{
+    asynchronous::{eventually, within},
+    listen_address,
 };
 
 /// A node that finds others by bootstrap alone.
 pub(crate) fn builder() -> Builder {
     // `RUST_LOG=banyan_node=debug` shows what the nodes do.
     let _ = tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env()).try_init();
-    Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0")
+    Node::builder().mdns(false).listen(listen_address())
 }
 
 /// Its first address, once it listens.
@@ -27,21 +29,6 @@ pub(crate) async fn mesh(count: usize, configure: impl Fn(usize, Builder) -> Bui
         nodes.push(configure(index, builder().bootstrap(bootstrap.clone())).start().await.expect("starts"));
     }
     nodes
-}
-
-/// Polls until there is an answer; fails after half a minute.
-pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    for _ in 0..3000 {
-        if let Some(found) = look().await {
-            return found;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("in vain: {what}");
-}
-
-pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap_or_else(|_| panic!("in vain: {what}"))
 }
 
 pub(crate) fn track(name: &str) -> TrackName {

@@ -11,10 +11,11 @@ use std::{
 use banyan_node::{
     From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, TrackName, views::Track,
 };
+use banyan_testkit::asynchronous::eventually;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::kit::{eventually, mesh, track};
+use crate::kit::{mesh, track};
 
 /// Objects published on each track, one a second.
 const OBJECTS: u64 = 4;

@@ -1,8 +1,12 @@
 //! Real nodes, real sockets: joining, streaming, repair.
 
+use banyan_testkit::{
+    asynchronous::{eventually, within},
+    reserve_port,
+};
 use bytes::Bytes;
 
-use crate::kit::{attached, builder, eventually, mesh, publish, receive_all, subscribe, track, within};
+use crate::kit::{attached, builder, mesh, publish, receive_all, subscribe, track};
 
 fn payload(index: usize, length: usize) -> Bytes {
     (0..length).map(|at| (index * 31 + at) as u8).collect::<Vec<_>>().into()
@@ -103,9 +107,7 @@ async fn the_mesh_outlives_its_bootstrap_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_comes_late_is_found() {
-    // Below the ports that the system hands out: other tests must not get it while nobody listens there.
-    let mut ports = (0..10_000).map(|step| 20_000 + (std::process::id() + step) as u16 % 10_000);
-    let port = ports.find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port");
+    let port = reserve_port();
     let early = builder().bootstrap(format!("localhost:{port}")).start().await.expect("starts");
     tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
     let late = banyan_node::Node::builder().mdns(false).listen(format!("/ip4/127.0.0.1/tcp/{port}"));

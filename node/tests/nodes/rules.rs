@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_node::{End, Item, Node, NodeError, PublishOptions, Right, Rules, Subscriber, views::why::Why};
+use banyan_testkit::asynchronous::{eventually, within};
 
-use crate::kit::{address, attached, builder, eventually, mesh, publish, receive_all, subscribe, track, within};
+use crate::kit::{address, attached, builder, mesh, publish, receive_all, subscribe, track};
 
 fn rules(lines: &[&str]) -> Rules {
     Rules::new(lines.iter().map(|line| line.parse().expect("it is a rule")).collect()).expect("they are few")

@@ -2,7 +2,6 @@
 
 use std::{
     collections::VecDeque,
-    future::Future,
     pin::pin,
     sync::{
         Arc,
@@ -18,9 +17,10 @@ use banyan_node::{
         CloseBehavior, OpenError, Reliability, StreamConfig, StreamId, TrySendError, WINDOW_BYTES, stream_id_from_key,
     },
 };
+use banyan_testkit::asynchronous::{eventually, within};
 use bytes::Bytes;
 
-use crate::kit::{eventually, mesh, within};
+use crate::kit::mesh;
 
 /// Two nodes that know each other; the first opens sessions if `smaller`, is asked to otherwise.
 async fn two(smaller: bool) -> Vec<Node> {

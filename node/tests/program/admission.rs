@@ -5,24 +5,18 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Output, Stdio},
-    time::Duration,
 };
 
+use banyan_testkit::{LIMIT, asynchronous::eventually, listen_address};
 use serde_json::Value;
 use tokio::{
     process::{Child, Command},
-    time::{sleep, timeout},
+    time::timeout,
 };
 
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(90);
-
 fn banyan(line: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
-    command.args(line).stdin(Stdio::null()).kill_on_drop(true);
-    for variable in ["BANYAN_MESH", "BANYAN_SOCKET", "BANYAN_KEY", "BANYAN_KEY_FILE", "BANYAN_JOIN"] {
-        command.env_remove(variable);
-    }
+    let mut command = Command::from(banyan_testkit::banyan(line));
+    command.kill_on_drop(true);
     command
 }
 
@@ -40,7 +34,7 @@ impl Running {
     fn start(folder: &Path, line: &[&str], env: &[(&str, &str)]) -> Self {
         fs::create_dir_all(folder).expect("makes it");
         let (socket, data) = (folder.join("socket"), folder.join("data"));
-        let mut command = banyan(&["run", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--log", "error"]);
+        let mut command = banyan(&["run", "--no-mdns", "--listen", &listen_address(), "--log", "error"]);
         command.args(line).arg("--data-dir").arg(data).arg("--socket").arg(socket);
         command.envs(env.iter().copied()).stdout(Stdio::null());
         Self { process: command.spawn().expect("it starts"), folder: folder.to_owned() }
@@ -54,17 +48,12 @@ impl Running {
 
     /// Repeats a command until its data is `wanted`, and returns that data.
     async fn until(&self, line: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
-        let shown = async {
-            loop {
-                let output = self.asked(&[line, &["--format", "json"]].concat()).await;
-                let data = serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()["data"].take();
-                if output.status.success() && wanted(&data) {
-                    return data;
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(LIMIT, shown).await.expect("in time")
+        eventually(&line.join(" "), async || {
+            let output = self.asked(&[line, &["--format", "json"]].concat()).await;
+            let data = serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default()["data"].take();
+            (output.status.success() && wanted(&data)).then_some(data)
+        })
+        .await
     }
 
     async fn address(&self) -> String {

@@ -1,19 +1,15 @@
 //! The local HTTP API over a real socket, as any HTTP client sees it.
 
-use std::time::Duration;
-
+use banyan_testkit::{LIMIT, asynchronous::until};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
-    time::{Instant, sleep, timeout},
+    time::timeout,
 };
 
 use crate::kit::served::Served;
-
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(20);
 
 impl Served {
     async fn connect(&self) -> UnixStream {
@@ -129,11 +125,7 @@ async fn track_of_a_client_that_is_gone_has_no_end() {
     let head = "PUT /v1/tracks/a/publish?framing=lines HTTP/1.1\r\nhost: b\r\ntransfer-encoding: chunked\r\n\r\n";
     publisher.write_all(head.as_bytes()).await.expect("it is taken");
     publisher.write_all(b"4\r\none\n\r\n").await.expect("it is taken");
-    let deadline = Instant::now() + LIMIT;
-    while served.view("GET /v1/tracks/a/tree", "").await.0 != 200 {
-        assert!(Instant::now() < deadline, "the track is never published");
-        sleep(Duration::from_millis(20)).await;
-    }
+    until("the track is published", async || served.view("GET /v1/tracks/a/tree", "").await.0 == 200).await;
     let (status, _, error) = served.view("PUT /v1/tracks/a/publish", "x").await;
     assert_eq!((status, error["code"].as_str()), (409, Some("already_published")));
     drop(publisher);
@@ -211,11 +203,7 @@ async fn connections_beyond_1280_are_told_so() {
     let (status, _, error) = served.view("GET /v1/status", "").await;
     assert_eq!((status, error["code"].as_str()), (503, Some("too_many_connections")));
     drop(open);
-    let deadline = Instant::now() + LIMIT;
-    while served.view("GET /v1/status", "").await.0 != 200 {
-        assert!(Instant::now() < deadline, "closed connections never make room");
-        sleep(Duration::from_millis(20)).await;
-    }
+    until("closed connections make room", async || served.view("GET /v1/status", "").await.0 == 200).await;
     served.stop().await;
 }
 

@@ -1,10 +1,8 @@
 //! `banyan bench` as users run it: what it prints, and that its numbers agree.
 
-use std::{
-    process::{Output, Stdio},
-    time::Duration,
-};
+use std::process::{Output, Stdio};
 
+use banyan_testkit::{LIMIT, asynchronous::until, banyan, signal};
 use serde_json::Value;
 use tokio::{
     process::{Child, Command},
@@ -13,15 +11,9 @@ use tokio::{
 
 use crate::kit::served::Served;
 
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(100);
-
 fn start(line: &str) -> Child {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
-    command.arg("bench").args(line.split_whitespace()).args(["--format", "json"]);
-    for variable in ["BANYAN_SOCKET", "BANYAN_MESH"] {
-        command.env_remove(variable);
-    }
+    let mut command = Command::from(banyan(&["bench"]));
+    command.args(line.split_whitespace()).args(["--format", "json"]);
     let pipes = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     pipes.kill_on_drop(true).spawn().expect("the program starts")
 }
@@ -50,18 +42,12 @@ fn assert_latency(data: &Value) {
 }
 
 /// Waits until the node has a part in track `b`.
-async fn until(served: &Served, what: &str) {
-    let look = async {
-        loop {
-            let tracks = served.node.tracks().await.expect("the node runs").tracks;
-            let follows = tracks.iter().any(|track| track.track == "b" && track.here.is_some());
-            if follows {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(LIMIT, look).await.unwrap_or_else(|_| panic!("in vain: {what}"));
+async fn until_it_has_a_part(served: &Served, what: &str) {
+    until(what, async || {
+        let tracks = served.node.tracks().await.expect("the node runs").tracks;
+        tracks.iter().any(|track| track.track == "b" && track.here.is_some())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -88,7 +74,7 @@ async fn fanout_without_a_rate_is_held_up_by_the_track_and_loses_nothing() {
 async fn subscribe_counts_what_publish_sends_through_a_live_node() {
     let served = Served::start().await;
     let subscribe = start(&format!("subscribe b --seconds 60 --socket {}", served.path.display()));
-    until(&served, "a subscription").await;
+    until_it_has_a_part(&served, "a subscription").await;
     let publish = start(&format!("publish b --size 100 --rate 100 --seconds 1 --socket {}", served.path.display()));
     let (published, received) = tokio::join!(results(publish), results(subscribe));
     assert_eq!((&published["bench"], &received["bench"]), (&"publish".into(), &"subscribe".into()));
@@ -104,12 +90,12 @@ async fn subscribe_counts_what_publish_sends_through_a_live_node() {
 async fn signal_ends_a_bench_early_with_its_results() {
     let served = Served::start().await;
     let publish = start(&format!("publish b --size 1KiB --rate 50 --seconds 3600 --socket {}", served.path.display()));
-    until(&served, "a publication").await;
+    until_it_has_a_part(&served, "a publication").await;
     let subscribe = start(&format!("subscribe b --seconds 0.3 --socket {}", served.path.display()));
     let received = results(subscribe).await;
     assert!(number(&received, "seconds") >= 0.3 && number(&received, "received") > 0.0, "{received}");
     let id = publish.id().expect("it runs").to_string();
-    assert!(Command::new("kill").args(["-INT", &id]).status().await.expect("it runs").success());
+    signal(id.parse().expect("a number"), "INT");
     let published = results(publish).await;
     assert_eq!(published["interrupted"], true);
     assert!(number(&published, "sent") > 0.0 && number(&published, "seconds") < 3600.0, "{published}");
@@ -123,7 +109,7 @@ async fn other_tracks_and_silence_have_their_exit_codes() {
         end(start(&format!("subscribe silent --timeout 0.2 --socket {}", served.path.display()))).await;
     assert_eq!(code, Some(6), "{}", String::from_utf8_lossy(&output.stderr));
     let subscribe = start(&format!("subscribe b --socket {}", served.path.display()));
-    until(&served, "a subscription").await;
+    until_it_has_a_part(&served, "a subscription").await;
     let mut publisher = served.node.publish("b".parse().expect("valid"), Default::default()).await.expect("publishes");
     publisher.send("something else".into()).await.expect("it is sent");
     let (code, output) = end(subscribe).await;

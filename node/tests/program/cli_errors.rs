@@ -4,17 +4,14 @@ use std::{
     fs,
     io::{Read, Write},
     os::unix::net::UnixListener,
-    process::{Command, Output, Stdio},
+    process::Output,
 };
 
+use crate::kit::bounded;
+
 fn banyan(line: &str) -> Output {
-    // A node that starts against expectation must not hold up the test: 124 is the exit code then.
-    let mut command = Command::new("timeout");
-    command.args(["20", env!("CARGO_BIN_EXE_banyan")]).args(line.split_whitespace()).stdin(Stdio::null());
-    for variable in ["BANYAN_SOCKET", "BANYAN_MESH", "BANYAN_LOG", "XDG_RUNTIME_DIR"] {
-        command.env_remove(variable);
-    }
-    command.output().expect("the program starts")
+    let words: Vec<&str> = line.split_whitespace().collect();
+    bounded(&banyan_testkit::banyan(&words)).env_remove("XDG_RUNTIME_DIR").output().expect("the program starts")
 }
 
 /// Checks exit code and shape of an error; returns its two lines.

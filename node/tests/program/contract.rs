@@ -8,6 +8,7 @@ use std::{
 };
 
 use banyan_node::{api::openapi, cli::manual_table, views::schemas};
+use banyan_testkit::{Process, banyan, next, until};
 use serde_json::Value;
 
 fn docs() -> PathBuf {
@@ -68,8 +69,6 @@ enum Case {
 }
 
 use Case::{Not, Shows};
-
-use crate::kit::process::{Process, banyan, next, until};
 
 const TREE: &str = "banyan.tree_node/v1";
 const OFFLOAD: &str = "banyan.offload_peer/v1";

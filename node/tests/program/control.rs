@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use crate::kit::process::{Process, banyan, next, until};
+use banyan_testkit::{Process, banyan, next, until};
 
 fn pair(folder: &std::path::Path) -> (Process, Process) {
     let a = Process::start(folder, "a", &["--tag", "site=berlin"]);

@@ -5,12 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use banyan_testkit::{Process, banyan, fresh_seeds, until};
 use serde_json::Value;
 
-use crate::{
-    kit::process::{Process, banyan, until},
-    topics::mesh,
-};
+use crate::topics::mesh;
 
 /// The files that the node of [`used_data_dir`] can do without, each with a length above its bound.
 const FILES: [(&str, u64); 10] = [
@@ -103,61 +101,62 @@ fn every_damaged_file_is_set_aside_and_told_until_it_is_removed() {
     let node = Process::start(folder.path(), "a", &[]);
     assert_eq!(told(&node), [""; 0]);
     stop(node);
-    let seed = fastrand::u64(..);
-    let mut rng = fastrand::Rng::with_seed(seed);
-    for damage in [Damage::Truncated, Damage::Garbage, Damage::Empty, Damage::Oversized] {
-        let mut copies = Vec::new();
-        for ((name, oversize), whole) in FILES.into_iter().zip(&wholes) {
-            // A shorter number is a number too, and a log may end anywhere.
-            if matches!(
-                (name, damage),
-                ("incarnation" | "publications", Damage::Truncated) | ("publications", Damage::Empty)
-            ) {
-                fs::write(data.join(name), whole).expect("it is written");
-                continue;
-            }
-            let mut bytes = whole.clone();
-            match damage {
-                // A file of lines that is cut between two of them looks whole.
-                Damage::Truncated => bytes = whole[..rng.usize(..whole.len())].trim_ascii_end().to_vec(),
-                Damage::Garbage => {
-                    rng.fill(&mut bytes);
-                    // No format begins with this byte.
-                    bytes[0] = 0xff;
-                    bytes.push(b'\n');
+    for seed in fresh_seeds(1) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        for damage in [Damage::Truncated, Damage::Garbage, Damage::Empty, Damage::Oversized] {
+            let mut copies = Vec::new();
+            for ((name, oversize), whole) in FILES.into_iter().zip(&wholes) {
+                // A shorter number is a number too, and a log may end anywhere.
+                if matches!(
+                    (name, damage),
+                    ("incarnation" | "publications", Damage::Truncated) | ("publications", Damage::Empty)
+                ) {
+                    fs::write(data.join(name), whole).expect("it is written");
+                    continue;
                 }
-                Damage::Empty => bytes.clear(),
-                Damage::Oversized => {}
+                let mut bytes = whole.clone();
+                match damage {
+                    // A file of lines that is cut between two of them looks whole.
+                    Damage::Truncated => bytes = whole[..rng.usize(..whole.len())].trim_ascii_end().to_vec(),
+                    Damage::Garbage => {
+                        rng.fill(&mut bytes);
+                        // No format begins with this byte.
+                        bytes[0] = 0xff;
+                        bytes.push(b'\n');
+                    }
+                    Damage::Empty => bytes.clear(),
+                    Damage::Oversized => {}
+                }
+                fs::write(data.join(name), &bytes).expect("it is written");
+                if damage == Damage::Oversized {
+                    let file = fs::File::options().write(true).open(data.join(name)).expect("it opens");
+                    file.set_len(oversize).expect("it grows");
+                }
+                copies.push((data.join(format!("{name}.damaged")), bytes, oversize));
             }
-            fs::write(data.join(name), &bytes).expect("it is written");
-            if damage == Damage::Oversized {
-                let file = fs::File::options().write(true).open(data.join(name)).expect("it opens");
-                file.set_len(oversize).expect("it grows");
+            let node = Process::start(folder.path(), "a", &[]);
+            let seen = told(&node);
+            assert_eq!(seen.len(), copies.len(), "seed {seed}, {damage:?}: {seen:?}");
+            for (copy, bytes, oversize) in copies {
+                let case = format!("seed {seed}, {damage:?}, {}", copy.display());
+                assert!(seen.iter().any(|seen| seen.contains(text(&copy))), "{case}: {seen:?}");
+                if damage == Damage::Oversized {
+                    assert_eq!(fs::metadata(&copy).expect("it is kept").len(), oversize, "{case}");
+                } else {
+                    assert_eq!(fs::read(&copy).expect("it is kept"), bytes, "{case}");
+                }
+                fs::remove_file(copy).expect("it is there");
             }
-            copies.push((data.join(format!("{name}.damaged")), bytes, oversize));
+            assert_eq!(told(&node), [""; 0]);
+            stop(node);
         }
-        let node = Process::start(folder.path(), "a", &[]);
-        let seen = told(&node);
-        assert_eq!(seen.len(), copies.len(), "seed {seed}, {damage:?}: {seen:?}");
-        for (copy, bytes, oversize) in copies {
-            let case = format!("seed {seed}, {damage:?}, {}", copy.display());
-            assert!(seen.iter().any(|seen| seen.contains(text(&copy))), "{case}: {seen:?}");
-            if damage == Damage::Oversized {
-                assert_eq!(fs::metadata(&copy).expect("it is kept").len(), oversize, "{case}");
-            } else {
-                assert_eq!(fs::read(&copy).expect("it is kept"), bytes, "{case}");
-            }
-            fs::remove_file(copy).expect("it is there");
-        }
-        assert_eq!(told(&node), [""; 0]);
-        stop(node);
-    }
 
-    fs::write(data.join("identity"), "banyan").expect("it is written");
-    let socket = folder.path().join("a.sock");
-    let run = banyan(&["run", "--no-mdns", "--data-dir", text(&data), "--socket", text(&socket)]).output();
-    assert!(!run.expect("it runs").status.success());
-    assert_eq!(fs::read(data.join("identity")).expect("it stays"), b"banyan");
+        fs::write(data.join("identity"), "banyan").expect("it is written");
+        let socket = folder.path().join("a.sock");
+        let run = banyan(&["run", "--no-mdns", "--data-dir", text(&data), "--socket", text(&socket)]).output();
+        assert!(!run.expect("it runs").status.success());
+        assert_eq!(fs::read(data.join("identity")).expect("it stays"), b"banyan");
+    }
 }
 
 #[test]

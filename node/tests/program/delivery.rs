@@ -5,8 +5,7 @@ use std::{
     io::{Read, Write},
     os::unix::net::UnixStream,
     path::Path,
-    process::{Child, Output, Stdio},
-    time::Duration,
+    process::{Output, Stdio},
 };
 
 use banyan_node::{
@@ -15,11 +14,10 @@ use banyan_node::{
     mesh::TRACKS_MAX,
     views::{Event, delivery::ReceiverState},
 };
+use banyan_testkit::{LIMIT, Process, Running, asynchronous, banyan, listen_address, until};
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::{sleep, timeout};
-
-use crate::kit::process::{LIMIT, Process, banyan, until};
+use tokio::time::timeout;
 
 fn name(text: &str) -> TrackName {
     TrackName::new(text).expect("valid")
@@ -30,7 +28,7 @@ fn options(mode: Mode) -> PublishOptions {
 }
 
 fn builder(label: &str) -> Builder {
-    Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").label(label.parse().expect("valid"))
+    Node::builder().mdns(false).listen(listen_address()).label(label.parse().expect("valid"))
 }
 
 /// Nodes `n0`, `n1`, … that know each other and feed two others at most.
@@ -48,7 +46,7 @@ async fn mesh(count: usize) -> Vec<Node> {
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    timeout(2 * LIMIT, future).await.expect("it happens in time")
+    timeout(LIMIT, future).await.expect("it happens in time")
 }
 
 async fn subscribe(node: &Node, track: &str, from: Start) -> Subscriber {
@@ -136,14 +134,14 @@ async fn a_node_that_cannot_hand_over_names_the_receiver() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let frozen = Process::start(folder.path(), "frozen", &[]);
     let origin = builder("origin").bootstrap(frozen.address()).start().await.expect("it starts");
-    let mut subscriber = Running::start(&frozen, &["subscribe", "file"], Stdio::piped());
+    let mut subscriber = Piped::start(&frozen, &["subscribe", "file"], Stdio::piped());
     let mut publisher = soon(origin.publish_to(name("file"), options(Mode::Reliable), 1)).await.expect("it is free");
     publisher.send(Bytes::from_static(b"a")).await.expect("it is taken");
-    subscriber.0.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("it is fed");
-    // Until the origin's table has the receiver's place.
-    while origin.tree(&name("file")).await.expect("it runs").nodes.iter().filter(|node| node.attached).count() < 2 {
-        sleep(Duration::from_millis(20)).await;
-    }
+    subscriber.0.0.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("it is fed");
+    asynchronous::until("the origin's table has the receiver's place", async || {
+        origin.tree(&name("file")).await.expect("it runs").nodes.iter().filter(|node| node.attached).count() >= 2
+    })
+    .await;
     frozen.signal("STOP");
     publisher.send(Bytes::from_static(b"b")).await.expect("it is taken");
     publisher.finish().await.expect("it ends");
@@ -199,10 +197,8 @@ async fn the_newest_object_outlasts_its_publication_for_those_who_ask_for_it() {
             others.extend(node.subscribe(name(&format!("other/{}", others.len())), options).await.ok());
         }
         drop(others);
-        soon(async {
-            while join_all(nodes.iter().map(is_known)).await.contains(&true) {
-                sleep(Duration::from_millis(50)).await;
-            }
+        asynchronous::until("the track is forgotten", async || {
+            !join_all(nodes.iter().map(is_known)).await.contains(&true)
         })
         .await;
     }
@@ -243,34 +239,26 @@ async fn a_node_that_restarts_at_once_shows_no_event_twice_and_learns_of_those_t
     assert!(first == "1 missed" || first == "lost", "{first}");
 }
 
-/// A command, which is killed when this is dropped.
-struct Running(Child);
+/// A command with pipes for its input and its errors.
+struct Piped(Running);
 
-impl Running {
+impl Piped {
     fn start(node: &Process, words: &[&str], output: impl Into<Stdio>) -> Self {
         let mut command = banyan(words);
         command.arg("--socket").arg(&node.socket).stdin(Stdio::piped()).stdout(output).stderr(Stdio::piped());
-        Self(command.spawn().expect("it runs"))
+        Self(Running(command.spawn().expect("it runs")))
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        self.0.stdin.as_mut().expect("it is piped").write_all(bytes).expect("it is taken");
+        self.0.0.stdin.as_mut().expect("it is piped").write_all(bytes).expect("it is taken");
     }
 
     /// Closes the input. Returns the exit code and the standard error.
     fn end(mut self) -> (Option<i32>, String) {
-        drop(self.0.stdin.take());
-        until("the command ends", || self.0.try_wait().expect("it is ours").is_some());
+        let code = self.0.finish();
         let mut said = String::new();
-        self.0.stderr.take().expect("it is piped").read_to_string(&mut said).expect("it is text");
-        (self.0.wait().expect("it has ended").code(), said)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.0.0.stderr.take().expect("it is piped").read_to_string(&mut said).expect("it is text");
+        (code, said)
     }
 }
 
@@ -296,19 +284,19 @@ fn publish_names_receivers_that_fail_or_die_and_exits_with_9_if_it_has_demanded_
     let (code, text) = publish("a", &["--receivers", "1", "--timeout", "100ms"]);
     assert!(code == Some(6) && text.contains("0 of 1 receivers"), "{code:?} {text}");
 
-    let _readers = [&good, &unlucky].map(|node| Running::start(node, &["subscribe", "b"], Stdio::null()));
+    let _readers = [&good, &unlucky].map(|node| Piped::start(node, &["subscribe", "b"], Stdio::null()));
     let (code, text) = publish("b", &["--receivers", "2"]);
     assert!(code == Some(0) && text.matches("has all").count() == 2, "{code:?} {text}");
 
     // The node has handed everything to a subscriber that cannot write it.
-    let mut readers = [&good, &unlucky].map(|node| Running::start(node, &["subscribe", "c"], Stdio::piped()));
-    drop(readers[1].0.stdout.take());
+    let mut readers = [&good, &unlucky].map(|node| Piped::start(node, &["subscribe", "c"], Stdio::piped()));
+    drop(readers[1].0.0.stdout.take());
     let (code, text) = publish("c", &["--receivers", "2"]);
     assert!(code == Some(9) && text.contains("1 of 2") && text.contains("unlucky lacks a part"), "{code:?} {text}");
 
-    let _reader = Running::start(&unlucky, &["subscribe", "d"], File::create(&got).expect("it is made"));
+    let _reader = Piped::start(&unlucky, &["subscribe", "d"], File::create(&got).expect("it is made"));
     assert!(sender.run(&["wait", "receivers=1@d"]).status.success());
-    let mut publisher = Running::start(&sender, &["publish", "d", "--mode", "reliable"], Stdio::null());
+    let mut publisher = Piped::start(&sender, &["publish", "d", "--mode", "reliable"], Stdio::null());
     publisher.write(&[7; 1_000]);
     has(&got, 1_000);
     unlucky.child.kill().expect("it runs");
@@ -345,12 +333,12 @@ fn a_receiver_that_lacks_the_beginning_is_told_whichever_client_it_is() {
         };
         let words = ["subscribe", &track, "--framing", framing];
         let plain = || ask(&node.socket, &format!("GET /v1/tracks/{track}/subscribe?framing={framing}"), "\r\n");
-        let early = (Running::start(&node, &words, File::create(&got).expect("it is made")), plain());
+        let early = (Piped::start(&node, &words, File::create(&got).expect("it is made")), plain());
         subscribers(2);
         let line = format!("PUT /v1/tracks/{track}/publish?framing={framing}&mode={mode}&object_size=4&receivers=1");
         let mut publisher = ask(&node.socket, &line, "transfer-encoding: chunked\r\n\r\n4\r\none\n\r\n");
         has(&got, 4);
-        let late = (Running::start(&node, &words, Stdio::null()), plain());
+        let late = (Piped::start(&node, &words, Stdio::null()), plain());
         subscribers(4);
         publisher.write_all(b"4\r\ntwo\n\r\n0\r\n\r\n").expect("it is taken");
 
@@ -407,11 +395,11 @@ fn receivers_get_an_empty_file_and_are_not_promised_a_program_that_failed() {
     assert_eq!(node.run(&["publish", "a", &at("empty"), "--receivers", "1", "--timeout", "60"]).status.code(), Some(3));
 
     fs::write(at("empty"), "").expect("it is written");
-    let publisher = Running::start(&node, &["publish", "a", &at("empty"), "--receivers", "1"], Stdio::null());
-    let reader = Running::start(&node, &["subscribe", "a"], Stdio::null());
+    let publisher = Piped::start(&node, &["publish", "a", &at("empty"), "--receivers", "1"], Stdio::null());
+    let reader = Piped::start(&node, &["subscribe", "a"], Stdio::null());
     assert_eq!((publisher.end().0, reader.end().0), (Some(0), Some(0)));
 
-    let _reader = Running::start(&node, &["subscribe", "b"], Stdio::null());
+    let _reader = Piped::start(&node, &["subscribe", "b"], Stdio::null());
     let fails_once = "echo part; test -e \"$0\" || { touch \"$0\"; exit 1; }";
     let output = banyan(&["publish", "b", "--receivers", "1", "--", "sh", "-c", fails_once, &at("failed")])
         .env("BANYAN_SOCKET", &node.socket)

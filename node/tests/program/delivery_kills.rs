@@ -1,22 +1,17 @@
 //! A publisher, a relay or a subscriber is killed at a random moment. `banyan subscribe` must exit with 0 only if it
 //! has written the whole track.
-//!
-//! `BANYAN_KILLS=200 cargo test -p banyan-node --test program delivery_kills -- --nocapture` sets the number of runs;
-//! `BANYAN_SEED` sets the seed.
 
 use std::{
     fs::{self, File},
     io::Write,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use crate::kit::process::{Process, banyan, until};
+use banyan_testkit::{Process, banyan, seeds, signal, until};
 
-/// How often, unless `BANYAN_KILLS` says otherwise.
-const KILLS: u64 = 8;
 /// Bytes written to a publisher at a time.
 const PIECE_BYTES: usize = 64 * 1024;
 /// The nodes that follow the track. The last one is checked; the other is its parent if it joined first.
@@ -51,12 +46,6 @@ fn start(folder: &Path, at: usize, others: &[Option<Process>]) -> Process {
     Process::start(folder, NODES[at], &words)
 }
 
-/// Signals a program that this test has started.
-fn signal(child: &Child, signal: &str) {
-    let sent = Command::new("kill").args(["-s", signal, &child.id().to_string()]).status().expect("it runs");
-    assert!(sent.success());
-}
-
 fn subscribe(node: &Process, track: &str, from: &str, output: Stdio) -> Child {
     let mut command = banyan(&["subscribe", track, "--from", from, "--timeout", "3"]);
     let child = command.arg("--socket").arg(&node.socket).stdout(output).stderr(Stdio::null()).spawn();
@@ -89,12 +78,10 @@ fn publish(node: &Process, track: &str, mode: &str, content: &[u8], time: Durati
 
 #[test]
 fn zero_means_that_nothing_is_missing_whoever_goes() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|number| number.parse().ok());
-    let (kills, seed) = (number("BANYAN_KILLS").unwrap_or(KILLS), number("BANYAN_SEED").unwrap_or(1));
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut nodes: [Option<Process>; 3] = [None, None, None];
     let (mut complete, mut told) = (0, 0);
-    for round in 0..kills {
+    for seed in seeds(0..VICTIMS.len() as u64) {
         for at in 0..nodes.len() {
             if nodes[at].is_none() {
                 nodes[at] = Some(start(folder.path(), at, &nodes));
@@ -104,18 +91,17 @@ fn zero_means_that_nothing_is_missing_whoever_goes() {
         let knows = |node: &Process| node.json(&["status"]).is_some_and(|status| status["peers"] == 2);
         until("everyone knows everyone", || [origin, relay, sink].into_iter().all(knows));
 
-        let mut rng = fastrand::Rng::with_seed(seed.wrapping_mul(1_000_003).wrapping_add(round));
-        let victim = VICTIMS[usize::try_from(round).expect("a few") % VICTIMS.len()];
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let victim = VICTIMS[seed as usize % VICTIMS.len()];
         let (mode, from) = (rng.choice(["live", "reliable"]), rng.choice(["latest", "oldest"]));
         let (mode, from) = (mode.expect("one"), from.expect("one"));
         let content: Vec<u8> = (0..rng.usize(0..6_000_000)).map(|at| (at / 7 + at / 70_000) as u8).collect();
         let time = Duration::from_millis(rng.u64(0..600));
         let moment = Duration::from_millis(rng.u64(0..900));
         let again = rng.bool();
-        let case =
-            format!("BANYAN_SEED={seed}, round {round}: {victim:?} after {moment:?}, {mode}, {from}, again: {again}");
+        let case = format!("BANYAN_SEEDS={seed}: {victim:?} after {moment:?}, {mode}, {from}, again: {again}");
 
-        let (track, path) = (format!("model/{round}"), folder.path().join("output"));
+        let (track, path) = (format!("model/{seed}"), folder.path().join("output"));
         let mut first = subscribe(relay, &track, "latest", Stdio::null());
         let mut follower = subscribe(sink, &track, from, File::create(&path).expect("it is made").into());
         let begun = Instant::now();
@@ -125,7 +111,7 @@ fn zero_means_that_nothing_is_missing_whoever_goes() {
             Victim::Nobody => {}
             // It may have ended by itself.
             Victim::Publisher(_) if publisher.try_wait().expect("it is ours").is_some() => {}
-            Victim::Publisher(how) => signal(&publisher, how),
+            Victim::Publisher(how) => signal(publisher.id(), how),
             Victim::Node(at, how) => nodes[at].as_ref().expect("it runs").signal(how),
         }
         publisher.wait().expect("it ends");

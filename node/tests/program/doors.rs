@@ -7,14 +7,13 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpListener, TcpStream, UdpSocket},
-    process::{Child, Stdio},
+    process::Stdio,
     thread,
     time::{Duration, Instant},
 };
 
 use banyan_node::media::remux::{Codec, Event, Kind, Reader, Sample};
-
-use crate::kit::process::{LIMIT, Process, banyan, until};
+use banyan_testkit::{LIMIT, Process, Running, banyan, until};
 
 const RECORDED: &[u8] = include_bytes!("../media/h264-aac.ts");
 /// A user and a password, in an address and as HTTP Basic has them.
@@ -169,23 +168,12 @@ fn parameter_sets(record: &[u8]) -> Vec<Vec<u8>> {
     vec![first, second]
 }
 
-/// A command that goes on at a node.
-struct Running(Child);
-
-impl Running {
-    fn start(node: &Process, folder: &std::path::Path, words: &[&str]) -> Self {
-        let mut command = banyan(words);
-        command.arg("--socket").arg(&node.socket).stdout(Stdio::null());
-        let said = fs::File::create(folder.join("said")).expect("it is writable");
-        Self(command.stderr(said).spawn().expect("it runs"))
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a command at a node. Its errors go to the file `said`.
+fn start(node: &Process, folder: &std::path::Path, words: &[&str]) -> Running {
+    let mut command = banyan(words);
+    command.arg("--socket").arg(&node.socket).stdout(Stdio::null());
+    let said = fs::File::create(folder.join("said")).expect("it is writable");
+    Running(command.stderr(said).spawn().expect("it runs"))
 }
 
 /// How many publications of a track there were.
@@ -200,7 +188,7 @@ fn camera_is_published_again_whenever_it_comes_back_and_its_login_is_never_shown
     let folder = tempfile::tempdir().expect("a temporary folder");
     let node = Process::start(folder.path(), "a", &[]);
     let camera = Camera::start("H264");
-    let running = Running::start(&node, folder.path(), &["publish", "cam/1", &camera.url(LOGIN.0)]);
+    let running = start(&node, folder.path(), &["publish", "cam/1", &camera.url(LOGIN.0)]);
     until("the camera is published", || epoch(&node, "cam/1") > 0);
     let first = epoch(&node, "cam/1");
     let line = fs::read_to_string(format!("/proc/{}/cmdline", running.0.id())).expect("it runs");
@@ -236,7 +224,7 @@ fn camera_that_refuses_tcp_is_received_by_udp() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let node = Process::start(folder.path(), "a", &[]);
     let camera = Camera::with_transport("H264", false);
-    let _running = Running::start(&node, folder.path(), &["publish", "cam/1", &camera.url(LOGIN.0)]);
+    let _running = start(&node, folder.path(), &["publish", "cam/1", &camera.url(LOGIN.0)]);
     let sent = read(RECORDED).1;
     let sent = sent.iter().filter(|sample| sample.kind == Kind::Video).map(|picture| &picture.data);
     let (sent, got): (Vec<_>, _) = (sent.cycle().take(60).collect(), pictures(&node, "cam/1", 10));
@@ -249,7 +237,7 @@ fn ordinary_film_is_played_in_a_loop_and_without_play_the_flag_is_named() {
     let node = Process::start(folder.path(), "a", &[]);
     let film = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/film.mp4");
     let begun = Instant::now();
-    let _running = Running::start(&node, folder.path(), &["publish", "film", film, "--play", "--loop"]);
+    let _running = start(&node, folder.path(), &["publish", "film", film, "--play", "--loop"]);
     let pictures = pictures(&node, "film", 32);
     let lasts = Duration::from_millis((pictures[31].time - pictures[0].time) as u64 / 90);
     assert!(begun.elapsed() >= lasts && pictures.is_sorted_by_key(|picture| picture.time), "{lasts:?}");
@@ -272,7 +260,7 @@ fn a_program_that_fails_has_not_come_to_the_end_of_its_track() {
     let socket = node.socket.to_str().expect("is text");
     let program = "echo one; sleep 3.2; exit 1";
     let words = ["publish", "log", "--socket", socket, "--framing", "lines", "--", "sh", "-c", program];
-    let _running = Running::start(&node, folder.path(), &words);
+    let _running = start(&node, folder.path(), &words);
     let (mut subscriber, lines) = node.follow(&["subscribe", "log", "--framing", "lines", "--from", "oldest"]);
     let lines: Vec<String> = lines.lines().map_while(Result::ok).take(2).collect();
     let _ = subscriber.kill();
@@ -309,7 +297,7 @@ fn node_publishes_its_own_sources_and_sends_a_track_as_datagrams() {
         command.arg("--source").arg(format!("cam/yard=udp://{yard}")).stderr(log);
     });
     let address = receiver.local_addr().expect("it has one");
-    let _running = Running::start(&node, folder.path(), &["subscribe", "cam/door", &format!("udp://{address}")]);
+    let _running = start(&node, folder.path(), &["subscribe", "cam/door", &format!("udp://{address}")]);
     receiver.set_read_timeout(Some(LIMIT)).expect("it is not zero");
     let (mut received, mut datagram) = (Vec::new(), [0; 2000]);
     while received.len() < RECORDED.len() / 2 {

@@ -6,21 +6,18 @@ use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use banyan_node::{Node, NodeError, PublishOptions, Rules, TrackName, admission::MeshKey};
+use banyan_testkit::{LIMIT, asynchronous::until, listen_address};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
-    time::{Instant, sleep, timeout},
+    time::timeout,
 };
 
 use crate::kit::served::Served;
-
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// Codes that other tests provoke, by their files.
 const ELSEWHERE: &[(&str, &str)] = &[
@@ -122,20 +119,12 @@ impl Asking {
     }
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + LIMIT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "never: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 async fn address(node: &Node) -> String {
     node.status().await.expect("it runs").addresses.first().expect("it listens").clone()
 }
 
 fn other() -> banyan_node::Builder {
-    Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0")
+    Node::builder().mdns(false).listen(listen_address())
 }
 
 #[tokio::test]

@@ -5,10 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use crate::{
-    kit::process::{Process, banyan},
-    topics::Running,
-};
+use banyan_testkit::{Process, Running, banyan};
 
 #[test]
 fn a_habit_is_refused_with_what_to_use_instead() {

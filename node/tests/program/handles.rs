@@ -5,6 +5,11 @@ use std::{pin::pin, task::Poll, time::Duration};
 use banyan_node::{
     From, Item, Mode, Node, NodeError, PublishOptions, Publisher, SubscribeOptions, Subscriber, TrackName,
 };
+use banyan_testkit::{
+    LIMIT,
+    asynchronous::{eventually, until},
+    listen_address,
+};
 use bytes::Bytes;
 use futures::poll;
 use tokio::{
@@ -12,15 +17,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(30);
-
 fn track() -> TrackName {
     TrackName::new("feed").expect("valid")
 }
 
 async fn node(bootstrap: Option<String>) -> Node {
-    let builder = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
+    let builder = Node::builder().mdns(false).listen(listen_address());
     bootstrap.into_iter().fold(builder, |builder, address| builder.bootstrap(address)).start().await.expect("it starts")
 }
 
@@ -40,12 +42,7 @@ async fn a_publisher_that_nobody_waits_for_any_more_leaves_no_track_behind() {
         _ = publish(&node) => panic!("the node answers at once"),
         () = std::future::ready(()) => {}
     }
-    let again = async {
-        while publish(&node).await.is_err() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LIMIT, again).await.expect("the track is free again");
+    until("the track is free again", async || publish(&node).await.is_ok()).await;
 }
 
 #[tokio::test]
@@ -83,28 +80,14 @@ async fn of_two_origins_one_is_told_and_follows_the_other() {
     let first = node(None).await;
     let mut lesser = publish(&first).await.expect("it publishes");
     let mut subscriber = subscribe(&first).await;
-    let address = timeout(LIMIT, async {
-        loop {
-            if let Some(address) = first.status().await.expect("it runs").addresses.into_iter().next() {
-                return address;
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-    });
+    let address = first.addresses().await.expect("it listens").remove(0);
     // It publishes before it has heard of anybody, and later by more than an epoch's random step.
     sleep(Duration::from_millis(5)).await;
-    let second = node(Some(address.await.expect("it listens"))).await;
+    let second = node(Some(address)).await;
     let mut greater = publish(&second).await.expect("it knows of no other origin yet");
     assert!(greater.epoch() > lesser.epoch());
-    let told = async {
-        loop {
-            match lesser.send(Bytes::from_static(b"first")).await {
-                Ok(_) => sleep(Duration::from_millis(10)).await,
-                Err(error) => return error,
-            }
-        }
-    };
-    assert_eq!(timeout(LIMIT, told).await.expect("it is told"), NodeError::TakenOver(track()));
+    let told = eventually("it is told", async || lesser.send(Bytes::from_static(b"first")).await.err()).await;
+    assert_eq!(told, NodeError::TakenOver(track()));
     drop(lesser);
     greater.send(Bytes::from_static(b"second")).await.expect("it publishes on");
     let followed = async {

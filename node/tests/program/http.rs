@@ -3,26 +3,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    time::Duration,
 };
 
 use banyan_node::{
     Item, Node, PublishOptions, SubscribeOptions,
     api::{self, http::Http},
 };
+use banyan_testkit::{LIMIT, asynchronous::until, listen_address};
 use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpStream, UnixStream},
     task::JoinHandle,
-    time::{Instant, sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::kit::served::Served;
-
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// A node's port for browsers.
 struct Port {
@@ -211,25 +208,17 @@ async fn health_follows_the_node() {
     let port = Port::open(&served.node).await;
     let (status, _, body) = port.get("/livez").await;
     assert_eq!(status, 200, "{body}");
-    eventually("it listens", async || port.get("/readyz").await.0 == 200).await;
+    until("it listens", async || port.get("/readyz").await.0 == 200).await;
     let (status, _, body) = port.get("/readyz?min_peers=1").await;
     assert_eq!((status, code(&body).as_str()), (503, "not_ready"));
     let address = served.node.status().await.expect("it runs").addresses[0].clone();
-    let other = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").bootstrap(address).start().await;
-    eventually("it knows a peer", async || port.get("/readyz?min_peers=1").await.0 == 200).await;
+    let other = Node::builder().mdns(false).listen(listen_address()).bootstrap(address).start().await;
+    until("it knows a peer", async || port.get("/readyz?min_peers=1").await.0 == 200).await;
     other.expect("it starts").shutdown().await;
     served.node.shutdown().await;
     let (status, _, body) = port.get("/livez").await;
     assert_eq!((status, code(&body).as_str()), (503, "shutting_down"));
     port.close().await;
-}
-
-async fn eventually(what: &str, mut look: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + LIMIT;
-    while !look().await {
-        assert!(Instant::now() < deadline, "in vain: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Metrics as a scraper reads them: samples by name and labels, and what their families are.
@@ -280,18 +269,18 @@ impl Metrics {
 async fn measured() -> (Metrics, Metrics) {
     let served = Served::start().await;
     let port = Port::open(&served.node).await;
-    eventually("it listens", async || port.get("/readyz").await.0 == 200).await;
+    until("it listens", async || port.get("/readyz").await.0 == 200).await;
     let address = served.node.status().await.expect("it runs").addresses[0].clone();
-    let other = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").bootstrap(address).start().await;
+    let other = Node::builder().mdns(false).listen(listen_address()).bootstrap(address).start().await;
     let other = other.expect("it starts");
-    eventually("it knows a peer", async || port.get("/readyz?min_peers=1").await.0 == 200).await;
+    until("it knows a peer", async || port.get("/readyz?min_peers=1").await.0 == 200).await;
     let track = || "cam/1".parse().expect("it is a name");
     let mut publisher = served.node.publish(track(), PublishOptions::default()).await.expect("it is free");
     let mut subscriber = other.subscribe(track(), SubscribeOptions::default()).await.expect("it runs");
     publisher.send("first".into()).await.expect("it is taken");
     let before = Metrics::read(&port).await;
     let feeding = || async { Metrics::read(&port).await.value("banyan_track_children{track=\"cam/1\"}") };
-    eventually("the other is fed", async || feeding().await == 1.0).await;
+    until("the other is fed", async || feeding().await == 1.0).await;
     for _ in 0..10 {
         publisher.send(vec![7; 100].into()).await.expect("it is taken");
     }
@@ -301,7 +290,7 @@ async fn measured() -> (Metrics, Metrics) {
         got += usize::from(matches!(item, Item::Object { payload, .. } if payload.len() == 100));
     }
     // Rows and reports tell of the child a little later.
-    eventually("all is counted", async || {
+    until("all is counted", async || {
         let now = Metrics::read(&port).await.samples;
         let known = |name: &str| now.get(&format!("banyan_track_{name}{{track=\"cam/1\"}}")).copied();
         let told = known("offload_intended_ratio").is_some() && known("offload_measured_ratio").is_some();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use banyan_node::{From, Item, PublishOptions, SubscribeOptions, TrackName};
+use banyan_testkit::LIMIT;
 use bytes::Bytes;
 use serde_json::Value;
 use tokio::{
@@ -12,9 +13,6 @@ use tokio::{
 };
 
 use crate::kit::served::Served;
-
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// The status and the whole body of an answer.
 async fn request(served: &Served, path: &str, header: &str) -> (u16, String) {
@@ -33,7 +31,7 @@ async fn view(served: &Served, path: &str) -> (u16, Value) {
     (status, json["data"].take())
 }
 
-/// Polls `path` until the answer satisfies `is`.
+/// Polls `path` until the answer satisfies `is`. A timeout shows the last answer.
 async fn until(served: &Served, path: &str, is: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + LIMIT;
     loop {

@@ -8,13 +8,10 @@ use std::{
     time::Duration,
 };
 
+use banyan_testkit::{Process, banyan, eventually, has_browser};
 use serde_json::Value;
 
-use crate::kit::{
-    fleet::{eventually, has},
-    process::{Process, banyan},
-    webdriver::Browser,
-};
+use crate::kit::webdriver::Browser;
 
 /// A command that is ended when the test is.
 struct Running(Child);
@@ -172,7 +169,7 @@ fn what_a_viewer_has_slept_through_is_no_problem() {
 
 #[test]
 fn page_marks_the_member_that_holds_up_a_track() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let fleet = crate::kit::fleet::Fleet::quiet(4);

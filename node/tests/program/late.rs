@@ -11,8 +11,9 @@ use banyan_node::{
     media::{Cutter, Piece},
     relay::Mark,
 };
+use banyan_testkit::eventually;
 
-use crate::kit::fleet::{Fleet, eventually};
+use crate::kit::fleet::Fleet;
 
 const VIDEO: &[u8] = include_bytes!("../media/keyframes.mp4");
 

@@ -10,11 +10,10 @@ use std::{
 };
 
 use banyan_node::media::remux::{Event, Kind, Reader};
+use banyan_testkit::{LIMIT, has_browser, until};
 use serde_json::Value;
 
 use crate::kit::{
-    fleet::has,
-    process::{LIMIT, until},
     stage::{Source, Stage, ask, read},
     webdriver::Browser,
 };
@@ -34,10 +33,6 @@ const DEVICES: &str = "window.asked = [];
         return window.microphone = new AudioContext().createMediaStreamDestination().stream;
     };";
 const SHARES: &str = "You are sharing.";
-
-fn has_browser() -> bool {
-    has("chromedriver") && has("chromium")
-}
 
 fn holds(browser: &mut Browser, condition: &str) {
     until(condition, || browser.run(&format!("return Boolean({condition})")) == true);

@@ -4,20 +4,18 @@ use std::{
     fs,
     path::Path,
     process::{Output, Stdio},
-    time::Duration,
 };
 
+use banyan_testkit::{
+    LIMIT,
+    asynchronous::{eventually, until},
+    banyan,
+};
 use serde_json::Value;
 use tempfile::TempDir;
-use tokio::{
-    process::Command,
-    time::{sleep, timeout},
-};
+use tokio::{process::Command, time::timeout};
 
 use crate::kit::served::Served;
-
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(180);
 
 /// Makes a package: its sentinel last, as whoever copies one by hand should.
 fn package(root: &Path, folder: &str, version: &str, bytes: usize) {
@@ -48,8 +46,8 @@ impl Pair {
     }
 
     async fn run(&self, line: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
-        command.arg("library").args(line).env("BANYAN_SOCKET", &self.here.path).env_remove("BANYAN_MESH");
+        let mut command = Command::from(banyan(&[]));
+        command.arg("library").args(line).env("BANYAN_SOCKET", &self.here.path);
         command.stdin(Stdio::null()).kill_on_drop(true);
         timeout(LIMIT, command.output()).await.expect("it ends in time").expect("it starts")
     }
@@ -76,18 +74,13 @@ impl Pair {
     }
 
     /// Waits until the mesh is known to have a version of the package.
-    async fn until(&self, version: &str) {
-        let look = async {
-            loop {
-                let library = self.json(&["list"]).await;
-                let versions = library["titles"][0]["versions"].as_array().cloned().unwrap_or_default();
-                if versions.iter().any(|found| found["version"] == version && found["peers"] != Value::Array(vec![])) {
-                    return;
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(LIMIT, look).await.expect("the catalog arrives");
+    async fn wait_for(&self, version: &str) {
+        until("the catalog arrives", async || {
+            let library = self.json(&["list"]).await;
+            let versions = library["titles"][0]["versions"].as_array().cloned().unwrap_or_default();
+            versions.iter().any(|found| found["version"] == version && found["peers"] != Value::Array(vec![]))
+        })
+        .await;
     }
 
     async fn stop(self) {
@@ -99,7 +92,7 @@ impl Pair {
 #[tokio::test]
 async fn package_is_fetched_installed_updated_and_removed() {
     let pair = Pair::start().await;
-    pair.until("1.0").await;
+    pair.wait_for("1.0").await;
     let text = pair.prints(&[]).await;
     assert!(text.contains("Big Tools  1.0      3.0 MiB  1      -"), "{text}");
     let text = pair.prints(&["list", "tool"]).await;
@@ -121,7 +114,7 @@ async fn package_is_fetched_installed_updated_and_removed() {
     assert_eq!(fs::read_to_string(format!("{path}/local/read me")).expect("reads"), "1.0");
 
     package(&pair.folder.path().join("from"), "tools", "1.1", 2 << 20);
-    pair.until("1.1").await;
+    pair.wait_for("1.1").await;
     let text = pair.prints(&["update", "Big Tools"]).await;
     assert!(text.starts_with("updated to Big Tools 1.1 in "), "{text}");
     assert_eq!(fs::read_to_string(format!("{path}/local/read me")).expect("reads"), "1.1");
@@ -140,7 +133,7 @@ async fn package_is_fetched_installed_updated_and_removed() {
 #[tokio::test]
 async fn what_cannot_be_done_is_said_with_its_exit_code() {
     let pair = Pair::start().await;
-    pair.until("1.0").await;
+    pair.wait_for("1.0").await;
     pair.fails(&["show", "nothing"], 3, "not_found").await;
     pair.fails(&["get", "Big Tools@7"], 3, "not_found").await;
     pair.fails(&["jobs", "999"], 3, "not_found").await;
@@ -154,20 +147,15 @@ async fn what_cannot_be_done_is_said_with_its_exit_code() {
 #[tokio::test]
 async fn detached_job_goes_on_and_is_shown() {
     let pair = Pair::start().await;
-    pair.until("1.0").await;
+    pair.wait_for("1.0").await;
     let job = pair.json(&["get", "Big Tools", "--install", "--detach"]).await;
     let id = job["id"].to_string();
-    let look = async {
-        loop {
-            let job = pair.json(&["jobs", &id]).await;
-            if job["state"] == "done" {
-                return job;
-            }
-            assert!(matches!(job["state"].as_str(), Some("running" | "waiting")), "{job}");
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let job = timeout(LIMIT, look).await.expect("it ends");
+    let job = eventually("the job ends", async || {
+        let job = pair.json(&["jobs", &id]).await;
+        assert!(matches!(job["state"].as_str(), Some("running" | "waiting" | "done")), "{job}");
+        (job["state"] == "done").then_some(job)
+    })
+    .await;
     assert_eq!(job["bytes"], job["bytes_total"]);
     let explained = pair.json(&["explain", &id]).await;
     assert_eq!((explained["id"].to_string(), &explained["why"]), (id.clone(), &"done".into()));
@@ -182,12 +170,7 @@ async fn roots_come_and_go_while_the_node_runs() {
     package(&other, "more", "9", 1000);
     let path = other.to_str().expect("it is text");
     pair.prints(&["add", path]).await;
-    let look = async {
-        while pair.run(&["show", "Big Tools@9"]).await.status.code() != Some(0) {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(LIMIT, look).await.expect("it is found");
+    until("it is found", async || pair.run(&["show", "Big Tools@9"]).await.status.success()).await;
     let library = pair.json(&["remove-root", path]).await;
     assert_eq!(library["roots"].as_array().map(Vec::len), Some(1), "{library}");
     assert!(other.join("more/version.ini").exists(), "nothing is touched");
@@ -202,16 +185,10 @@ async fn folder_without_a_sentinel_is_shared_when_its_owner_says_so() {
     fs::write(folder.join("song.ogg"), "la").expect("writes");
     fs::write(root.join("notes"), "no folder").expect("writes");
     let library = async |wanted: &str| {
-        let look = async {
-            loop {
-                let library = pair.json(&["list"]).await;
-                if library.to_string().contains(wanted) {
-                    return library;
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(LIMIT, look).await.expect("it is seen")
+        eventually(wanted, async || {
+            Some(pair.json(&["list"]).await).filter(|library| library.to_string().contains(wanted))
+        })
+        .await
     };
     let seen = library("unshared").await;
     assert_eq!(seen["roots"][0]["unshared"], serde_json::json!(["A song"]), "{seen}");
@@ -234,7 +211,7 @@ async fn node_without_a_library_says_how_to_get_one() {
     let served = Served::start().await;
     let folder = tempfile::tempdir().expect("a temporary folder");
     let run = async |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
+        let mut command = Command::from(banyan(&[]));
         command.arg("library").args(args).env("BANYAN_SOCKET", &served.path).stdin(Stdio::null());
         let output = timeout(LIMIT, command.output()).await.expect("it ends in time").expect("it starts");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())

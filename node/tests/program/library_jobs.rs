@@ -4,7 +4,7 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     os::unix::net::{UnixListener, UnixStream},
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Output, Stdio},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -12,8 +12,11 @@ use std::{
     thread,
 };
 
+use banyan_testkit::banyan;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+
+use crate::kit::bounded;
 
 /// Answers each request with the next step, which is a job or a whole document; the last one again and again.
 struct Script {
@@ -56,8 +59,7 @@ impl Script {
     }
 
     fn start(&self, line: &str) -> Child {
-        let mut command = Command::new("timeout");
-        command.args(["60", env!("CARGO_BIN_EXE_banyan"), "library"]).args(line.split(' '));
+        let mut command = bounded(banyan(&["library"]).args(line.split(' ')));
         command.env("BANYAN_SOCKET", self.socket()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().expect("it starts")
     }

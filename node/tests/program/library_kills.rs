@@ -1,25 +1,20 @@
 //! A node that is killed in the midst of whatever it does to a package, again and again.
-//!
-//! `BANYAN_KILLS=200 cargo test -p banyan-node --test program library_kills -- --nocapture` sets the number of kills.
+//! Each seed is one kill.
 
-#![expect(clippy::disallowed_methods, reason = "a process is waited for on a thread that may block")]
+#![expect(clippy::disallowed_methods, reason = "a pause of random length chooses the moment of each kill")]
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     thread::sleep,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use banyan_node::Node;
+use banyan_testkit::{banyan, eventually, fresh_seeds, listen_address};
 use serde_json::Value;
-
-/// How often, unless `BANYAN_KILLS` says otherwise.
-const KILLS: usize = 10;
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(120);
 
 /// The files of a package version, by path.
 type Content = BTreeMap<PathBuf, Vec<u8>>;
@@ -75,8 +70,8 @@ impl Target {
 
     fn start(&mut self) {
         let log = fs::File::options().create(true).append(true).open(self.folder.join("log")).expect("opens");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
-        command.args(["run", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--bootstrap", &self.bootstrap]);
+        let mut command = banyan(&[]);
+        command.args(["run", "--no-mdns", "--listen", &listen_address(), "--bootstrap", &self.bootstrap]);
         command.arg("--data-dir").arg(self.folder.join("state")).arg("--socket").arg(self.folder.join("s"));
         command.arg("--library").arg(self.library()).arg("--exit-with-stdin");
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
@@ -91,27 +86,16 @@ impl Target {
 
     /// The output of a command.
     fn ask(&self, line: &str) -> Option<Value> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
+        let mut command = banyan(&[]);
         command.arg("library").args(line.split(' ')).args(["--format", "json"]);
         let output = command.env("BANYAN_SOCKET", self.folder.join("s")).output().expect("it runs");
         let answer: Option<Value> = serde_json::from_slice(&output.stdout).ok();
         answer.map(|mut answer| answer["data"].take())
     }
 
-    fn until<T>(&self, what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-        let start = Instant::now();
-        loop {
-            if let Some(found) = check() {
-                return found;
-            }
-            assert!(start.elapsed() < LIMIT, "never: {what}\n{:?}\n{:?}", self.ask("jobs"), self.ask("list"));
-            sleep(Duration::from_millis(20));
-        }
-    }
-
     /// The state of each version that is here, once both versions are known and nothing runs.
     fn states(&self) -> Vec<(String, String)> {
-        self.until("it is at rest", || {
+        eventually("it is at rest", || {
             let running = |job: &Value| job["state"] == "running" || job["state"] == "waiting";
             if self.ask("jobs")?["jobs"].as_array()?.iter().any(running) {
                 return None;
@@ -158,25 +142,19 @@ fn is_whole(folder: &Path, versions: &[Content]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn node_killed_at_any_moment_leaves_whole_versions() {
-    let kills = env::var("BANYAN_KILLS").map_or(KILLS, |text| text.parse().expect("a number"));
     let (a, b) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
     let versions = ["1", "2"].map(|version| write_version(&a.path().join(format!("set-{version}")), version));
-    let source = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").library(a.path());
+    let source = Node::builder().mdns(false).listen(listen_address()).library(a.path());
     let source = source.start().await.expect("it starts");
-    let bootstrap = loop {
-        match source.status().await.expect("it runs").addresses.into_iter().next() {
-            Some(address) => break address,
-            None => tokio::time::sleep(Duration::from_millis(10)).await,
-        }
-    };
+    let bootstrap = source.addresses().await.expect("it listens").remove(0);
     let mut target = Target { folder: b.path().to_owned(), bootstrap, process: None };
     fs::create_dir(target.library()).expect("makes a folder");
     let test = move || {
         let package = target.library().join("set");
         let mut counts = BTreeMap::<String, usize>::new();
-        let mut rng = fastrand::Rng::new();
         let (mut keeps, mut stays) = (false, false);
-        for _ in 0..kills {
+        for seed in fresh_seeds(10) {
+            let mut rng = fastrand::Rng::with_seed(seed);
             target.start();
             let states = target.states();
             assert!(!keeps || !states.is_empty(), "it was there before the operation, and is gone");
@@ -209,7 +187,7 @@ async fn node_killed_at_any_moment_leaves_whole_versions() {
                 (!states.is_empty() && !operation.starts_with("remove"), installed && operation == "update set");
             assert!(there || !keeps, "{operation}: nothing is left");
         }
-        println!("{kills} kills: {counts:?}");
+        println!("kills: {counts:?}");
     };
     tokio::task::spawn_blocking(test).await.expect("all is whole");
     source.shutdown().await;

@@ -1,21 +1,18 @@
 //! Tracks as players get them: other containers, HLS, pages for viewers.
 
-use std::time::Duration;
-
 use banyan_node::{
     Mark, PublishOptions,
     media::remux::{Codec, Event, Kind, Reader, Streams},
 };
+use banyan_testkit::{LIMIT, asynchronous::until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 use crate::kit::served::Served;
 
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(40);
 const CAMERA: &[u8] = include_bytes!("../media/h264-aac.ts");
 
 struct Answer {
@@ -100,12 +97,10 @@ async fn new_viewer_gets_the_last_pictures_of_a_stopped_source_and_none_of_a_fai
             camera.send(Vec::<u8>::new().into()).await.expect("it is taken");
         }
         camera.pause().await.expect("it pauses");
-        let has_ended = async {
-            while !String::from_utf8_lossy(&ask(&served, "GET /v1/tracks", b"").await.body).contains("\"ended\"") {
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(LIMIT, has_ended).await.expect("the node lists the end");
+        until("the node lists the end", async || {
+            String::from_utf8_lossy(&ask(&served, "GET /v1/tracks", b"").await.body).contains("\"ended\"")
+        })
+        .await;
         // The response to a paused source stays open.
         let mut stream = UnixStream::connect(&served.path).await.expect("the node listens");
         stream.write_all(b"GET /live/cam.ts HTTP/1.0\r\nhost: banyan\r\n\r\n").await.expect("it is taken");

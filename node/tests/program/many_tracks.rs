@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::kit::process::{Process, banyan, until};
+use banyan_testkit::{Process, banyan, until};
 
 const TRACKS: usize = 24;
 /// Lines of each track, one every 20 ms.

@@ -6,7 +6,7 @@ use std::{
     net::TcpStream,
 };
 
-use crate::kit::{fleet::eventually, process::Process};
+use banyan_testkit::{Process, eventually};
 
 /// The status of the answer to `request`, which is a method and a path.
 fn status(address: &str, request: &str, host: &str) -> u16 {

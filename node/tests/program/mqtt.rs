@@ -8,15 +8,9 @@ use std::{
     process::{Command, Output},
 };
 
-use crate::{
-    kit::{
-        fleet::has,
-        process::{Process, until},
-        webdriver::Browser,
-    },
-    topics::said,
-    topics_examples::example,
-};
+use banyan_testkit::{Process, has_browser, has_tool, program, until};
+
+use crate::{kit::webdriver::Browser, topics::said, topics_examples::example};
 
 /// Makes `server.crt` and `server.key`, signed by a new `ca.crt`. OpenSSL before 3.2 makes it of X.509 version 1.
 const CERTIFICATE: &str = "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
@@ -78,13 +72,13 @@ fn output(folder: &Path, script: &str) -> String {
 /// Writes the settings for a `mosquitto.conf` to `a.toml`, with ports that the system chooses.
 fn translate(folder: &Path, conf: &str) {
     fs::write(folder.join("old.conf"), conf).expect("it is written");
-    let settings = output(folder, &format!("'{}' config from-mosquitto old.conf", env!("CARGO_BIN_EXE_banyan")));
+    let settings = output(folder, &format!("'{}' config from-mosquitto old.conf", program().display()));
     fs::write(folder.join("a.toml"), settings.replace(":1883", ":0").replace(":8883", ":0")).expect("it is written");
 }
 
 #[test]
 fn a_port_has_its_own_anonymous_access_and_tls_has_its_chain_and_small_records() {
-    if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has) {
+    if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has_tool) {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -130,7 +124,7 @@ fn a_port_has_its_own_anonymous_access_and_tls_has_its_chain_and_small_records()
 
 #[test]
 fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_files() {
-    if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has) {
+    if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has_tool) {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -168,7 +162,7 @@ fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_
 
 #[test]
 fn the_guide_copies_the_values_of_mosquitto_and_leaves_its_database_alone() {
-    if !["mosquitto", "mosquitto_pub"].into_iter().all(has) {
+    if !["mosquitto", "mosquitto_pub"].into_iter().all(has_tool) {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -205,7 +199,7 @@ fn the_guide_copies_the_values_of_mosquitto_and_leaves_its_database_alone() {
 
 #[test]
 fn a_queue_survives_a_restart_and_a_move_and_a_standby_has_the_values() {
-    if !has("mosquitto_pub") {
+    if !has_tool("mosquitto_pub") {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -242,7 +236,7 @@ fn a_queue_survives_a_restart_and_a_move_and_a_standby_has_the_values() {
 
 #[test]
 fn a_page_talks_mqtt_over_websocket_with_tls_and_a_foreign_page_needs_a_password() {
-    if !["chromedriver", "openssl"].into_iter().all(has) {
+    if !has_browser() || !has_tool("openssl") {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");

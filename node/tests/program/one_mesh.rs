@@ -3,17 +3,14 @@
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use banyan_node::{Builder, Node};
+use banyan_testkit::{asynchronous::until, listen_address, reserve_socket};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
 };
-
-use crate::kit::process::LIMIT;
 
 /// Passes each connection on to one of its targets, drawn at random.
 struct Proxy {
@@ -43,7 +40,7 @@ impl Proxy {
 }
 
 fn builder() -> Builder {
-    Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0")
+    Node::builder().mdns(false).listen(listen_address())
 }
 
 async fn address(node: &Node) -> SocketAddr {
@@ -52,12 +49,7 @@ async fn address(node: &Node) -> SocketAddr {
 }
 
 async fn has_peers(node: &Node, peers: usize) {
-    let wait = async {
-        while node.status().await.expect("it runs").peers < peers {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(2 * LIMIT, wait).await.unwrap_or_else(|_| panic!("never {peers} peers"));
+    until(&format!("{peers} peers"), async || node.status().await.expect("it runs").peers >= peers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +73,7 @@ async fn two_meshes_behind_one_address_become_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_dial_the_address_that_a_node_is_told_to_advertise() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port");
+    let free = reserve_socket();
     let (mapping, other) = (Proxy::start().await, builder().start().await.expect("it starts"));
     mapping.lead_to(&[free]);
     let inner = Node::builder().mdns(false).listen(free.to_string()).advertise(mapping.address.to_string());
@@ -99,16 +91,11 @@ async fn peers_dial_the_address_that_a_node_is_told_to_advertise() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_label_means_the_live_node_and_not_its_forerunner() {
     let admin = builder().start().await.expect("it starts");
-    let web = builder().label("web".parse().expect("a label")).bootstrap(address(&admin).await.to_string());
     for _ in 0..2 {
-        let node = web.clone().start().await.expect("it starts");
+        let web = builder().label("web".parse().expect("a label")).bootstrap(address(&admin).await.to_string());
+        let node = web.start().await.expect("it starts");
         let id = node.status().await.expect("it runs").peer_id;
-        let is_meant = async {
-            while !admin.peer_detail("web").await.is_ok_and(|peer| peer.peer_id == id) {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(LIMIT, is_meant).await.expect("the label means it");
+        until("the label means it", async || admin.peer_detail("web").await.is_ok_and(|peer| peer.peer_id == id)).await;
         node.shutdown().await;
     }
 }

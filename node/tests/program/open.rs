@@ -6,16 +6,12 @@ use std::{
     net::TcpStream,
     os::unix::{fs::PermissionsExt, net::UnixStream},
     path::Path,
-    process::Command,
 };
 
+use banyan_testkit::{Process, banyan, has_browser, until};
 use serde_json::{Value, json};
 
-use crate::kit::{
-    process::{Process, banyan, until},
-    served::Served,
-    webdriver::Browser,
-};
+use crate::kit::{served::Served, webdriver::Browser};
 
 /// Sends a request and reads status, head and body of the answer.
 fn ask(mut stream: impl Read + Write, line: &str, headers: &[(&str, &str)], body: &str) -> (u16, String, String) {
@@ -185,8 +181,7 @@ fn shows(browser: &mut Browser, selector: &str, wanted: &str) {
 
 #[test]
 fn package_is_got_installed_and_removed_by_clicks() {
-    let has = |program: &str| Command::new(program).arg("--version").output().is_ok();
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");

@@ -10,15 +10,12 @@ use std::{
     process::{Command, Stdio},
 };
 
+use banyan_testkit::{LIMIT, Process, eventually, until};
 use serde_json::Value;
 
 use crate::{
     contract::manual,
-    kit::{
-        fleet::eventually,
-        process::{LIMIT, Process, until},
-        stage::{Source, ask},
-    },
+    kit::stage::{Source, ask},
     lesson::{Teacher, request},
 };
 

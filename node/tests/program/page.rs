@@ -1,9 +1,10 @@
 //! The node's page in a headless Chromium against a real mesh, in which a relay is killed.
 
+use banyan_testkit::{eventually, has_browser};
 use serde_json::json;
 
 use crate::kit::{
-    fleet::{Fleet, eventually, has},
+    fleet::Fleet,
     webdriver::{Browser, decoded},
 };
 
@@ -33,7 +34,7 @@ const RECORD: &str = "return new Promise((done) => {
 
 #[test]
 fn page_shows_the_tree_and_how_it_repairs() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let mut fleet = Fleet::start(12);

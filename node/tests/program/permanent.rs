@@ -5,21 +5,21 @@
 use std::time::Duration;
 
 use banyan_node::{Item, Node, PermanentSource, SubscribeOptions, TrackName};
+use banyan_testkit::{LIMIT, listen_address, reserve_socket};
 use tokio::{
     net::UdpSocket,
     time::{sleep, timeout},
 };
 
 const RECORDED: &[u8] = include_bytes!("../media/h264-aac.ts");
-const LIMIT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn permanent_source_is_tried_until_it_comes_and_ends_with_its_node() {
-    let node = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await.expect("it starts");
+    let node = Node::builder().mdns(false).listen(listen_address()).start().await.expect("it starts");
     let track: TrackName = "cam/yard".parse().expect("a name");
     let mut subscriber = node.subscribe(track.clone(), SubscribeOptions::default()).await.expect("it subscribes");
-    let occupant = UdpSocket::bind("127.0.0.1:0").await.expect("a port is free");
-    let address = occupant.local_addr().expect("it has one");
+    let address = reserve_socket();
+    let occupant = UdpSocket::bind(address).await.expect("a port is free");
     let mut source = tokio::spawn(PermanentSource::udp(track, address).publish(node.clone()));
     assert!(timeout(Duration::from_millis(300), &mut source).await.is_err(), "a taken port is no reason to give up");
 

@@ -2,21 +2,12 @@
 //! find one another without anybody's help.
 
 use std::{
-    net::TcpListener,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
 };
 
+use banyan_testkit::{banyan, eventually, reserve_port};
 use serde_json::Value;
-
-use crate::kit::fleet::{BANYAN, eventually};
-
-/// Ports that nothing listens on. They lie below those that systems hand out, so no other test gets one while its node is
-/// off. Each test process starts its search elsewhere.
-fn free_ports() -> impl Iterator<Item = u16> {
-    let first = 10_000 + (std::process::id() % 1_000) as u16 * 10;
-    (first..22_000).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-}
 
 struct Machine {
     folder: PathBuf,
@@ -25,14 +16,14 @@ struct Machine {
 }
 
 impl Machine {
-    fn new(folder: &Path, name: usize, port: u16) -> Self {
+    fn new(folder: &Path, name: usize) -> Self {
         let folder = folder.join(name.to_string());
         std::fs::create_dir(&folder).expect("a new folder");
-        Self { folder, port, node: None }
+        Self { folder, port: reserve_port(), node: None }
     }
 
     fn start(&mut self, bootstrap: Option<u16>) {
-        let mut command = Command::new(BANYAN);
+        let mut command = banyan(&[]);
         command.args(["run", "--no-mdns", "--log", "off", "--listen", &format!("/ip4/127.0.0.1/tcp/{}", self.port)]);
         if let Some(port) = bootstrap {
             command.args(["--bootstrap", &format!("127.0.0.1:{port}")]);
@@ -47,7 +38,7 @@ impl Machine {
 
     /// The number of live peers that the node knows.
     fn peers(&self) -> Option<u64> {
-        let mut command = Command::new(BANYAN);
+        let mut command = banyan(&[]);
         let output =
             command.args(["status", "--format", "json", "--socket"]).arg(self.socket()).stderr(Stdio::null()).output();
         serde_json::from_slice::<Value>(&output.ok()?.stdout).ok()?["data"]["peers"].as_u64()
@@ -76,9 +67,7 @@ impl Drop for Machine {
 #[test]
 fn after_a_power_cut_the_nodes_find_one_another_without_the_one_that_they_began_with() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut ports = free_ports();
-    let mut machines: Vec<Machine> =
-        (0..5).zip(&mut ports).map(|(name, port)| Machine::new(folder.path(), name, port)).collect();
+    let mut machines: Vec<Machine> = (0..5).map(|name| Machine::new(folder.path(), name)).collect();
     let first = machines[0].port;
     machines[0].start(None);
     machines[1..].iter_mut().for_each(|machine| machine.start(Some(first)));
@@ -94,7 +83,7 @@ fn after_a_power_cut_the_nodes_find_one_another_without_the_one_that_they_began_
     });
     machines.iter_mut().for_each(Machine::cut);
     // Another lease.
-    machines[1].port = ports.next().expect("a port is free");
+    machines[1].port = reserve_port();
     machines[1..].iter_mut().for_each(|machine| machine.start(Some(first)));
     all_know(&machines[1..], 3);
 }

@@ -5,18 +5,15 @@
 use std::{
     fs,
     io::{Read, Write},
-    net::{TcpStream, UdpSocket},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Command, Output},
 };
 
 use banyan_node::media::remux::{Kind, Sample, TICKS_PER_S, TsWriter};
+use banyan_testkit::{LIMIT, Process, banyan, has_tool, reserve_socket, signal, skip, until};
 
-use crate::kit::{
-    fleet::has,
-    process::{LIMIT, Process, banyan, until},
-    stage::{Source, Stage, Trouble, ask, read},
-};
+use crate::kit::stage::{Source, Stage, Trouble, ask, read};
 
 /// The folders of the recordings in `library`, each with its file.
 fn recordings(library: &Path) -> Vec<PathBuf> {
@@ -174,7 +171,7 @@ fn rtsp_plays_a_track_to_those_with_the_password() {
     for login in ["", "any:wrong@"] {
         assert_eq!(stage.node.run(&["publish", "copy", &url(login)]).status.code(), Some(5), "{login}");
     }
-    if has("ffmpeg") {
+    if has_tool("ffmpeg") {
         let copied = copy_by_ffmpeg(&url("any:secret@"));
         assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
         assert_is_of_the_source(&copied.stdout, 10);
@@ -228,12 +225,11 @@ fn rtsp_answers_as_rfc_2326_says_and_sends_reports_in_a_pause() {
 fn srt_comes_in_by_the_command_of_the_manual() {
     let protocols = Command::new("ffmpeg").args(["-v", "quiet", "-protocols"]).output();
     if !protocols.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "srt")) {
-        return crate::kit::fleet::skip("ffmpeg with SRT");
+        return skip("ffmpeg with SRT");
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let stage = Stage::start(folder.path(), "a", &[]);
-    let address =
-        UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").to_string();
+    let address = reserve_socket().to_string();
     let page = crate::contract::manual("reference/video.md");
     let line = page.lines().find(|line| line.contains("srt://")).expect("it shows SRT");
     let line = line.replace("0.0.0.0:9000", &address).replace('\'', "");
@@ -249,7 +245,7 @@ fn srt_comes_in_by_the_command_of_the_manual() {
     let mut stream = vec![0; 188 * 60];
     let came = output.read_exact(&mut stream);
     // SIGTERM lets the publisher end its ffmpeg.
-    let _ = Command::new("kill").arg(publisher.id().to_string()).status();
+    signal(publisher.id(), "TERM");
     let _ = (subscriber.kill(), subscriber.wait(), publisher.wait());
     came.expect("it comes");
     assert_is_of_the_source(&stream, 5);

@@ -4,10 +4,10 @@ use std::{
     fs,
     io::{BufRead, Write},
     path::Path,
-    process::{Child, Stdio},
+    process::Stdio,
 };
 
-use crate::kit::process::{Process, banyan, until};
+use banyan_testkit::{Process, Running, banyan, listen_address, until};
 
 /// Makes the key file `name` in `folder`, and returns its path.
 fn new_key(folder: &Path, name: &str) -> String {
@@ -54,20 +54,10 @@ fn wait_for_links(node: &Process, links: u64) {
 
 /// Asserts that a new machine is refused with `token`.
 fn assert_refused(folder: &Path, token: &str) {
-    let mut command = banyan(&["run", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--join", token]);
+    let mut command = banyan(&["run", "--no-mdns", "--listen", &listen_address(), "--join", token]);
     command.arg("--data-dir").arg(folder.join("late")).arg("--socket").arg(folder.join("late.sock"));
     let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
-    assert_eq!(Process { child, socket: folder.join("late.sock") }.ended(), Some(5));
-}
-
-/// A command that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    assert_eq!(Running(child).ended(), Some(5));
 }
 
 #[test]

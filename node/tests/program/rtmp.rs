@@ -2,13 +2,12 @@
 
 #![cfg(feature = "video")]
 
-use std::time::Duration;
-
 use banyan_node::{
     Item, Node, SubscribeOptions, Subscriber,
     media::remux::{Event, Reader},
     rtmp::Rtmp,
 };
+use banyan_testkit::{LIMIT, listen_address};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -16,8 +15,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(40);
 const RECORDED: &[u8] = include_bytes!("../media/h264-aac.flv");
 const HANDSHAKE_BYTES: usize = 1536;
 
@@ -96,7 +93,7 @@ async fn next_samples(subscriber: &mut Subscriber, reader: &mut Reader) -> usize
 
 #[tokio::test]
 async fn what_comes_with_the_goodbye_is_published() {
-    let node = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await.expect("it starts");
+    let node = Node::builder().mdns(false).listen(listen_address()).start().await.expect("it starts");
     let rtmp = Rtmp::bind(([127, 0, 0, 1], 0).into(), None).await.expect("a port is free");
     let mut subscriber =
         node.subscribe("cam/1".parse().expect("valid"), SubscribeOptions::default()).await.expect("it runs");
@@ -127,7 +124,7 @@ async fn what_comes_with_the_goodbye_is_published() {
 
 #[tokio::test]
 async fn encoder_that_connects_again_replaces_its_silent_connection() {
-    let node = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await.expect("it starts");
+    let node = Node::builder().mdns(false).listen(listen_address()).start().await.expect("it starts");
     let rtmp = Rtmp::bind(([127, 0, 0, 1], 0).into(), None).await.expect("a port is free");
     let mut subscriber =
         node.subscribe("cam/1".parse().expect("valid"), SubscribeOptions::default()).await.expect("it runs");
@@ -150,7 +147,7 @@ async fn encoder_that_connects_again_replaces_its_silent_connection() {
 
 #[tokio::test]
 async fn pushed_stream_becomes_a_track_and_others_are_refused() {
-    let node = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await.expect("it starts");
+    let node = Node::builder().mdns(false).listen(listen_address()).start().await.expect("it starts");
     let rtmp = Rtmp::bind(([127, 0, 0, 1], 0).into(), None).await.expect("a port is free");
     let mut subscriber =
         node.subscribe("cam/1".parse().expect("valid"), SubscribeOptions::default()).await.expect("it runs");

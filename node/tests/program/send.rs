@@ -1,22 +1,17 @@
 //! `banyan send`, from a node that has no library.
 
-use std::{fs, path::Path, process::Stdio, time::Duration};
+use std::{fs, path::Path, process::Stdio};
 
 use banyan_node::Accept;
-use tokio::{
-    process::Command,
-    time::{sleep, timeout},
-};
+use banyan_testkit::{LIMIT, asynchronous::eventually, banyan};
+use tokio::{process::Command, time::timeout};
 
 use crate::kit::served::Served;
 
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(180);
-
 /// The exit code, and what is printed.
 async fn send(from: &Served, path: &Path, to: &str) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
-    command.arg("send").arg(path).args(["--to", to]).env("BANYAN_SOCKET", &from.path).env_remove("BANYAN_MESH");
+    let mut command = Command::from(banyan(&["send"]));
+    command.arg(path).args(["--to", to]).env("BANYAN_SOCKET", &from.path);
     let output =
         timeout(LIMIT, command.stdin(Stdio::null()).output()).await.expect("it ends in time").expect("it starts");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
@@ -49,20 +44,12 @@ async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
         });
         others.push(node.await);
     }
-    // Until the sender has heard of all three, and of their libraries.
-    let lines = async {
-        loop {
-            let (code, text) = send(&sender, &at("mine/notes.txt"), "all,bare").await;
-            if ["has it", "--library-accept", "has no library"]
-                .iter()
-                .all(|part| text.lines().any(|line| line.contains(part) && !line.contains("hint")))
-            {
-                return (code, text);
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let (code, text) = timeout(LIMIT, lines).await.expect("all are named");
+    let (code, text) = eventually("the sender has heard of all three, and of their libraries", async || {
+        let (code, text) = send(&sender, &at("mine/notes.txt"), "all,bare").await;
+        let is_printed = |part: &str| text.lines().any(|line| line.contains(part) && !line.contains("hint"));
+        ["has it", "--library-accept", "has no library"].into_iter().all(is_printed).then_some((code, text))
+    })
+    .await;
     assert!(code == Some(9) && text.contains("1 of 3 nodes have notes.txt"), "{code:?}: {text}");
     let place = text.lines().find_map(|line| line.strip_prefix("taker")?.split_once("has it: "));
     assert_eq!(fs::read_to_string(place.expect("it is named").1.trim_end()).expect("reads"), "hello");

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use banyan_testkit::{Process, until};
+
 use crate::{
-    kit::process::{Process, until},
     send_dry_runs::{come_true, summary},
     sending::Lab,
 };

@@ -3,16 +3,15 @@
 use std::{
     fs,
     os::unix::{
-        fs::{MetadataExt, PermissionsExt, chown},
+        fs::{PermissionsExt, chown},
         process::CommandExt,
     },
     process::{Command, Stdio},
 };
 
-use crate::{
-    kit::process::{Process, until},
-    sending::Lab,
-};
+use banyan_testkit::{Process, has_root, is_root, until};
+
+use crate::sending::Lab;
 
 /// The user and the group `nobody`.
 pub(crate) const NOBODY: u32 = 65534;
@@ -46,10 +45,6 @@ impl Lab {
         dry
     }
 
-    pub(crate) fn is_roots(&self) -> bool {
-        self.folder.path().metadata().expect("looks").uid() == 0
-    }
-
     pub(crate) fn set_mode(&self, path: &str, mode: u32) {
         fs::set_permissions(self.at(path), fs::Permissions::from_mode(mode)).expect("sets it");
     }
@@ -61,13 +56,11 @@ impl Lab {
         let node = Process::spawn(&self.at("home"), "pc", |command| {
             command.args(["--library-accept", "all", "--bootstrap", &self.desk.address(), "--library"]);
             command.arg(self.at("home/lib"));
-            if self.is_roots() {
+            if is_root() {
                 // The folder of the build may be closed to others.
                 let program = self.at("banyan");
                 if fs::hard_link(command.get_program(), &program).is_err() {
-                    assert!(
-                        Command::new("cp").arg(command.get_program()).arg(&program).status().expect("runs").success()
-                    );
+                    fs::copy(command.get_program(), &program).expect("copies");
                 }
                 for folder in ["home", "home/lib"] {
                     chown(self.at(folder), Some(NOBODY), Some(NOBODY)).expect("gives it away");
@@ -117,8 +110,8 @@ fn dry_run_names_old_copies_and_folders_that_stay() {
 #[test]
 fn steps_that_the_node_may_not_take_are_foretold_and_not_counted() {
     let lab = Lab::new();
-    if !lab.is_roots() {
-        return println!("SKIPPED: only root can give files to another user");
+    if !has_root("give files to another user") {
+        return;
     }
     let _pc = lab.ordinary_taker();
     lab.fill("run", &["a", "b", "tool", "theirs/changed", "theirs/lost"]);
@@ -172,8 +165,8 @@ fn files_in_a_folder_that_cannot_be_searched_stay_on_record() {
 #[test]
 fn nothing_is_removed_while_a_changed_file_or_the_successor_of_another_kind_fails() {
     let lab = Lab::new();
-    if !lab.is_roots() {
-        return println!("SKIPPED: only root can give files to another user");
+    if !has_root("give files to another user") {
+        return;
     }
     let _pc = lab.ordinary_taker();
     lab.fill("run", &["a", "b", "c", "next", "file", "folder/x", "theirs/model"]);
@@ -194,8 +187,8 @@ fn nothing_is_removed_while_a_changed_file_or_the_successor_of_another_kind_fail
 #[test]
 fn removals_that_the_node_cannot_judge_stay_owed_and_untouched_files_get_no_old_copy() {
     let lab = Lab::new();
-    if !lab.is_roots() {
-        return println!("SKIPPED: only root can give files to another user");
+    if !has_root("give files to another user") {
+        return;
     }
     let _pc = lab.ordinary_taker();
     lab.fill("run", &["a", "b", "c", "closed/x", "open/y", "stays/z"]);
@@ -229,8 +222,8 @@ fn removals_that_the_node_cannot_judge_stay_owed_and_untouched_files_get_no_old_
 #[test]
 fn nothing_is_removed_while_the_sender_cannot_read_a_file_that_was_sent_before() {
     let lab = Lab::new();
-    if !lab.is_roots() {
-        return println!("SKIPPED: only root can run the command as another user");
+    if !has_root("run the command as another user") {
+        return;
     }
     // The node `pc` sends, since modes bind it.
     let pc = lab.ordinary_taker();

@@ -9,12 +9,10 @@ use std::{
     },
 };
 
+use banyan_testkit::{Process, banyan, has_tool, skip, until};
 use serde_json::json;
 
-use crate::{
-    kit::process::{Process, banyan, until},
-    sending::{Lab, ended, has_line, newest_job},
-};
+use crate::sending::{Lab, ended, has_line, newest_job};
 
 impl Lab {
     pub(crate) fn read(&self, path: &str) -> String {
@@ -229,16 +227,17 @@ for it in maps: it[0] = ord('X')";
     let lab = Lab::new();
     let disk = Command::new("stat").args(["-f", "-c", "%T"]).arg(lab.at("")).output().expect("it runs").stdout;
     if ![&b"ext2/ext3\n"[..], b"xfs\n", b"btrfs\n"].contains(&&disk[..]) {
-        return println!("SKIPPED: this disk may never write a page back");
+        return skip("a temporary folder on ext4, XFS or Btrfs, which write mapped pages back");
+    }
+    if !has_tool("python3") {
+        return;
     }
     let _pc = lab.taker("pc");
     lab.fill("db", &["here", "there"]);
     lab.expect(&["db"], 0, "2 added");
     let mut mapper = Command::new("python3");
     mapper.args(["-c", MAPPER]).args([lab.at("db/here"), lab.at("pc.lib/db/there")]);
-    let Ok(mut mapper) = mapper.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn() else {
-        return println!("SKIPPED: needs python3");
-    };
+    let mut mapper = mapper.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
     mapper.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("it has written");
     // Hashes are remembered only for files that have been still for a moment.
     let age = || lab.at("db/here").metadata().and_then(|found| found.modified()).expect("looks").elapsed();

@@ -9,12 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_testkit::{LIMIT, Process, until};
 use serde_json::{Value, json};
 
-use crate::{
-    kit::process::{LIMIT, Process, until},
-    sending::{Lab, ended, has_line, newest_job},
-};
+use crate::sending::{Lab, ended, has_line, newest_job};
 
 impl Lab {
     /// Writes files that hold their own names into `dir`.

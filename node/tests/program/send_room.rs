@@ -8,6 +8,8 @@ use std::{
     process::Command,
 };
 
+use banyan_testkit::{has_root, skip};
+
 use crate::{send_dry_runs::NOBODY, sending::Lab};
 
 const MIB: usize = 1 << 20;
@@ -23,7 +25,7 @@ impl SmallDisk {
         fs::create_dir_all(path).expect("makes");
         let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=16m,mode=755", "none"]).arg(path).output();
         if !mount.is_ok_and(|output| output.status.success()) {
-            println!("SKIPPED: a small disk needs the right to mount");
+            skip("the right to mount, for a small disk");
             return None;
         }
         Some(Self(path.to_owned()))
@@ -107,8 +109,8 @@ acl = struct.pack('<I', 2) + entry(1, 7) + entry(2, 5, 4300) + entry(4, 5) + ent
 if sys.argv[1] == 'set': os.setxattr(sys.argv[2], 'system.posix_acl_default', acl)
 else: assert entry(2, 5, 4300) in os.getxattr(sys.argv[2], 'system.posix_acl_access')";
     let lab = Lab::new();
-    if !lab.is_roots() {
-        return println!("SKIPPED: only root can give a folder to any group");
+    if !has_root("give a folder to any group") {
+        return;
     }
     let _pc = lab.ordinary_taker();
     let acl = |verb: &str, path: &str| {
@@ -123,6 +125,9 @@ else: assert entry(2, 5, 4300) in os.getxattr(sys.argv[2], 'system.posix_acl_acc
     };
     give("home/lib/teaching");
     let has_acls = acl("set", "home/lib/teaching");
+    if !has_acls {
+        skip("python3, and a temporary folder with access control lists");
+    }
     lab.fill("course", &["sheet", "week/x"]);
     lab.set_mode("course/week", 0o750);
     lab.expect(&["course", "--into", "teaching"], 0, "2 added");
@@ -144,8 +149,8 @@ else: assert entry(2, 5, 4300) in os.getxattr(sys.argv[2], 'system.posix_acl_acc
 #[test]
 fn groups_at_the_receiver_stay_without_the_set_group_id_bit_or_the_sender_is_told() {
     let lab = Lab::new();
-    if !lab.is_roots() {
-        return println!("SKIPPED: only root can give a folder to any group");
+    if !has_root("give a folder to any group") {
+        return;
     }
     let (_ordinary, _root) = (lab.ordinary_taker(), lab.taker("root"));
     lab.fill("course", &["sheet", "week/x"]);

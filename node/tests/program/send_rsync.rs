@@ -1,7 +1,5 @@
 //! `banyan send` beside the real `rsync -aH`, on drawn trees with drawn changes at both ends, repeats, dry runs and kills.
 //! Two nodes send in turn. With root, some folders are a group's, and every second seed has a disk with little room.
-//!
-//! `BANYAN_SEEDS=0..1000 cargo test -p banyan-node --test program send_rsync::` runs other seeds than the first four.
 
 #![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
 
@@ -9,7 +7,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs,
-    ops::Range,
     os::unix::{
         ffi::OsStrExt,
         fs::{FileExt, MetadataExt, PermissionsExt, chown, symlink},
@@ -20,10 +17,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_testkit::{LIMIT, Process, has_tool, is_root, seeds, until};
 use fastrand::Rng;
 
 use crate::{
-    kit::process::Process,
     send_dry_runs::{come_true, summary},
     send_room::{STUDENTS, SmallDisk},
     sending::{Lab, ended},
@@ -119,7 +116,6 @@ fn change(rng: &mut Rng, top: &Path, mark: &[u8]) {
     let set_mode = |place: &Path, mode: u32| {
         fs::set_permissions(place, fs::Permissions::from_mode(mode | (place.metadata()?.mode() & SET_GROUP_ID)))
     };
-    let is_root = fs::metadata(top).expect("looks").uid() == 0;
     let _ = match (rng.u8(..22), file) {
         (0..=2, _) => {
             clear(&place);
@@ -133,7 +129,7 @@ fn change(rng: &mut Rng, top: &Path, mark: &[u8]) {
         (5, Some(file)) => fs::File::options().write(true).open(file).and_then(|file| file.write_all_at(&text, 0)),
         (6, Some(file)) => set_mode(&file, [0o600, 0o755, 0o444, 0o666, 0o400, 0o710][rng.usize(..6)]),
         (7, _) if folder != top => {
-            set_mode(&folder, [0o700, 0o775, 0o1777, 0o555][rng.usize(..3 + usize::from(is_root))])
+            set_mode(&folder, [0o700, 0o775, 0o1777, 0o555][rng.usize(..3 + usize::from(is_root()))])
         }
         (8, Some(file)) => {
             let date = std::time::UNIX_EPOCH + Duration::from_nanos(rng.u64(..1 << 60));
@@ -206,7 +202,7 @@ impl Case<'_> {
         }
         let adopts = self.rng.u8(..4) == 0 && source.join("version.ini").symlink_metadata().is_err();
         // The copy of rsync has the source's group.
-        self.is_groups = self.rng.bool() && !adopts && self.lab.is_roots();
+        self.is_groups = self.rng.bool() && !adopts && is_root();
         if self.is_groups {
             chown(self.lab.at("pc.lib"), None, Some(STUDENTS)).expect("gives it");
         }
@@ -302,7 +298,7 @@ impl Case<'_> {
             let awaited = ["manifest", "attributes", "plan"][self.rng.usize(..3)];
             let has_come =
                 || fs::read_dir(&work).into_iter().flatten().flatten().any(|it| it.path().join(awaited).exists());
-            let deadline = Instant::now() + crate::kit::process::LIMIT;
+            let deadline = Instant::now() + LIMIT;
             while !has_come() && Instant::now() < deadline && child.try_wait().expect("it is ours").is_none() {
                 sleep(Duration::from_micros(200));
             }
@@ -312,9 +308,7 @@ impl Case<'_> {
             let has_arrived = ended(child).0 == Some(0);
             tight.take().inspect(|disk| disk.empty());
             for node in [&self.lab.desk, self.colleague] {
-                crate::kit::process::until("the receiver is back", || {
-                    self.lab.send_from(node, &["hello"]).0 == Some(0)
-                });
+                until("the receiver is back", || self.lab.send_from(node, &["hello"]).0 == Some(0));
             }
             if has_arrived {
                 return;
@@ -344,16 +338,13 @@ impl Case<'_> {
     }
 }
 
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return 0..4 };
-    let (first, end) = text.split_once("..").unwrap_or(("0", &text));
-    first.parse().expect("a number")..end.parse().expect("a number")
-}
-
 #[test]
 fn folder_ends_as_rsync_leaves_it_but_for_the_users_files() {
+    if !has_tool("rsync") {
+        return;
+    }
     for has_small_disk in [false, true] {
-        let seeds: Vec<u64> = seeds().filter(|seed| (seed % 2 == 1) == has_small_disk).collect();
+        let seeds: Vec<u64> = seeds(0..4).filter(|seed| (seed % 2 == 1) == has_small_disk).collect();
         for seeds in seeds.chunks(10) {
             let lab = Lab::new();
             let disk = if has_small_disk { SmallDisk::mount(&lab.at("pc.lib")) } else { None };
@@ -370,8 +361,8 @@ fn folder_ends_as_rsync_leaves_it_but_for_the_users_files() {
                     name: format!("seed-{seed}"),
                     foreign: BTreeSet::new(),
                 };
+                println!("BANYAN_SEEDS={seed}");
                 case.run();
-                println!("seed {seed} holds");
             }
         }
     }

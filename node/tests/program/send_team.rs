@@ -2,10 +2,9 @@
 
 use std::{fs, os::unix::fs::symlink};
 
-use crate::{
-    kit::process::{Process, until},
-    sending::{Lab, ended, newest_job},
-};
+use banyan_testkit::{Process, until};
+
+use crate::sending::{Lab, ended, newest_job};
 
 impl Lab {
     /// Starts a second node without a library, and waits until it can send to `pc`.

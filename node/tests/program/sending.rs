@@ -13,10 +13,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use banyan_testkit::{Process, banyan, signal, until};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::kit::process::{Process, banyan, until};
 
 /// A node `desk` without a library, and the folder for all files.
 pub(crate) struct Lab {
@@ -95,10 +94,6 @@ pub(crate) fn ended(child: Child) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-fn signal(child: &Child, signal: &str) {
-    assert!(Command::new("kill").args(["-s", signal, &child.id().to_string()]).status().expect("it runs").success());
-}
-
 pub(crate) fn newest_job(node: &Process) -> Value {
     node.json(&["library", "jobs"]).unwrap_or_default()["jobs"][0].clone()
 }
@@ -141,7 +136,7 @@ fn repeat_resumes_costs_nothing_where_it_has_arrived_and_restores_what_was_chang
     let (pc, image) = (lab.taker("pc"), lab.image());
     let fetched = || newest_job(&pc)["sources"][0]["bytes"].as_u64().unwrap_or(0);
     let child = lab.begin(&pc);
-    signal(&child, "INT");
+    signal(child.id(), "INT");
     let (code, text) = ended(child);
     assert!(code == Some(9) && text.contains("interrupted"), "{code:?} {text}");
     until("it is withdrawn", || newest_job(&pc)["state"] == "cancelled");
@@ -163,10 +158,10 @@ fn sending_outlives_its_terminal_its_command_and_a_restart_of_the_receiver() {
     let lab = Lab::new();
     let (pc, image) = (lab.taker("pc"), lab.image());
     let mut child = lab.begin(&pc);
-    signal(&child, "HUP");
+    signal(child.id(), "HUP");
     until("more has arrived", || newest_job(&pc)["bytes"].as_u64() >= Some(4 << 20));
     assert!(child.try_wait().expect("it is ours").is_none());
-    signal(&child, "TERM");
+    signal(child.id(), "TERM");
     assert!(ended(child).1.contains("the sending goes on"));
     drop(pc);
     let _pc = lab.start("pc");

@@ -7,20 +7,13 @@ use std::{
     process::{Command, Output},
 };
 
-use crate::kit::process::{Process, banyan, until};
+use banyan_testkit::{Process, banyan, has_root, until};
+
+use crate::kit::bounded;
 
 /// Runs a command that should end by itself. One that keeps running ends with 124.
-fn ended(mut command: Command) -> Output {
-    let mut bounded = Command::new("timeout");
-    bounded.args(["30", env!("CARGO_BIN_EXE_banyan")]).args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => bounded.env(name, value),
-            None => bounded.env_remove(name),
-        };
-    }
-    command = bounded;
-    command.output().expect("it runs")
+fn ended(command: Command) -> Output {
+    bounded(&command).output().expect("it runs")
 }
 
 /// `banyan run` on files of its own, with something that keeps it from starting.
@@ -90,7 +83,7 @@ fn a_key_is_the_same_from_a_variable_a_file_a_volume_and_a_credential() {
         }
     };
     let from_variable = keys("a", &variable("BANYAN_KEY", &text));
-    if rustix::process::geteuid().is_root() {
+    if has_root("own a key file that others can read") {
         assert_eq!(keys("b", &variable("BANYAN_KEY_FILE", path)), from_variable);
         let credentials = folder.path().to_str().expect("it is text");
         assert_eq!(keys("c", &variable("CREDENTIALS_DIRECTORY", credentials)), from_variable);

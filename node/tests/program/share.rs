@@ -9,10 +9,9 @@ use std::{
 };
 
 use banyan_node::media::remux::{Codec, Kind};
+use banyan_testkit::{LIMIT, banyan, has_browser, has_tool, listen_address, until};
 
 use crate::kit::{
-    fleet::has,
-    process::{LIMIT, banyan, until},
     stage::{Source, Stage, ask, read},
     webdriver::Browser,
 };
@@ -32,7 +31,7 @@ fn page_of(stage: &Stage) -> String {
 
 #[test]
 fn still_screen_becomes_a_track_with_key_frames_and_sound() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -71,7 +70,7 @@ fn click_share(browser: &mut Browser, stage: &Stage) {
 
 #[test]
 fn every_way_to_stop_clears_the_page_of_a_viewer_at_another_node() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -106,7 +105,7 @@ fn every_way_to_stop_clears_the_page_of_a_viewer_at_another_node() {
 
 #[test]
 fn share_whose_node_is_killed_is_taken_back_by_other_nodes_and_by_pages() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -138,7 +137,7 @@ fn share_whose_node_is_killed_is_taken_back_by_other_nodes_and_by_pages() {
 
 #[test]
 fn page_that_finds_its_name_taken_gives_up_its_capture() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -288,10 +287,10 @@ fn loopback_port_takes_numbered_tags_from_the_holder_of_the_ticket_and_nothing_e
 #[test]
 fn https_port_needs_its_key() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut keyless = banyan(&["run", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--share", "127.0.0.1:0"]);
+    let mut keyless = banyan(&["run", "--no-mdns", "--listen", &listen_address(), "--share", "127.0.0.1:0"]);
     let refused = keyless.arg("--data-dir").arg(folder.path()).arg("--exit-with-stdin").output().expect("it runs");
     assert!(refused.status.code() == Some(2) && String::from_utf8_lossy(&refused.stderr).contains("needs a key"));
-    if !has("curl") {
+    if !has_tool("curl") {
         return;
     }
     let stage = Stage::start(folder.path(), "a", &["--share", "127.0.0.1:0", "--share-key", "chalk dust"]);

@@ -1,11 +1,9 @@
 //! Sites as people see them: the setting, the routes, the commands and the page.
 
+use banyan_testkit::{eventually, has_browser};
 use serde_json::{Value, json};
 
-use crate::kit::{
-    fleet::{Fleet, eventually, has},
-    webdriver::Browser,
-};
+use crate::kit::{fleet::Fleet, webdriver::Browser};
 
 /// A name that must stay text everywhere.
 const ODD: &str = "<b>Süd & \"Ost\"";
@@ -57,7 +55,7 @@ fn a_wrong_name_is_a_usage_error() {
 
 #[test]
 fn the_page_draws_a_box_for_each_site() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let fleet = fleet();

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::kit::process::{LIMIT, Process, until};
+use banyan_testkit::{LIMIT, Process, until};
 
 /// How long a node may be silent before the supervisor gives it up.
 const WATCHDOG: Duration = Duration::from_secs(2);

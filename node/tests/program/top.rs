@@ -2,7 +2,9 @@
 
 use std::{path::Path, process::Command};
 
-use crate::kit::fleet::{BANYAN, Fleet, eventually, has};
+use banyan_testkit::{eventually, has_tool, program};
+
+use crate::kit::fleet::Fleet;
 
 /// A terminal of 80 × 24.
 struct Terminal {
@@ -14,7 +16,8 @@ impl Terminal {
         let terminal = Self { server: format!("banyan-{}", std::process::id()) };
         // A shell afterwards shows what `top` leaves behind.
         let line = format!(
-            "{BANYAN} top --socket {}; stty -a | grep -o -e '-\\?icanon'; echo status $?; exec sleep 60",
+            "{} top --socket {}; stty -a | grep -o -e '-\\?icanon'; echo status $?; exec sleep 60",
+            program().display(),
             socket.display()
         );
         terminal.tmux(&["-f", "/dev/null", "new-session", "-d", "-x", "80", "-y", "24", &line]);
@@ -55,7 +58,7 @@ impl Drop for Terminal {
 
 #[test]
 fn top_shows_a_repair_obeys_keys_and_leaves_the_terminal_clean() {
-    if !has("tmux") {
+    if !has_tool("tmux") {
         return;
     }
     let mut fleet = Fleet::start(7);

@@ -5,7 +5,7 @@ use std::{
     io::{BufRead, Read, Write},
     os::unix::net::UnixStream,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Stdio,
     thread,
 };
 
@@ -13,12 +13,10 @@ use banyan_node::{
     Node,
     topics::{AskOptions, Item, ListenOptions, Outcome, PutOptions, TopicError},
 };
+use banyan_testkit::{LIMIT, Process, Running, banyan, fresh_seeds, listen_address, next, until};
 use serde_json::{Value, json};
 
-use crate::{
-    contract::conforms,
-    kit::process::{LIMIT, Process, banyan, next, until},
-};
+use crate::contract::conforms;
 
 /// Nodes that know each other.
 pub(crate) fn mesh<const N: usize>(folder: &Path, nodes: [(&str, &[&str]); N]) -> [Process; N] {
@@ -37,23 +35,6 @@ pub(crate) fn said(node: &Process, words: &[&str]) -> (i32, String, String) {
     let output = node.run(words);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code().expect("no signal ends it"), text(&output.stdout), text(&output.stderr))
-}
-
-/// A process that ends with the test.
-pub(crate) struct Running(pub(crate) Child);
-
-impl Running {
-    fn interrupt(&self) {
-        let killed = Command::new("kill").args(["-INT", &self.0.id().to_string()]).status();
-        assert!(killed.expect("it runs").success());
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// Answers the questions `disk/free` on `node` with a shell's `script`.
@@ -112,8 +93,14 @@ fn a_listener_gets_last_values_then_messages_and_the_writer_its_receipt() {
 
 #[test]
 fn every_acknowledged_value_survives_a_kill_at_any_moment_and_a_damaged_file_is_kept() {
+    for seed in fresh_seeds(1) {
+        kill_while_writing_values(seed);
+    }
+}
+
+fn kill_while_writing_values(seed: u64) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let (seed, mut acknowledged, mut number) = (fastrand::u64(..), [0_u64; 4], 0);
+    let (mut acknowledged, mut number) = ([0_u64; 4], 0);
     let mut rng = fastrand::Rng::with_seed(seed);
     for _ in 0..4 {
         let node = Process::start(folder.path(), "a", &[]);
@@ -419,7 +406,7 @@ fn an_interrupted_listener_fails_if_it_was_to_count_or_is_strict_and_its_writer_
         http(&a.socket, "GET /v1/topics?filter=%23&lost", b"").is_some_and(|(_, line)| line.contains(r#""label":"c""#))
     });
     for (mut listener, _lines, code) in listeners {
-        listener.interrupt();
+        listener.signal("INT");
         assert_eq!(listener.0.wait().expect("it ends").code(), Some(code));
     }
 }
@@ -436,7 +423,7 @@ fn an_interrupted_listener_writes_whole_lines_or_fails() {
         let mut listener = Running(listen.arg(&node.socket).stdout(Stdio::piped()).spawn().expect("it runs"));
         let (mut output, mut rest) = (listener.0.stdout.take().expect("it is piped"), Vec::new());
         output.read_exact(&mut [0]).expect("the message begins");
-        listener.interrupt();
+        listener.signal("INT");
         if reads_on {
             output.read_to_end(&mut rest).expect("it ends");
         }
@@ -515,7 +502,7 @@ fn nonsense_and_forbidden_requests_are_refused_with_their_codes() {
 
 #[tokio::test]
 async fn rust_programs_answer_and_a_writer_that_leaves_at_once_loses_nothing() {
-    let builder = || Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
+    let builder = || Node::builder().mdns(false).listen(listen_address());
     let (a, b) = (builder().start().await.expect("it starts"), builder().start().await.expect("it starts"));
     let (mut responder, mut listener) =
         (b.answer("q").expect("it may"), b.listen(&["a/#"], ListenOptions::default()).expect("it may"));

@@ -9,13 +9,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::{
-    kit::{
-        fleet::{has, skip},
-        process::{Process, until},
-    },
-    topics::{Running, mesh, said},
-};
+use banyan_testkit::{Process, Running, has_tool, skip, until};
+
+use crate::topics::{mesh, said};
 
 /// The block of the manual whose first line is this comment.
 pub(crate) fn example(title: &str) -> String {
@@ -40,7 +36,7 @@ fn expect(child: &mut Running, wanted: &[&str]) {
 
 #[test]
 fn sensors_with_mosquitto_pub_reach_a_dashboard_in_python_on_another_node() {
-    if !has("mosquitto_pub") || !has("python3") {
+    if !has_tool("mosquitto_pub") || !has_tool("python3") {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -3,19 +3,14 @@
 use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Write},
-    net::TcpListener,
     os::unix::net::UnixStream,
     path::Path,
     process::{Child, Stdio},
     time::{Instant, SystemTime},
 };
 
+use banyan_testkit::{LIMIT, Process, banyan, eventually, listen_address, next, until};
 use serde_json::Value;
-
-use crate::kit::{
-    fleet::eventually,
-    process::{LIMIT, Process, banyan, next, until},
-};
 
 const DEGRADED: Option<i32> = Some(10);
 const TIMEOUT: Option<i32> = Some(6);
@@ -104,8 +99,7 @@ fn lost_peers_are_counted_and_named() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let log = folder.path().join("log");
     // The node's own address is its bootstrap address, as when all machines have one command line.
-    let own = TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port is free");
-    let listen = format!("/ip4/127.0.0.1/tcp/{}", own.port());
+    let listen = listen_address();
     let a = Process::spawn(folder.path(), "a", |command| {
         command.args(["--listen", &listen, "--bootstrap", &listen]).stderr(File::create(&log).expect("it is writable"));
     });

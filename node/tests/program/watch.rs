@@ -3,11 +3,10 @@
 #![cfg(feature = "video")]
 
 use banyan_node::media::remux::Kind;
+use banyan_testkit::{eventually, has_browser, until};
 use serde_json::Value;
 
 use crate::kit::{
-    fleet::{eventually, has},
-    process::until,
     stage::{Source, Stage, Trouble, ask},
     webdriver::Browser,
 };
@@ -38,7 +37,7 @@ fn plays_on(browser: &mut Browser) {
 
 #[test]
 fn page_plays_on_whatever_the_stream_and_its_node_do() {
-    if !has("chromedriver") || !has("chromium") {
+    if !has_browser() {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");

@@ -9,12 +9,13 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use banyan_testkit::{LIMIT, asynchronous::until};
 use banyan_topics::Packer;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{process::Child, time::timeout};
 
-use crate::{LIMIT, banyan, unpack, until};
+use crate::{banyan, unpack};
 
 fn unpacked() -> TempDir {
     let dir = tempfile::tempdir().expect("a folder");

@@ -8,9 +8,10 @@ use std::{
 };
 
 use banyan_node::topics::{Item, ListenOptions};
+use banyan_testkit::LIMIT;
 use tokio::time::timeout;
 
-use crate::{LIMIT, Release, banyan, opens_whole, start, unpack};
+use crate::{Release, banyan, opens_whole, start, unpack};
 
 const FOURTH: Release = Release {
     packed: include_bytes!("fourth.tar.zst"),

@@ -11,16 +11,11 @@ mod fifth;
 mod fourth;
 mod programs;
 
-use std::{fs, io::Read, path::Path, process::Stdio, time::Duration};
+use std::{fs, io::Read, path::Path, process::Stdio};
 
 use banyan_node::{Library, Node, views::library::VersionView};
-use tokio::{
-    process::Command,
-    time::{sleep, timeout},
-};
-
-/// Time for anything to happen.
-const LIMIT: Duration = Duration::from_secs(60);
+use banyan_testkit::{asynchronous::until, listen_address, program};
+use tokio::process::Command;
 
 /// The data of a release, with the ids of its nodes and packages.
 struct Release {
@@ -67,7 +62,7 @@ fn unpack(packed: &[u8], into: &Path) {
 async fn start(dir: &Path, name: &str, bootstrap: Option<&Node>) -> Node {
     let mut builder = Node::builder()
         .mdns(false)
-        .listen("/ip4/127.0.0.1/tcp/0")
+        .listen(listen_address())
         .key_file(dir.join("mesh.key"))
         .data_dir(dir.join(format!("{name}.state")))
         .library(dir.join(name));
@@ -80,19 +75,10 @@ async fn start(dir: &Path, name: &str, bootstrap: Option<&Node>) -> Node {
 
 /// The program in `dir`, with the socket of `node` there and without the settings of this machine.
 fn banyan(dir: &Path, node: &str, words: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
+    let mut command = Command::new(program());
     command.args(words.split(' ')).arg("--socket").arg(dir.join(format!("{node}.sock"))).current_dir(dir);
     command.env_clear().env("XDG_CONFIG_HOME", dir).stdin(Stdio::null()).kill_on_drop(true);
     command
-}
-
-async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
-    let wait = async {
-        while !is().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LIMIT, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 async fn versions(library: &Library, name: &str) -> Vec<VersionView> {

@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_shelf_agrees_with_a_sorted_map() {
-        for seed in 0..30 {
+        for seed in banyan_testkit::seeds(0..30) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut shelf, mut map) = (Shelf::default(), BTreeMap::new());
             let (longest, scattered) = ([2, 300, 2 * BLOCK_BYTES][rng.usize(..3)], rng.u8(..60));

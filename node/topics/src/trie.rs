@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_index_agrees_with_the_filters() {
-        for seed in 0..200 {
+        for seed in banyan_testkit::seeds(0..200) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let names = (0..30).map(|_| name(&mut rng, &["a", "b", "", "$c", "+", "#"]));
             let filters: Vec<Filter> = names.filter_map(|name| name.parse().ok()).collect();

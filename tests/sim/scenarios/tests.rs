@@ -7,6 +7,7 @@ use banyan_sim::{
     scenarios::{self, Params},
     sites::Tally,
 };
+use banyan_testkit::seeds;
 
 fn run(name: &str, params: Params) -> banyan_sim::measure::Report {
     let scenario = scenarios::find(name).expect("there is such a scenario");
@@ -198,14 +199,14 @@ fn several_publishers_on_one_switch_starve_nobody() {
 /// Four kinds of lies.
 #[test]
 fn a_liar_keeps_nobody_from_the_stream() {
-    for seed in 0..4 {
+    for seed in seeds(0..4) {
         run("liar", Params::new(16, seed));
     }
 }
 
 #[test]
 fn random_faults_break_nothing() {
-    for seed in 0..60 {
+    for seed in seeds(0..60) {
         let nodes = 3 + seed as usize % 10;
         run("random", Params { wire: seed % 4 == 0, ..Params::new(nodes, seed) });
     }
@@ -213,7 +214,7 @@ fn random_faults_break_nothing() {
 
 #[test]
 fn a_feed_outlives_drawn_restarts_kills_and_cuts() {
-    for seed in 1..=30 {
+    for seed in seeds(1..=30) {
         run("feed", Params::new(0, seed));
     }
 }

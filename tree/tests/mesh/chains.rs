@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use banyan_testkit::fresh_seeds;
 use banyan_tree::{Config, Event, Input, Load, MoveReason};
 
 use crate::world::{Delays, World, ms, peer, s};
@@ -43,8 +44,7 @@ fn demand_a_chain(world: &mut World) {
 
 #[test]
 fn each_node_moves_at_most_once_and_asks_only_its_new_parent() {
-    let first = fastrand::u64(..1 << 32);
-    for (seed, count) in (first..).zip([2, 5, 17, 40, 140]) {
+    for (seed, count) in fresh_seeds(5).map(|seed| (seed, [2, 5, 17, 40, 140][seed as usize % 5])) {
         let mut world = drawn_tree(seed, count, u16::MAX..=u16::MAX);
         come_to_rest(&mut world);
         world.never_starving = (1..=count).map(peer).collect();
@@ -62,12 +62,13 @@ fn each_node_moves_at_most_once_and_asks_only_its_new_parent() {
 
 #[test]
 fn an_older_node_never_lies_below_the_depth_that_it_accepts() {
-    let seed = fastrand::u64(..1 << 32);
-    let mut world = drawn_tree(seed, 45, 1..=10);
-    demand_a_chain(&mut world);
-    world.run(s(3));
-    for number in 1..=10 {
-        let tree = world.tree(number);
-        assert!(tree.root_path().len() <= 32, "seed {seed}: node {number} is at {:?}", tree.depth());
+    for seed in fresh_seeds(1) {
+        let mut world = drawn_tree(seed, 45, 1..=10);
+        demand_a_chain(&mut world);
+        world.run(s(3));
+        for number in 1..=10 {
+            let tree = world.tree(number);
+            assert!(tree.root_path().len() <= 32, "seed {seed}: node {number} is at {:?}", tree.depth());
+        }
     }
 }

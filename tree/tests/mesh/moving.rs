@@ -15,7 +15,7 @@ fn detached(world: &World) -> usize {
 
 #[test]
 fn node_moves_up_two_levels_without_an_interruption() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = chain(seed, 4);
         world.never_starving.extend((1..=4).map(peer));
         // A place at depth 1: a gain of 2 levels for node 3, of 3 for node 4.
@@ -118,7 +118,7 @@ fn nobody_moves_more_often_than_every_ten_seconds() {
 
 #[test]
 fn lowered_capacity_sheds_gently_and_raised_opens_slots() {
-    for seed in 50..55 {
+    for seed in banyan_testkit::seeds(50..55) {
         let mut world = World::new(seed, Delays::LAN);
         world.origin(6, Config::default());
         for number in 1..=8 {
@@ -210,7 +210,7 @@ fn moves(world: &World) -> usize {
 
 #[test]
 fn a_star_becomes_a_chain_when_the_track_takes_all_there_is() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = star(seed, 20);
         world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
         world.run(s(2));
@@ -221,7 +221,7 @@ fn a_star_becomes_a_chain_when_the_track_takes_all_there_is() {
 
 #[test]
 fn children_that_the_uplink_does_not_carry_go_to_those_that_stay() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = star(seed, 12);
         world.input(0, Input::Fit { children_max: 3, uplink: Some(12_500_000) });
         world.run(s(2));
@@ -233,7 +233,7 @@ fn children_that_the_uplink_does_not_carry_go_to_those_that_stay() {
 
 #[test]
 fn an_orphan_of_a_chain_takes_no_gap_while_a_full_node_holds_its_next_object() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = star(seed, 6);
         world.never_starving.clear();
         // The track is unpaced, or takes more than half of each uplink.

@@ -1,10 +1,11 @@
 //! Several hundred small meshes under random faults; then they are healed and have to be one tree.
 //!
-//! A failure prints one line; `TREE_SEED=<seed> cargo test -p banyan-tree --test mesh random_faults`
+//! A failure prints one line; `BANYAN_SEEDS=<seed> cargo test -p banyan-tree --test mesh random_faults`
 //! replays it (with `TREE_TRACE=1` step by step).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use banyan_testkit::seeds;
 use banyan_tree::{Config, Input};
 
 use crate::world::{Delays, World, ms, peer, s};
@@ -98,12 +99,10 @@ fn run_mesh(seed: u64) {
 
 #[test]
 fn small_meshes_under_random_faults_heal_into_one_tree() {
-    let replay = std::env::var("TREE_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seeds = replay.map_or(0..MESHES, |seed: u64| seed..seed + 1);
     let mut failed = Vec::new();
-    for seed in seeds {
+    for seed in seeds(0..MESHES) {
         if catch_unwind(AssertUnwindSafe(|| run_mesh(seed))).is_err() {
-            eprintln!("FAILED: TREE_SEED={seed} cargo test -p banyan-tree --test mesh random_faults");
+            eprintln!("FAILED: BANYAN_SEEDS={seed} cargo test -p banyan-tree --test mesh random_faults");
             failed.push(seed);
         }
         assert!(failed.len() < 10, "too many failures: seeds {failed:?}");

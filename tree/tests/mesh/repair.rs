@@ -22,7 +22,7 @@ fn joined(seed: u64, delays: Delays, count: u16, capacity: u16) -> World {
 
 #[test]
 fn chain_of_four_whose_head_dies_makes_no_cycle() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = chain(seed, 4);
         world.run(s(2));
         let before = world.elapsed();
@@ -71,7 +71,7 @@ fn killing_a_third_of_the_interior_reattaches_all() {
 #[test]
 fn orphan_is_fed_again_within_milliseconds() {
     let mut slowest = ms(0);
-    for seed in 50..60 {
+    for seed in banyan_testkit::seeds(50..60) {
         let mut world = joined(seed, Delays::LAN, 30, 4);
         let victim = (1..=30).max_by_key(|number| world.tree(*number).children().count()).expect("somebody");
         let orphans: Vec<u16> = world.tree(victim).children().map(|(child, _)| number(child)).collect();
@@ -90,7 +90,7 @@ fn orphan_is_fed_again_within_milliseconds() {
 
 #[test]
 fn silent_parent_gets_a_backup_beside_it_before_it_is_closed() {
-    for seed in 70..80 {
+    for seed in banyan_testkit::seeds(70..80) {
         let mut world = joined(seed, Delays::LAN, 20, 4);
         let child =
             (1..=20).find(|number| world.parent(*number) != Some(0) && !world.tree(*number).backups().is_empty());
@@ -115,7 +115,7 @@ fn silent_parent_gets_a_backup_beside_it_before_it_is_closed() {
 
 #[test]
 fn trial_ends_without_a_move_when_the_parent_is_heard_again() {
-    for seed in 70..80 {
+    for seed in banyan_testkit::seeds(70..80) {
         let mut world = joined(seed, Delays::LAN, 20, 4);
         let child =
             (1..=20).find(|number| world.parent(*number) != Some(0) && !world.tree(*number).backups().is_empty());
@@ -165,7 +165,7 @@ fn parent_that_stalls_is_left_and_asked_again_once_it_is_heard() {
 
 #[test]
 fn parent_that_is_cut_off_is_replaced_before_its_link_is_declared_lost() {
-    for seed in 90..95 {
+    for seed in banyan_testkit::seeds(90..95) {
         let mut world = joined(seed, Delays::LAN, 30, 4);
         let victim = (1..=30).max_by_key(|number| world.tree(*number).children().count()).expect("somebody");
         let orphans: Vec<u16> = world.tree(victim).children().map(|(child, _)| number(child)).collect();
@@ -185,7 +185,7 @@ fn parent_that_is_cut_off_is_replaced_before_its_link_is_declared_lost() {
 
 #[test]
 fn two_orphans_that_choose_each_other_find_the_tree() {
-    for seed in 100..120 {
+    for seed in banyan_testkit::seeds(100..120) {
         let mut world = joined(seed, Delays::INSTANT, 12, 2);
         // Both lose their parents at the same instant, and each sees the other as the best candidate.
         let pairs: Vec<u16> = (1..=12).filter(|number| world.tree(*number).children().count() > 0).collect();
@@ -256,7 +256,7 @@ fn smaller_publication_is_followed_once_the_greater_one_is_silent() {
 
 #[test]
 fn leaving_node_hands_its_children_to_their_backups_without_a_gap() {
-    for seed in 160..170 {
+    for seed in banyan_testkit::seeds(160..170) {
         let mut world = joined(seed, Delays::LAN, 20, 4);
         let leaver = (1..=20).max_by_key(|number| world.tree(*number).children().count()).expect("somebody");
         let children: Vec<u16> = world.tree(leaver).children().map(|(child, _)| number(child)).collect();

@@ -28,7 +28,7 @@ fn write(mesh: &mut Mesh, node: usize, payload: &str) {
 
 #[test]
 fn an_absent_client_gets_every_message_once_after_any_crashes() {
-    for seed in seeds().into_iter().step_by(3) {
+    for seed in seeds().step_by(3) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.usize(1..=3);
         let log_age: Time = 40 * S;
@@ -64,7 +64,7 @@ fn an_absent_client_gets_every_message_once_after_any_crashes() {
         }
         mesh.send_to(reader, Some(home), true);
         mesh.run(20 * S);
-        let (device, replay) = (&mesh.devices[reader], format!("BANYAN_SEEDS={seed}..{}", seed + 1));
+        let (device, replay) = (&mesh.devices[reader], format!("BANYAN_SEEDS={seed}"));
         assert_eq!(device.payloads("data/"), written, "{replay}");
         assert_eq!(device.resumed, [false, true], "{replay}");
     }
@@ -73,7 +73,7 @@ fn an_absent_client_gets_every_message_once_after_any_crashes() {
 #[test]
 fn nodes_fail_one_after_the_other_and_return_in_any_order() {
     let mut failed = Vec::new();
-    for seed in seeds().into_iter().step_by(2) {
+    for seed in seeds().step_by(2) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let log_age: Time = 40 * S;
         let config = Config { log_age: std::time::Duration::from_millis(log_age), ..Config::default() };
@@ -115,7 +115,7 @@ fn nodes_fail_one_after_the_other_and_return_in_any_order() {
         let mut got = device.payloads("data/");
         got.sort_unstable();
         if got != written || device.resumed[1..].contains(&false) {
-            failed.push(format!("BANYAN_SEEDS={seed}..{}: {got:?}, resumed: {:?}", seed + 1, device.resumed));
+            failed.push(format!("BANYAN_SEEDS={seed}: {got:?}, resumed: {:?}", device.resumed));
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));

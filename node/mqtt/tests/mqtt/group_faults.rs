@@ -29,7 +29,7 @@ fn the_share_of_a_node_that_dies_goes_to_the_others_at_qos_1_and_none_of_qos_2_c
 
 #[test]
 fn each_message_of_qos_2_goes_to_one_member_across_cuts() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let members: Vec<usize> = (0..2 + seed as usize % 2).map(|node| mesh.plug(node, false, &GROUP)).collect();
         let writers = [0, 1, 2].map(|node| mesh.plug(node, false, &[]));
@@ -51,7 +51,7 @@ fn each_message_of_qos_2_goes_to_one_member_across_cuts() {
 
 #[test]
 fn members_that_join_or_move_behind_a_cut_get_no_message_of_the_other_side_again() {
-    for seed in 0..24 {
+    for seed in banyan_testkit::seeds(0..24) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let (moves, cut_off) = (seed % 2 == 0, seed as usize / 2 % 2 * 2);
         let (here, there) = (cut_off, (cut_off + 1) % 3);
@@ -101,7 +101,7 @@ fn a_cut_that_outlasts_the_logs_repeats_nothing_also_if_a_member_reconnects_afte
 
 #[test]
 fn a_member_that_has_moved_gets_its_share_of_an_absent_writer_although_its_former_node_has_crashed() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut mesh = Mesh::new(seed, 4, Config::default());
         let members = [0, 1].map(|node| mesh.plug(node, true, &GROUP));
         mesh.isolate(3, 1);
@@ -174,7 +174,7 @@ fn the_backlog_of_a_group_outlasts_a_broken_session_of_its_only_member() {
 
 #[test]
 fn the_only_member_fails_over_and_gets_what_was_written_for_it_meanwhile() {
-    for seed in 0..24 {
+    for seed in banyan_testkit::seeds(0..24) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let (member, writer) = (mesh.plug(1, seed % 2 == 0, &GROUP), mesh.plug(0, false, &[]));
         mesh.isolate(1, 1);
@@ -193,7 +193,7 @@ fn the_only_member_fails_over_and_gets_what_was_written_for_it_meanwhile() {
 
 #[test]
 fn a_node_stops_with_a_backlog_while_the_node_of_the_other_member_hangs() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let members = [1, 2].map(|node| {
             let member = mesh.add(true, &GROUP);
@@ -253,7 +253,7 @@ fn write_slowly(mesh: &mut Mesh, writer: usize, numbers: std::ops::Range<u32>) {
 
 #[test]
 fn two_nodes_that_are_cut_off_in_turn_repeat_nothing() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let (first, writer) = (mesh.plug(1, true, &GROUP), mesh.plug(0, false, &[]));
         mesh.isolate(1, 1);
@@ -271,7 +271,7 @@ fn two_nodes_that_are_cut_off_in_turn_repeat_nothing() {
 
 #[test]
 fn a_node_that_returns_gets_what_was_written_after_the_other_members_node_has_crashed() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let members = [1, 2].map(|node| mesh.plug(node, false, &GROUP));
         let writer = mesh.plug(0, false, &[]);
@@ -301,7 +301,7 @@ fn a_node_that_returns_gets_what_was_written_after_the_other_members_node_has_cr
 
 #[test]
 fn what_falls_to_a_node_that_stops_behind_a_cut_goes_to_the_other_side() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 2, Config::default());
         let members = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
         let writer = mesh.plug(0, false, &[]);
@@ -319,7 +319,7 @@ fn what_falls_to_a_node_that_stops_behind_a_cut_goes_to_the_other_side() {
 
 #[test]
 fn a_node_that_restarts_behind_a_cut_repeats_nothing() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 2, Config::default());
         let members = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
         let writers = [0, 1].map(|node| mesh.plug(node, false, &[]));
@@ -358,7 +358,7 @@ fn a_node_that_is_off_does_not_pause_a_group_when_another_one_returns() {
 
 #[test]
 fn a_node_that_wakes_when_another_one_hangs_repeats_nothing() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let (first, writer) = (mesh.plug(1, true, &GROUP), mesh.plug(0, false, &[]));
         mesh.hang(1);
@@ -376,7 +376,7 @@ fn a_node_that_wakes_when_another_one_hangs_repeats_nothing() {
 
 #[test]
 fn a_crash_costs_members_with_qos_1_no_recent_message_whether_they_are_connected_or_away() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 2, Config::default());
         let members = [0, 1].map(|node| mesh.plug(node, true, &[(GROUP[0].0, QoS::Level1)]));
         let writer = mesh.plug(1, false, &[]);
@@ -397,7 +397,7 @@ fn a_crash_costs_members_with_qos_1_no_recent_message_whether_they_are_connected
 
 #[test]
 fn a_crash_costs_no_message_of_qos_2_that_is_written_after_the_nodes_stream_has_ended() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let members = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
         let writer = mesh.plug(1 + seed as usize % 2, false, &[]);

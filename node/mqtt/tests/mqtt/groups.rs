@@ -90,7 +90,7 @@ fn a_member_that_joins_gets_its_share_of_a_writer_whose_clock_has_fallen_behind(
 
 #[test]
 fn members_that_come_and_go_under_load_lose_and_repeat_nothing() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let mut members = vec![mesh.plug(0, false, &GROUP)];
         let writer = mesh.plug(seed as usize % 3, false, &[]);
@@ -155,7 +155,7 @@ fn a_backlog_outlasts_hundreds_of_reconnections() {
 
 #[test]
 fn the_first_members_of_two_nodes_subscribe_at_the_same_moment_and_no_message_comes_twice() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         mesh.load = [0, 1, 2].map(|node| mesh.plug(node, false, &[])).to_vec();
         mesh.run(S);
@@ -178,7 +178,7 @@ fn the_first_members_of_two_nodes_subscribe_at_the_same_moment_and_no_message_co
 
 #[test]
 fn what_is_in_transit_to_a_node_whose_last_member_leaves_goes_to_another() {
-    for seed in 0..6 {
+    for seed in banyan_testkit::seeds(0..6) {
         let mut mesh = Mesh::new(seed, 2, Config::default());
         let members = [0, 1].map(|node| mesh.plug(node, seed % 2 == 0, &GROUP));
         mesh.load = [0, 1, 1].map(|node| mesh.plug(node, false, &[])).to_vec();
@@ -298,7 +298,7 @@ fn a_session_that_is_slow_to_move_repeats_nothing_that_another_node_has_taken_me
 
 #[test]
 fn the_only_member_moves_under_load_and_gets_each_message_once() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut mesh = Mesh::new(seed, 3, Config::default());
         let (member, writer) = (mesh.plug(0, true, &GROUP), mesh.plug(seed as usize % 3, false, &[]));
         for turn in 0..4 {

@@ -97,7 +97,7 @@ fn what_was_acknowledged_for_a_group_survives_orderly_stops_in_any_order_or_its_
 
 fn stop_in_any_order(filters: &[(&'static str, QoS)]) {
     let mut whole = 0;
-    let seeds: Vec<u64> = seeds().into_iter().step_by(3).collect();
+    let seeds: Vec<u64> = seeds().step_by(3).collect();
     for &seed in &seeds {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.usize(2..=3);
@@ -138,12 +138,7 @@ fn stop_in_any_order(filters: &[(&'static str, QoS)]) {
         let device = &mesh.devices[reader];
         let is_whole = written.iter().all(|payload| device.payloads("data/").contains(&payload.as_str()));
         let is_told = device.resumed[1..].contains(&false);
-        assert!(
-            is_whole || is_told,
-            "BANYAN_SEEDS={seed}..{}: {:?} of {written:?}",
-            seed + 1,
-            device.payloads("data/")
-        );
+        assert!(is_whole || is_told, "BANYAN_SEEDS={seed}: {:?} of {written:?}", device.payloads("data/"));
         whole += usize::from(is_whole && !is_told);
     }
     assert!(whole * 10 >= seeds.len() * 9, "only {whole} of {} sessions are whole", seeds.len());

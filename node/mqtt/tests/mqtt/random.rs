@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use banyan_testkit::Seeds;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
@@ -59,10 +60,13 @@ const KNOWN: &[u64] = &[
     537_554_755,
 ];
 
-pub(crate) fn seeds() -> Vec<u64> {
-    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return (0..150).chain(KNOWN.iter().copied()).collect() };
-    let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
-    (from.parse().expect("a number")..to.parse().expect("a number")).collect()
+pub(crate) fn seeds() -> Seeds {
+    seeds_below(150)
+}
+
+/// The seeds below `end`, and all that have once failed.
+pub(crate) fn seeds_below(end: u64) -> Seeds {
+    banyan_testkit::seeds((0..end).chain(KNOWN.iter().copied()))
 }
 
 /// A mesh after random activity, with all partitions healed.
@@ -214,9 +218,7 @@ fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twic
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
     for seed in seeds() {
         let mut stirred = stir(seed, true);
-        failed.extend(
-            check_until_whole(&mut stirred).err().map(|why| format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)),
-        );
+        failed.extend(check_until_whole(&mut stirred).err().map(|why| format!("BANYAN_SEEDS={seed}: {why}")));
         for device in &stirred.mesh.devices {
             let resumed = device.resumed.iter().filter(|is_resumed| **is_resumed).count();
             let counts = [1, device.has_forked.into(), resumed, device.payloads("data/").len()];
@@ -229,9 +231,9 @@ fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twic
 
 #[test]
 fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_message_once() {
-    for seed in seeds().into_iter().step_by(3) {
+    for seed in seeds().step_by(3) {
         let stirred = stir(seed, false);
-        let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
+        let replay = format!("BANYAN_SEEDS={seed}");
         assert_eq!(check(&stirred), Ok(()), "{replay}");
         let written: BTreeSet<&str> = stirred.written.keys().map(String::as_str).collect();
         for device in &stirred.mesh.devices {

@@ -8,7 +8,7 @@ use mqtt_proto::QoS;
 use crate::{
     handover::{DATA, GROUP, roamer},
     mesh::{Mesh, S},
-    random::seeds,
+    random::seeds_below,
 };
 
 /// A mesh under load. All its devices have lasting sessions.
@@ -184,7 +184,8 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) ->
 
 fn assert_lossless(change: fn(&mut Loaded)) {
     let mut failed = Vec::new();
-    for seed in seeds().into_iter().filter(|seed| seed.is_multiple_of(2)) {
+    // Each seed simulates minutes of load. The long CI run has thousands.
+    for seed in seeds_below(40).filter(|seed| seed.is_multiple_of(2)) {
         let mut loaded = Loaded::new(seed);
         change(&mut loaded);
         loaded.mesh.run(3 * S);
@@ -194,7 +195,7 @@ fn assert_lossless(change: fn(&mut Loaded)) {
         }
         loaded.mesh.run(100 * S);
         if let Err(why) = check(&loaded) {
-            failed.push(format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1));
+            failed.push(format!("BANYAN_SEEDS={seed}: {why}"));
         }
     }
     assert!(failed.is_empty(), "{} seeds fail:\n{}", failed.len(), failed.join("\n"));

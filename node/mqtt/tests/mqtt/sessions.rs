@@ -14,7 +14,7 @@ use crate::kit::{Bench, LOCAL, connect, payloads, publish};
 /// The subscriber's connection breaks at random, and with it the packets in either direction. The publisher repeats at random.
 #[test]
 fn qos_2_delivers_each_message_once_and_in_order_over_breaking_connections() {
-    for seed in 0..100 {
+    for seed in banyan_testkit::seeds(0..100) {
         let (mut rng, mut bench) = (fastrand::Rng::with_seed(seed), Bench::plain());
         let window = rng.u16(1..6);
         let mut hello = connect("reader", 1000);

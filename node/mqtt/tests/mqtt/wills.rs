@@ -28,7 +28,7 @@ fn say_goodbye(mesh: &mut Mesh, device: usize) {
 #[test]
 fn cuts_and_restarts_of_idle_nodes_call_no_healthy_client_offline() {
     let mut guessed = 0;
-    for seed in seeds().into_iter().step_by(3) {
+    for seed in seeds().step_by(3) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (busy, idle) = (rng.usize(1..=2), rng.usize(1..=2));
         // The order of the ids says which node guesses first.
@@ -69,7 +69,7 @@ fn cuts_and_restarts_of_idle_nodes_call_no_healthy_client_offline() {
         }
         mesh.run(15 * S);
         for topic in devices.iter().map(|device| format!("up/{device}")) {
-            let replay = format!("BANYAN_SEEDS={seed}..{}: {topic}", seed + 1);
+            let replay = format!("BANYAN_SEEDS={seed}: {topic}");
             for (node, watcher) in nodes.iter().zip(&watchers) {
                 let is_called_offline = mesh.devices[*watcher].payloads(&topic).contains(&"offline");
                 assert!(!is_called_offline || idle.contains(node), "{replay} on node {node}");
@@ -191,7 +191,7 @@ fn a_will_wins_over_earlier_writes_that_its_server_had_not_seen() {
         mesh.run(rng.u64(100..S));
         mesh.isolate(1, 0);
         mesh.run(10 * S);
-        let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
+        let replay = format!("BANYAN_SEEDS={seed}");
         assert_eq!(mesh.devices[writer].payloads("up/0").last(), Some(&"offline"), "{replay}");
         for node in 0..mesh.nodes.len() {
             assert_eq!(mesh.values(node)["up/0"], "offline", "{replay}");

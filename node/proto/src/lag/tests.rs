@@ -203,7 +203,7 @@ impl Tree {
 
 #[test]
 fn in_any_tree_the_one_stuck_or_slow_subscriber_is_named_and_no_relay_above_it() {
-    for seed in 0..24 {
+    for seed in banyan_testkit::seeds(0..24) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let parents: Vec<usize> = (1..rng.usize(2..9)).map(|child| rng.usize(child / 2..child)).collect();
         let mut tree = Tree::new(Mode::Reliable, rng.usize(16..200), &parents);

@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 
+use banyan_testkit::fresh_seeds;
 use proptest::{collection::vec, prelude::*, sample::Index};
 
 use super::{
@@ -49,8 +50,8 @@ fn kinds(records: &[Record]) -> Vec<u16> {
 
 impl Lan {
     fn new(hosts: usize) -> Self {
-        let seed = fastrand::u64(..);
-        println!("seed {seed}");
+        let seed = fresh_seeds(1).next().expect("there is a seed");
+        println!("BANYAN_SEEDS={seed}");
         let rng = fastrand::Rng::with_seed(seed);
         let mut lan = Self { now: Instant::now(), rng, hosts: Vec::new(), sent: Vec::new(), unicast: Vec::new() };
         (0..hosts).for_each(|_| lan.add());

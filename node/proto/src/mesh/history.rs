@@ -148,32 +148,34 @@ mod tests {
 
     #[test]
     fn a_node_that_was_away_counts_exactly_what_it_has_missed() {
-        let (seed, author) = (fastrand::u64(..), author());
-        let mut rng = fastrand::Rng::with_seed(seed);
-        for _ in 0..50 {
-            // The clocks of the two differ.
-            let (skew, events, born) = (rng.u64(..1 << 40), rng.u64(1..HISTORY_MAX as u64), rng.u64(..100));
-            let (mut steady, mut away) = (History::parse("", 0), History::parse("", skew + 1_000 * born + 500));
-            let mut lacking = Vec::new();
-            for second in 1..=events {
-                assert!(steady.show(1_000 * second, id(author, second)));
-                match (second > born, rng.bool()) {
-                    (true, true) => assert!(away.show(skew + 1_000 * second, id(author, second))),
-                    (true, false) => lacking.push(id(author, second)),
-                    (false, _) => {}
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let author = author();
+            let mut rng = fastrand::Rng::with_seed(seed);
+            for _ in 0..50 {
+                // The clocks of the two differ.
+                let (skew, events, born) = (rng.u64(..1 << 40), rng.u64(1..HISTORY_MAX as u64), rng.u64(..100));
+                let (mut steady, mut away) = (History::parse("", 0), History::parse("", skew + 1_000 * born + 500));
+                let mut lacking = Vec::new();
+                for second in 1..=events {
+                    assert!(steady.show(1_000 * second, id(author, second)));
+                    match (second > born, rng.bool()) {
+                        (true, true) => assert!(away.show(skew + 1_000 * second, id(author, second))),
+                        (true, false) => lacking.push(id(author, second)),
+                        (false, _) => {}
+                    }
                 }
+                let now = 1_000 * (events + 200);
+                let mut away = History::parse(&away.to_text(), skew + now);
+                away.compare(skew + now, &steady.ages(now));
+                assert_eq!(away.take_missed(skew + now), [], "seed {seed}: they may be on their way");
+                if let Some(late) = lacking.pop() {
+                    assert!(away.show(skew + now, late));
+                }
+                let due = away.due_ms().unwrap_or(skew + now);
+                assert!(away.take_missed(due).iter().map(|(id, _)| id).eq(&lacking), "seed {seed}");
+                away.compare(due, &steady.ages(due - skew));
+                assert_eq!(away.due_ms(), None, "seed {seed}: each is told once");
             }
-            let now = 1_000 * (events + 200);
-            let mut away = History::parse(&away.to_text(), skew + now);
-            away.compare(skew + now, &steady.ages(now));
-            assert_eq!(away.take_missed(skew + now), [], "seed {seed}: they may be on their way");
-            if let Some(late) = lacking.pop() {
-                assert!(away.show(skew + now, late));
-            }
-            let due = away.due_ms().unwrap_or(skew + now);
-            assert!(away.take_missed(due).iter().map(|(id, _)| id).eq(&lacking), "seed {seed}");
-            away.compare(due, &steady.ages(due - skew));
-            assert_eq!(away.due_ms(), None, "seed {seed}: each is told once");
         }
     }
 

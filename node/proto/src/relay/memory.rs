@@ -131,20 +131,22 @@ mod tests {
 
     #[test]
     fn kept_tracks_share_what_the_others_leave() {
-        let (seed, total) = (fastrand::u64(..), 256 * MIB);
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let others = rng.usize(..128 * MIB);
-        let wanted: Vec<usize> = (0..rng.usize(1..12)).map(|_| 1 << rng.usize(10..30)).collect();
-        let mut kept = vec![0; wanted.len()];
-        for _ in 0..200 {
-            let room = 8 * MIB + history_share(&kept, others, 8 * MIB, total);
-            for (memory, wanted) in kept.iter_mut().zip(&wanted) {
-                *memory = (*memory + 2 * MIB).min(*wanted).min(room);
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let total = 256 * MIB;
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let others = rng.usize(..128 * MIB);
+            let wanted: Vec<usize> = (0..rng.usize(1..12)).map(|_| 1 << rng.usize(10..30)).collect();
+            let mut kept = vec![0; wanted.len()];
+            for _ in 0..200 {
+                let room = 8 * MIB + history_share(&kept, others, 8 * MIB, total);
+                for (memory, wanted) in kept.iter_mut().zip(&wanted) {
+                    *memory = (*memory + 2 * MIB).min(*wanted).min(room);
+                }
             }
+            let (held, wished) = (kept.iter().sum::<usize>(), wanted.iter().sum::<usize>());
+            assert!(held + others <= total, "seed {seed}: {kept:?}");
+            assert!(held >= wished.min((total - others) / 2), "seed {seed}: {kept:?} of {wanted:?}");
         }
-        let (held, wished) = (kept.iter().sum::<usize>(), wanted.iter().sum::<usize>());
-        assert!(held + others <= total, "seed {seed}: {kept:?}");
-        assert!(held >= wished.min((total - others) / 2), "seed {seed}: {kept:?} of {wanted:?}");
     }
 
     proptest! {

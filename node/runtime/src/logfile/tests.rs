@@ -10,6 +10,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{relay::OBJECT_BYTES_MAX, unstable::history::Position};
+use banyan_testkit::fresh_seeds;
 use fastrand::Rng;
 
 use super::*;
@@ -172,15 +173,6 @@ fn track() -> TrackName {
     TrackName::new("logs/app").expect("valid")
 }
 
-/// Fresh seeds; `BANYAN_SEEDS` sets how many, and `BANYAN_SEED` repeats one.
-fn seeds() -> Vec<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    match number("BANYAN_SEED") {
-        Some(seed) => vec![seed],
-        None => (0..number("BANYAN_SEEDS").unwrap_or(100)).map(|_| fastrand::u64(..)).collect(),
-    }
-}
-
 fn split(bytes: &[u8]) -> Vec<Vec<u8>> {
     bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
 }
@@ -211,7 +203,7 @@ fn read_history<D: Folder>(tail: &Tail<D>) -> (u64, Vec<Vec<u8>>) {
 
 #[test]
 fn every_line_of_a_log_has_one_id_and_the_recent_ones_can_be_read_again() {
-    for seed in seeds() {
+    for seed in fresh_seeds(100) {
         println!("seed {seed}");
         let mut rng = Rng::with_seed(seed);
         let (disk, mut now, reach) = (Disk::default(), Instant::now(), 1 << rng.u32(8..16));
@@ -276,7 +268,7 @@ fn every_line_of_a_log_has_one_id_and_the_recent_ones_can_be_read_again() {
 
 #[test]
 fn an_output_has_each_line_once_whatever_comes_again() {
-    for seed in seeds() {
+    for seed in fresh_seeds(100) {
         println!("seed {seed}");
         let mut rng = Rng::with_seed(seed);
         let disk = Disk::default();
@@ -337,7 +329,7 @@ fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
 
 #[test]
 fn an_output_without_a_position_skips_what_it_and_its_rotated_files_end_with() {
-    for seed in seeds() {
+    for seed in fresh_seeds(100) {
         println!("seed {seed}");
         let (mut rng, disk) = (Rng::with_seed(seed), Disk::default());
         let text = |ids: std::ops::Range<u64>| ids.map(|id| format!("line {id}\n")).collect::<String>();
@@ -442,7 +434,7 @@ fn a_real_folder_is_read_through_a_packed_file_and_an_overlong_line() {
 
 #[test]
 fn after_a_fork_an_output_gets_every_new_line_and_no_unique_one_twice() {
-    for seed in seeds() {
+    for seed in fresh_seeds(100) {
         println!("seed {seed}");
         let (mut rng, mut now) = (Rng::with_seed(seed), Instant::now());
         let (source, sink) = (Disk::default(), Disk::default());

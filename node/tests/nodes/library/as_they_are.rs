@@ -6,8 +6,9 @@ use std::{
 };
 
 use banyan_node::LibraryError;
+use banyan_testkit::asynchronous::eventually;
 
-use super::nodes::{Mortal, Shared, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, folders, package, same, select};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn folder_arrives_as_it_is() {
@@ -42,7 +43,7 @@ async fn files_that_change_under_the_same_version_come_with_an_update() {
     let before = old.sees("tool", "1", 1).await;
     old.done(old.library().get(&select("tool"), false).await).await;
     fs::write(a.path().join("tool/data/small"), "corrected").expect("writes");
-    let after = until("both are known", async || {
+    let after = eventually("both are known", async || {
         let titles = new.library().view().await.expect("it runs").titles;
         let [one, other] = &titles.first()?.versions[..] else { return None };
         Some(if one.package == before.package { other.package.clone() } else { one.package.clone() })
@@ -56,7 +57,7 @@ async fn files_that_change_under_the_same_version_come_with_an_update() {
     let note = job.note.expect("it says so");
     assert!(note.contains("under the same version") && note.contains(&before.package[..16]), "{note}");
     // Who has sent what is here has something else now.
-    until("the change is known", async || {
+    eventually("the change is known", async || {
         let titles = old.library().view().await.expect("it runs").titles;
         titles
             .first()?
@@ -154,8 +155,8 @@ async fn author_is_told_what_guests_cannot_unpack() {
     let host = Shared::start(a.path(), None).await;
     let problems = async || host.library().view().await.expect("it runs").roots.remove(0).problems;
     let is_told = |problem: &String| problem.contains("guests cannot install it: game.zip");
-    until("it is told", async || problems().await.iter().any(is_told).then_some(())).await;
+    eventually("it is told", async || problems().await.iter().any(is_told).then_some(())).await;
     fs::write(a.path().join("game/version.ini"), "version=2\nunpack=none\n").expect("writes");
     host.has("game", "2", Some("complete")).await;
-    until("all is well", async || problems().await.is_empty().then_some(())).await;
+    eventually("all is well", async || problems().await.is_empty().then_some(())).await;
 }

@@ -3,12 +3,13 @@
 use std::{fs, path::Path};
 
 use banyan_node::LibraryError;
+use banyan_testkit::asynchronous::eventually;
 
-use super::nodes::{Shared, copy_tree, fetched_once, folders, package, select, tree, until};
+use super::nodes::{Shared, copy_tree, fetched_once, folders, package, select, tree};
 
 /// Waits until the node has taken `folder` for the user's.
 async fn notices(node: &Shared, folder: &str) {
-    until("the copy is noticed", async || {
+    eventually("the copy is noticed", async || {
         let roots = node.library().view().await.expect("it runs").roots;
         roots[0].problems.iter().any(|note| note.starts_with(&format!("{folder}: copied or renamed"))).then_some(())
     })
@@ -56,7 +57,8 @@ async fn copy_of_an_authors_installed_folder_keeps_its_saves() {
     host.done(host.library().install(&select("game")).await).await;
     fs::write(a.path().join("game/local/save"), "forty hours").expect("writes");
     copy_tree(&a.path().join("game"), &a.path().join("backup"));
-    until("both are read", async || (host.library().view().await.ok()?.roots[0].packages == 2).then_some(())).await;
+    eventually("both are read", async || (host.library().view().await.ok()?.roots[0].packages == 2).then_some(()))
+        .await;
     host.done(host.library().uninstall(&select("game")).await).await;
     assert!(matches!(host.library().uninstall(&select("game")).await, Err(LibraryError::NotInstalled(_))));
     assert!(!a.path().join("game/local").exists() && a.path().join("backup/local/save").is_file());

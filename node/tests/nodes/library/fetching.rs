@@ -7,8 +7,9 @@ use std::{
 };
 
 use banyan_node::LibraryError;
+use banyan_testkit::asynchronous::eventually;
 
-use super::nodes::{Mortal, Shared, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, folders, package, same, select};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn package_is_fetched_installed_uninstalled_and_removed() {
@@ -36,7 +37,7 @@ async fn package_is_fetched_installed_uninstalled_and_removed() {
     target.has("tool", "1.2", None).await;
     assert!(!target.folder.join("tool").exists());
     source.node.shutdown().await;
-    until("what only a node had that has left is no longer listed", async || {
+    eventually("what only a node had that has left is no longer listed", async || {
         target.library().view().await.expect("it runs").titles.is_empty().then_some(())
     })
     .await;
@@ -55,7 +56,7 @@ async fn two_sources_are_asked_at_once_and_one_may_die() {
     let target = Shared::start(c.path(), Some(&first)).await;
     let seen = target.sees("set", "1", 2).await;
     let job = target.library().get(&select("set"), false).await.expect("it begins");
-    let both = until("both send", async || {
+    let both = eventually("both send", async || {
         let view = target.library().job(job.id).await.expect("it is known");
         let sending = view.sources.iter().filter(|source| source.bytes > 0).count();
         (sending == 2 || view.state == "done").then_some(view)
@@ -203,7 +204,7 @@ async fn download_that_waits_has_no_rate_and_no_time_to_go() {
     target.fetched(&job, 8 << 20).await;
     source.node.shutdown().await;
     // On a busy machine the download may have got ahead of the shutdown.
-    let view = until("it waits, or is done", async || {
+    let view = eventually("it waits, or is done", async || {
         let view = target.library().job(job.id).await.expect("it is known");
         (view.state != "running").then_some(view)
     })

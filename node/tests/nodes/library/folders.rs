@@ -3,11 +3,12 @@
 use std::{fs, path::Path};
 
 use banyan_node::{Node, views::library::RootView};
+use banyan_testkit::{asynchronous::eventually, listen_address};
 
-use super::nodes::{Shared, folders, package, same, select, until};
+use super::nodes::{Shared, folders, package, same, select};
 
 async fn start(data_dir: &Path, library: Option<&Path>) -> Result<Shared, banyan_node::BuildError> {
-    let builder = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").data_dir(data_dir);
+    let builder = Node::builder().mdns(false).listen(listen_address()).data_dir(data_dir);
     let node = library.into_iter().fold(builder, |builder, folder| builder.library(folder)).start().await?;
     Ok(Shared { node, folder: data_dir.to_owned() })
 }
@@ -78,5 +79,5 @@ async fn downloads_follow_a_folder_that_is_emptied_goes_or_is_replaced() {
     package(&library, "other", "1", 1000);
     arrives().await;
     host.sees("other", "1", 1).await;
-    until("all is well", async || roots(&guest).await[0].problems.is_empty().then_some(())).await;
+    eventually("all is well", async || roots(&guest).await[0].problems.is_empty().then_some(())).await;
 }

@@ -3,8 +3,9 @@
 use std::{fs, path::Path};
 
 use banyan_node::{LibraryError, Targets, views::library::JobView};
+use banyan_testkit::asynchronous::eventually;
 
-use super::nodes::{Mortal, Shared, content, fetched_once, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, content, fetched_once, folders, package, same, select};
 
 fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))
@@ -132,7 +133,7 @@ async fn changed_folder_without_a_receipt_learns_its_files_from_a_peer() {
     }
     fs::write(b.path().join("game/data/small"), "mine").expect("writes");
     let guest = Shared::start(b.path(), Some(&host)).await;
-    until("the file is named", async || {
+    eventually("the file is named", async || {
         let root = guest.library().view().await.expect("it runs").roots.remove(0);
         root.problems.iter().any(|problem| problem.contains("changed data/small")).then_some(())
     })

@@ -1,28 +1,16 @@
 //! Real nodes, of which one answers wrongly about a package that others have, too.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use banyan_files::library::liars::{Liar, Lie, PIECES, Told, content, knows_misstated_size, misstate_sizes};
 use banyan_node::{Library, Node, library::piece::PIECE_BYTES, views::library::JobView};
+use banyan_testkit::{asynchronous::eventually, listen_address};
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 
-/// How long anything may take on a busy machine.
-const LIMIT: Duration = Duration::from_secs(120);
 /// More than fits into all buffers between two nodes, and far less than goes over a link until it is idle.
 const REPEATED_BYTES_MAX: u64 = 96 << 20;
-
-async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let checking = async {
-        loop {
-            if let Some(found) = check().await {
-                return found;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LIMIT, checking).await.unwrap_or_else(|_| panic!("never: {what}"))
-}
+/// A block of a file that is being downloaded, before anything is written to it.
+const UNWRITTEN: &[u8] = &[0; 1 << 12];
 
 struct Peer {
     node: Node,
@@ -37,17 +25,17 @@ impl Peer {
             fs::write(folder.path().join("set/large.bin"), bytes).expect("writes");
             fs::write(folder.path().join("set/version.ini"), "name=set\nversion=1\n").expect("writes");
         }
-        let mut builder = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").library(folder.path());
+        let mut builder = Node::builder().mdns(false).listen(listen_address()).library(folder.path());
         if let Some(other) = bootstrap {
             let address = async || other.node.status().await.expect("it runs").addresses.into_iter().next();
-            builder = builder.bootstrap(until("it listens", address).await);
+            builder = builder.bootstrap(eventually("it listens", address).await);
         }
         Self { node: builder.start().await.expect("it starts"), folder }
     }
 
     /// Waits until so many others are known to have the package.
     async fn sees(&self, peers: usize) {
-        until("the sources are known", async || {
+        eventually("the sources are known", async || {
             let titles = self.library().view().await.expect("it runs").titles;
             titles.iter().any(|title| title.name == "set" && title.peers == peers).then_some(())
         })
@@ -111,7 +99,7 @@ impl World {
             let source = view.sources.iter().find(|source| source.peer_id == name);
             source.map_or_else(String::new, |source| source.state.clone())
         };
-        until(&format!("the liar is seen: {lie:?}"), async || {
+        eventually(&format!("the liar is seen: {lie:?}"), async || {
             let view = look().await;
             let is_seen = seen(&state(&view), liar.told());
             assert!(is_seen || view.state != "done", "{lie:?}: the liar was not asked");
@@ -119,7 +107,7 @@ impl World {
         })
         .await;
         self.honest.iter().for_each(|honest| Liar::of(&honest.library()).set(Lie::Nothing));
-        let view = until("the job ends", async || {
+        let view = eventually("the job ends", async || {
             let view = look().await;
             (!matches!(&*view.state, "running" | "waiting")).then_some(view)
         })
@@ -149,9 +137,11 @@ impl World {
                     let Ok(found) = fs::read(entry.path()) else { continue };
                     let staged = entry.path().components().any(|part| part.as_os_str() == ".banyan");
                     let right = |(found, right): (&[u8], &[u8])| {
-                        found == right || (staged && found.iter().zip(right).all(|(a, b)| a == b || *a == 0))
+                        // Most blocks are right or unwritten as a whole, which is much quicker to see than byte by byte.
+                        let is_partly_written = || found.iter().zip(right).all(|(a, b)| a == b || *a == 0);
+                        found == right || (staged && (UNWRITTEN.starts_with(found) || is_partly_written()))
                     };
-                    let mut blocks = found.chunks(1 << 16).zip(self.original.chunks(1 << 16));
+                    let mut blocks = found.chunks(UNWRITTEN.len()).zip(self.original.chunks(UNWRITTEN.len()));
                     assert!(blocks.all(right), "{} has a wrong byte", entry.path().display());
                     assert!(staged || found.len() == self.original.len(), "{} is not whole", entry.path().display());
                 }
@@ -183,7 +173,7 @@ async fn who_sends_wrong_pieces_is_left_out_after_two_and_the_others_bring_all()
         assert!(state.starts_with(&format!("quarantined: {what}")), "{lie:?}: {state}");
         assert!((1..=2).contains(&told.pieces), "{lie:?}: {told:?}");
         if lie == Lie::Repeats {
-            let told = until("nobody listens to the liar any more", async || {
+            let told = eventually("nobody listens to the liar any more", async || {
                 Some(Liar::of(&world.liar.library()).told()).filter(|told| told.stopped)
             })
             .await;
@@ -221,7 +211,8 @@ async fn who_lies_about_a_manifest_or_a_size_is_left_out_and_the_others_bring_al
     }
     let target = world.target().await;
     let manifest = misstate_sizes(&world.liar.library());
-    until("the wrong size is known", async || knows_misstated_size(&target.library(), &manifest).then_some(())).await;
+    eventually("the wrong size is known", async || knows_misstated_size(&target.library(), &manifest).then_some(()))
+        .await;
     let outcome = world.fetch(&target, Lie::Flips, Lie::WaitsWithPieces, |state, _| is_left_out(state)).await;
     assert_eq!((&*outcome.state, outcome.told.pieces), ("quarantined: it broke the protocol", 0));
 }

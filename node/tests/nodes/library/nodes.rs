@@ -4,20 +4,14 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use banyan_node::{
     Accept, Builder, Library, LibraryError, Node, Selector, Targets,
     views::library::{JobView, VersionView},
 };
-use tokio::{
-    runtime::Runtime,
-    time::{sleep, timeout},
-};
-
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(180);
+use banyan_testkit::{LIMIT, asynchronous::eventually, listen_address};
+use tokio::runtime::Runtime;
 
 pub(crate) struct Shared {
     pub(crate) node: Node,
@@ -57,7 +51,7 @@ impl Mortal {
 
 impl Shared {
     pub(crate) async fn builder(folder: &Path, bootstrap: Option<&Self>) -> Builder {
-        let builder = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").library(folder);
+        let builder = Node::builder().mdns(false).listen(listen_address()).library(folder);
         match bootstrap {
             Some(other) => builder.bootstrap(other.address().await),
             None => builder,
@@ -71,7 +65,7 @@ impl Shared {
 
     /// Waits until `job` has fetched `bytes`.
     pub(crate) async fn fetched(&self, job: &JobView, bytes: u64) -> JobView {
-        until("enough is fetched", async || {
+        eventually("enough is fetched", async || {
             let view = self.library().job(job.id).await.expect("it is known");
             (view.bytes >= bytes || view.state == "done").then_some(view)
         })
@@ -79,7 +73,7 @@ impl Shared {
     }
 
     pub(crate) async fn address(&self) -> String {
-        until("it listens", async || self.node.status().await.expect("it runs").addresses.into_iter().next()).await
+        eventually("it listens", async || self.node.status().await.expect("it runs").addresses.into_iter().next()).await
     }
 
     pub(crate) fn library(&self) -> Library {
@@ -88,7 +82,7 @@ impl Shared {
 
     /// Waits until `peers` other nodes are known to have this version of a title.
     pub(crate) async fn sees(&self, name: &str, version: &str, peers: usize) -> VersionView {
-        until(&format!("{peers} peers have {name} {version}"), async || {
+        eventually(&format!("{peers} peers have {name} {version}"), async || {
             let view = self.library().view().await.expect("it runs");
             let mut versions = view.titles.into_iter().filter(|title| title.name == name).flat_map(|it| it.versions);
             versions.find(|found| found.version == version && found.peers.len() == peers)
@@ -97,7 +91,7 @@ impl Shared {
     }
 
     pub(crate) async fn has(&self, name: &str, version: &str, here: Option<&str>) {
-        until(&format!("{name} {version} is {here:?} here"), async || {
+        eventually(&format!("{name} {version} is {here:?} here"), async || {
             let view = self.library().view().await.expect("it runs");
             let mut versions = view.titles.into_iter().filter(|title| title.name == name).flat_map(|it| it.versions);
             let found = versions.find(|found| found.version == version);
@@ -118,7 +112,7 @@ impl Shared {
         self.library().add_root(outbox.path()).await.expect("shares");
         self.has(name, &version, Some("complete")).await;
         let (package, to) = (select(&format!("{name}@{version}")), Targets::Peer(to.node.peer_id()));
-        let job = until("the target's library is known", async || {
+        let job = eventually("the target's library is known", async || {
             let job = self.ended(self.library().push(&package, &to, None).await.ok()?).await;
             job.sources.iter().all(|target| !target.state.contains("no library")).then_some(job)
         });
@@ -128,7 +122,7 @@ impl Shared {
     }
 
     pub(crate) async fn ended(&self, job: JobView) -> JobView {
-        until("the job ends", async || {
+        eventually("the job ends", async || {
             let view = self.library().job(job.id).await.expect("it is known");
             (!matches!(view.state.as_str(), "running" | "waiting")).then_some(view)
         })
@@ -153,21 +147,11 @@ pub(crate) async fn fetched_once(a: &Path, b: &Path) -> Shared {
     host
 }
 
-pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let wait = async {
-        loop {
-            if let Some(found) = check().await {
-                return found;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LIMIT, wait).await.unwrap_or_else(|_| panic!("never: {what}"))
-}
-
 /// Bytes of which no two pieces are the same.
 pub(crate) fn content(bytes: usize) -> Vec<u8> {
-    let mut content: Vec<u8> = (0..=255).cycle().take(bytes).collect();
+    // The tests are not optimised, so a loop over each byte would take seconds.
+    let mut content = Vec::from_iter(0..=u8::MAX).repeat(bytes.div_ceil(256));
+    content.truncate(bytes);
     for (number, piece) in (0u64..).zip(content.chunks_mut(1 << 16)) {
         let stamp = number.to_le_bytes();
         let stamped = piece.len().min(stamp.len());

@@ -3,9 +3,10 @@
 use std::{fs, path::Path};
 
 use banyan_node::{Accept, LibraryError, Targets, views::library::JobView};
+use banyan_testkit::{asynchronous::eventually, listen_address};
 use tempfile::TempDir;
 
-use super::nodes::{Mortal, Shared, folders, package, same, select, until};
+use super::nodes::{Mortal, Shared, folders, package, same, select};
 
 /// A node that takes what is pushed.
 async fn taker(folder: &Path, bootstrap: &Shared) -> Shared {
@@ -15,7 +16,7 @@ async fn taker(folder: &Path, bootstrap: &Shared) -> Shared {
 
 /// Waits until `source` knows the nodes that share the packages `names`.
 async fn knows_sharers(source: &Shared, names: usize) {
-    until("the others are known", async || {
+    eventually("the others are known", async || {
         let view = source.library().view().await.expect("it runs");
         let here = view.titles.iter().filter(|title| title.name.starts_with("own-") && title.peers == 1).count();
         (here == names).then_some(())
@@ -34,7 +35,7 @@ fn own_folders<const N: usize>() -> [TempDir; N] {
 
 /// Waits until `count` targets of `job` have a state that begins with `state`.
 async fn targets_are(source: &Shared, job: &JobView, state: &str, count: usize) -> JobView {
-    until(&format!("{count} targets are {state}"), async || {
+    eventually(&format!("{count} targets are {state}"), async || {
         let view = source.library().job(job.id).await.expect("it is known");
         let found = view.sources.iter().filter(|target| target.state.starts_with(state)).count();
         (found >= count).then_some(view)
@@ -166,17 +167,16 @@ async fn push_names_the_nodes_that_were_meant_and_got_nothing() {
     };
     let _able = labelled(b.path(), "web-1").await.start().await.expect("it starts");
     let dead = Mortal::run(c.path(), labelled(c.path(), "web-2").await).await;
-    let bare =
-        banyan_node::Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").bootstrap(source.address().await);
+    let bare = banyan_node::Node::builder().mdns(false).listen(listen_address()).bootstrap(source.address().await);
     let _bare = bare.label("web-3".parse().expect("a label")).start().await.expect("it starts");
     let states = async || -> Vec<String> {
         let peers = source.node.peers().await.expect("it runs").peers;
         peers.into_iter().filter(|peer| peer.label.is_some()).map(|peer| peer.state).collect()
     };
-    until("all are known", async || (states().await.len() == 3).then_some(())).await;
+    eventually("all are known", async || (states().await.len() == 3).then_some(())).await;
     knows_sharers(&source, 1).await;
     dead.kill().await;
-    until("one is dead", async || states().await.contains(&"dead".to_owned()).then_some(())).await;
+    eventually("one is dead", async || states().await.contains(&"dead".to_owned()).then_some(())).await;
 
     let web = Targets::Label("web-*".to_owned());
     let job = source.ended(source.library().push(&select("app"), &web, None).await.expect("it begins")).await;

@@ -1,6 +1,5 @@
-//! An evening at three nodes, drawn from a seed: an author who releases versions, and two guests who play, save, delete,
-//! update, push and crash. They also copy and rename folders, and are sent things under the game's name. `BANYAN_SEED`
-//! repeats one.
+//! An evening at three nodes, randomised by a seed: an author who releases versions, and two guests who play, save, delete,
+//! update, push and crash. They also copy and rename folders, and are sent things under the game's name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,10 +9,11 @@ use std::{
 };
 
 use banyan_node::{Accept, Targets};
+use banyan_testkit::{asynchronous::eventually, fresh_seeds};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::nodes::{Mortal, Shared, copy_tree, select, tree, until};
+use super::nodes::{Mortal, Shared, copy_tree, select, tree};
 
 const STEPS: usize = 80;
 /// Paths that the author and the guests both write to.
@@ -96,13 +96,13 @@ impl Evening {
         let (dir, text) = (self.dir.path().join(format!("sent {step}")), format!("sent by {sender} step {step}"));
         write(&dir.join(PATHS[0]), &text);
         let job = self.node(sender).send_dated(&dir, ("game", step as u32), self.node(node)).await;
-        assert_eq!(job.state, "done", "BANYAN_SEED={}, step {step}: {:?}", self.seed, job.error);
+        assert_eq!(job.state, "done", "BANYAN_SEEDS={}, step {step}: {:?}", self.seed, job.error);
         self.shared_ids.extend(job.package);
         let dirs = fs::read_dir(&self.node(node).folder).expect("lists").map(|entry| entry.expect("lists").path());
         let mut dirs = dirs.filter(|dir| fs::read_to_string(dir.join(PATHS[0])).is_ok_and(|found| found == text));
         let dir = dirs.next().expect("it has arrived");
         if let Some((before, _)) = self.sent.insert((node, sender), (dir.clone(), text)) {
-            assert_eq!(before, dir, "BANYAN_SEED={}, step {step}: it replaces what this sender has sent", self.seed);
+            assert_eq!(before, dir, "BANYAN_SEEDS={}, step {step}: it replaces what this sender has sent", self.seed);
         }
     }
 
@@ -113,7 +113,7 @@ impl Evening {
         let builder = builder.data_dir(folder.with_extension("state")).library_accept(Accept::All);
         self.nodes.insert(node, Mortal::run(&folder, builder).await);
         // Each start takes a new port. If the bootstrap node crashed before this one has met the third, no address would be left.
-        until("all nodes know each other's new addresses", async || self.is_one_mesh().await.then_some(())).await;
+        eventually("all nodes know each other's new addresses", async || self.is_one_mesh().await.then_some(())).await;
     }
 
     async fn is_one_mesh(&self) -> bool {
@@ -149,7 +149,7 @@ impl Evening {
     /// Waits until a node knows the newest version; returns its id.
     async fn newest(&self, node: usize) -> String {
         let newest = select(&format!("game@{}", self.version));
-        until("the newest version is known", async || self.node(node).library().package(&newest).await.ok())
+        eventually("the newest version is known", async || self.node(node).library().package(&newest).await.ok())
             .await
             .version
             .package
@@ -205,7 +205,7 @@ impl Evening {
             // The node may not have noticed yet that the folder was renamed.
             let was_there = dir.exists();
             let job = self.node(node).ended(job).await;
-            assert!(job.state == "done" || !was_there, "BANYAN_SEED={}: {:?}", self.seed, job.error);
+            assert!(job.state == "done" || !was_there, "BANYAN_SEEDS={}: {:?}", self.seed, job.error);
             self.kept[node].retain(|text| !doomed.contains(text));
         }
     }
@@ -219,7 +219,7 @@ impl Evening {
     /// Waits until no job runs. Long-running jobs are waiting for a package that nobody has, and are cancelled.
     async fn settle(&self) {
         let mut rounds = 0;
-        until("all jobs end", async || {
+        eventually("all jobs end", async || {
             rounds += 1;
             let mut running = 0;
             // Twice, since a push that ends at one node may just have begun a job at another.
@@ -239,7 +239,7 @@ impl Evening {
     }
 
     async fn check(&self, step: usize) {
-        let context = format!("BANYAN_SEED={}, step {step}", self.seed);
+        let context = format!("BANYAN_SEEDS={}, step {step}", self.seed);
         for (dir, files) in &self.copies {
             assert!(tree(dir) == *files, "{context}: {} was touched", dir.display());
         }
@@ -265,8 +265,12 @@ impl Evening {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_lose_no_byte_and_get_none_that_the_author_did_not_share() {
-    let seed = std::env::var("BANYAN_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().expect("a number"));
-    println!("BANYAN_SEED={seed}");
+    for seed in fresh_seeds(1) {
+        live_an_evening(seed).await;
+    }
+}
+
+async fn live_an_evening(seed: u64) {
     let mut evening = Evening {
         seed,
         rng: fastrand::Rng::with_seed(seed),
@@ -308,13 +312,13 @@ async fn users_lose_no_byte_and_get_none_that_the_author_did_not_share() {
         let (node, newest) = (evening.node(guest), select(&evening.newest(guest).await));
         let author = evening.node(AUTHOR).node.peer_id().to_string();
         let has_it = async || node.library().package(&newest).await.ok()?.version.peers.contains(&author).then_some(());
-        until("the author is known to have it", has_it).await;
+        eventually("the author is known to have it", has_it).await;
         // The first may be an update, which leaves changed files in place.
         for _ in 0..2 {
             node.done(node.library().install(&newest).await).await;
         }
         node.done(node.library().verify(&newest).await).await;
-        assert!(contents(&evening.game(guest)).is_superset(&contents(&evening.game(AUTHOR))), "BANYAN_SEED={seed}");
+        assert!(contents(&evening.game(guest)).is_superset(&contents(&evening.game(AUTHOR))), "BANYAN_SEEDS={seed}");
     }
     evening.check(STEPS).await;
     for mortal in evening.nodes.into_values() {

@@ -1,5 +1,7 @@
 //! Where a follower begins, and what it confirms.
 
+use banyan_testkit::{Process, until};
+
 use super::*;
 
 #[test]

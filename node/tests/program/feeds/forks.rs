@@ -1,5 +1,7 @@
 //! A log's machine is restored from a snapshot, so its new lines get ids that the collectors have passed.
 
+use std::process::Command;
+
 use tempfile::TempDir;
 
 use super::*;

@@ -1,5 +1,7 @@
 //! Gaps: a follower is told what it has lost, or may have lost.
 
+use banyan_testkit::{Process, until};
+
 use super::*;
 
 #[test]

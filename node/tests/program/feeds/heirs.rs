@@ -1,5 +1,7 @@
 //! Kept objects outlive the nodes that hold them.
 
+use banyan_testkit::{Process, fresh_seeds, until};
+
 use super::*;
 
 #[test]
@@ -24,26 +26,28 @@ fn the_history_outlives_a_rolling_restart_of_its_followers_without_any_origin() 
 
 #[test]
 fn ended_publications_outlive_orderly_restarts_without_a_pause_or_any_subscriber() {
-    let mut rng = printed_rng();
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut nodes = three_nodes(folder.path());
-    let flags = ["--keep 10m", "--mode reliable --keep 10MB --reconnect"][rng.usize(..2)];
-    for first in [0, 100, 200] {
-        publish(&nodes[0], flags, first..first + 100);
-    }
-    for _ in 0..2 {
-        let mut order = [0, 1, 2];
-        rng.shuffle(&mut order);
-        for at in order {
-            nodes[at].signal("TERM");
-            assert_eq!(nodes[at].ended(), Some(0));
-            start_again(folder.path(), &mut nodes, at);
+    for seed in fresh_seeds(1) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut nodes = three_nodes(folder.path());
+        let flags = ["--keep 10m", "--mode reliable --keep 10MB --reconnect"][rng.usize(..2)];
+        for first in [0, 100, 200] {
+            publish(&nodes[0], flags, first..first + 100);
         }
+        for _ in 0..2 {
+            let mut order = [0, 1, 2];
+            rng.shuffle(&mut order);
+            for at in order {
+                nodes[at].signal("TERM");
+                assert_eq!(nodes[at].ended(), Some(0));
+                start_again(folder.path(), &mut nodes, at);
+            }
+        }
+        let sink = &nodes[rng.usize(..nodes.len())];
+        let mut follower = Running::subscribe(sink, "--follow --from oldest");
+        assert!(got_up_to(sink, 300).into_iter().eq(0..300), "{}", follower.said());
+        assert_eq!(follower.stop(), Some(0), "{}", follower.said());
     }
-    let sink = &nodes[rng.usize(..nodes.len())];
-    let mut follower = Running::subscribe(sink, "--follow --from oldest");
-    assert!(got_up_to(sink, 300).into_iter().eq(0..300), "{}", follower.said());
-    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
 }
 
 #[test]

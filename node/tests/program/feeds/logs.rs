@@ -1,5 +1,6 @@
 //! Log files: `publish --follow`, `subscribe --output`, and many tracks into one folder.
 
+use banyan_testkit::{Process, banyan, fresh_seeds, signal, until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use super::*;
@@ -16,14 +17,8 @@ impl Running {
         Self { child: command.spawn().expect("it runs"), said }
     }
 
-    fn signal(&self, signal: &str) {
-        assert!(
-            Command::new("kill")
-                .args(["-s", signal, &self.child.id().to_string()])
-                .status()
-                .expect("it runs")
-                .success()
-        );
+    fn signal(&self, name: &str) {
+        signal(self.child.id(), name);
     }
 
     /// Limits the size of the files that the command writes, as a full disk does.
@@ -188,13 +183,9 @@ impl Cluster<'_> {
     }
 }
 
-/// `BANYAN_SEEDS` sets the number of fresh seeds, and `BANYAN_SEED` repeats one.
 #[test]
 fn collectors_have_each_line_once_through_drawn_reboots_kills_rotations_full_disks_and_power_cuts() {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    for _ in 0..number("BANYAN_SEEDS").unwrap_or(2) {
-        let seed = number("BANYAN_SEED").unwrap_or_else(|| fastrand::u64(..));
-        println!("seed {seed}");
+    for seed in fresh_seeds(2) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let folder = tempfile::tempdir().expect("a folder");
         let logs = ["app.log", "collected-1/web+app.log", "collected-2/web+app.log"]

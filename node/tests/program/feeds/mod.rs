@@ -15,10 +15,10 @@ use std::{
     io::{BufRead, BufReader, Write},
     ops::Range,
     path::{Path, PathBuf},
-    process::{Child, ChildStdin, Command, Stdio},
+    process::{Child, ChildStdin, Stdio},
 };
 
-use crate::kit::process::{Process, banyan, until};
+use banyan_testkit::{Process, banyan, signal, until};
 
 /// A command that is killed when the test ends. Its standard error goes to a file.
 struct Running {
@@ -59,7 +59,7 @@ impl Running {
     }
 
     fn stop(&mut self) -> Option<i32> {
-        assert!(Command::new("kill").arg(self.child.id().to_string()).status().expect("it runs").success());
+        signal(self.child.id(), "TERM");
         self.exit_code()
     }
 }
@@ -116,13 +116,6 @@ fn three_nodes(folder: &Path) -> [Process; 3] {
 /// Starts the node `at` of [`three_nodes`], which has ended, with its data.
 fn start_again(folder: &Path, nodes: &mut [Process; 3], at: usize) {
     nodes[at] = join(folder, NAMES[at], &nodes[(at + 1) % NAMES.len()]);
-}
-
-/// A generator with a fresh seed, which a failing test shows.
-fn printed_rng() -> fastrand::Rng {
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    fastrand::Rng::with_seed(seed)
 }
 
 /// The position in the file of the node's follower, once `is_reached` holds for it.

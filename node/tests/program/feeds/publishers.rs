@@ -1,5 +1,7 @@
 //! Publishers that move, fail, or meet a standby.
 
+use banyan_testkit::{Process, fresh_seeds, until};
+
 use super::*;
 
 #[test]
@@ -158,28 +160,30 @@ fn the_lines_of_a_program_that_fails_while_the_node_is_away_are_delivered() {
 
 #[test]
 fn a_signal_pauses_a_feed_and_only_a_kill_leaves_doubt_but_neither_counts_as_an_object() {
-    let mut rng = printed_rng();
-    let folder = tempfile::tempdir().expect("a folder");
-    let source = Process::start(folder.path(), "source", &[]);
-    let sink = join(folder.path(), "sink", &source);
-    let mut follower = Running::subscribe(&sink, "--follow");
-    let flags = ["", "--keep 10m", "--reconnect", "--mode reliable --keep 10m --reconnect"][rng.usize(..4)];
-    for (first, is_killed) in [(0, false), (10, true)] {
-        let mut publisher = Running::start(&source, &format!("publish feed {flags}"), Stdio::null());
-        let mut input = publisher.input();
-        input.write_all((lines(first..first + 10) + "half").as_bytes()).expect("it is taken");
-        got_up_to(&sink, first + 10);
-        assert!(!follower.said().contains("warning"), "{}", follower.said());
-        if is_killed {
-            // Before its input ends.
-            drop(publisher);
-        } else {
-            assert_eq!((publisher.stop(), publisher.said()), (Some(0), String::new()), "{flags}");
+    for seed in fresh_seeds(1) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = tempfile::tempdir().expect("a folder");
+        let source = Process::start(folder.path(), "source", &[]);
+        let sink = join(folder.path(), "sink", &source);
+        let mut follower = Running::subscribe(&sink, "--follow");
+        let flags = ["", "--keep 10m", "--reconnect", "--mode reliable --keep 10m --reconnect"][rng.usize(..4)];
+        for (first, is_killed) in [(0, false), (10, true)] {
+            let mut publisher = Running::start(&source, &format!("publish feed {flags}"), Stdio::null());
+            let mut input = publisher.input();
+            input.write_all((lines(first..first + 10) + "half").as_bytes()).expect("it is taken");
+            got_up_to(&sink, first + 10);
+            assert!(!follower.said().contains("warning"), "{}", follower.said());
+            if is_killed {
+                // Before its input ends.
+                drop(publisher);
+            } else {
+                assert_eq!((publisher.stop(), publisher.said()), (Some(0), String::new()), "{flags}");
+            }
         }
+        until("the follower is told", || follower.said().contains("broke off"));
+        assert!(got_up_to(&sink, 20).into_iter().eq(0..20));
+        assert_eq!((here(&sink, "missing"), follower.stop()), (0, Some(0)), "{flags}");
     }
-    until("the follower is told", || follower.said().contains("broke off"));
-    assert!(got_up_to(&sink, 20).into_iter().eq(0..20));
-    assert_eq!((here(&sink, "missing"), follower.stop()), (0, Some(0)), "{flags}");
 }
 
 #[test]

@@ -1,19 +1,15 @@
 //! A mesh of real processes of the program.
 
 use std::{
-    env,
-    io::{self, Write},
+    io::Write,
     path::PathBuf,
     process::{Child, Command, Stdio},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use banyan_testkit::{banyan, eventually, listen_address};
 use serde_json::Value;
-
-pub(crate) const BANYAN: &str = env!("CARGO_BIN_EXE_banyan");
-/// The timeout of every wait in these tests.
-const LIMIT: Duration = Duration::from_secs(40);
 
 /// Node 0 shows itself on a TCP port. It publishes the track `cam/1`, to which all others subscribe, unless the fleet is quiet.
 pub(crate) struct Fleet {
@@ -92,7 +88,7 @@ impl Fleet {
 
     fn run(&mut self, rest: &str) {
         let at = self.nodes.len();
-        let line = format!("run --no-mdns --label n{at} --listen /ip4/127.0.0.1/tcp/0 --capacity 2 --log off {rest}");
+        let line = format!("run --no-mdns --label n{at} --listen {} --capacity 2 --log off {rest}", listen_address());
         let mut command = self.command(at, &line);
         let data = self.folder.path().join(format!("data-{at}"));
         let out = std::fs::File::create(self.folder.path().join(format!("out-{at}"))).expect("it is writable");
@@ -103,7 +99,7 @@ impl Fleet {
 
     /// A command at a node, which says nothing on standard error.
     pub(crate) fn command(&self, at: usize, line: &str) -> Command {
-        let mut command = Command::new(BANYAN);
+        let mut command = banyan(&[]);
         command.args(line.split(' ')).arg("--socket").arg(self.socket(at)).stderr(Stdio::null());
         command
     }
@@ -157,32 +153,4 @@ impl Drop for Fleet {
             let _ = child.wait();
         }
     }
-}
-
-/// Polls `look` until it returns a value.
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "in vain: {what}");
-        thread::park_timeout(Duration::from_millis(50));
-    }
-}
-
-/// Whether a program is there. Without it, the test is [skipped](skip).
-pub(crate) fn has(program: &str) -> bool {
-    let found = Command::new(program).arg(if program == "tmux" { "-V" } else { "--version" }).output().is_ok();
-    if !found {
-        skip(program);
-    }
-    found
-}
-
-/// Says that the running test is skipped for want of a tool. The gate sets `REQUIRE_TEST_TOOLS`, and the test then fails.
-pub(crate) fn skip(tool: &str) {
-    assert!(env::var_os("REQUIRE_TEST_TOOLS").is_none(), "this test needs {tool}");
-    // The harness hides what a passing test prints with `eprintln!`, but not what it writes to the stream itself.
-    let _ = writeln!(io::stderr(), "SKIPPED: {} needs {tool}", thread::current().name().unwrap_or("a test"));
 }

@@ -1,16 +1,14 @@
 //! A node in the process of the test, with its API on a socket.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use banyan_node::{
     Builder, Node,
     api::{self, socket::Socket},
 };
+use banyan_testkit::{LIMIT, listen_address};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
-
-/// Time for a server to stop.
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// A node with its API, alone in its mesh.
 pub(crate) struct Served {
@@ -29,7 +27,7 @@ impl Served {
     pub(crate) async fn start_with(describe: impl FnOnce(Builder) -> Builder) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("banyan.sock");
-        let builder = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
+        let builder = Node::builder().mdns(false).listen(listen_address());
         let node = describe(builder).start().await.expect("it starts");
         let socket = Socket::bind(&path).expect("it is free");
         let stop = CancellationToken::new();

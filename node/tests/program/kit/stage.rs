@@ -12,11 +12,7 @@ use std::{
 };
 
 use banyan_node::media::remux::{Event, Kind, Reader, Sample, Streams, TICKS_PER_S, TsWriter};
-
-use super::{
-    fleet::eventually,
-    process::{LIMIT, Process, banyan},
-};
+use banyan_testkit::{LIMIT, Process, banyan, eventually};
 
 /// A node with an HTTP port, whose output is kept.
 pub(crate) struct Stage {

@@ -4,13 +4,10 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
+use banyan_testkit::{LIMIT, is_root};
 use serde_json::{Value, json};
-
-/// Time for one command.
-const LIMIT: Duration = Duration::from_secs(40);
 
 /// A browser with one window; closed when it is dropped.
 pub(crate) struct Browser {
@@ -50,7 +47,7 @@ impl Browser {
             "--disable-dev-shm-usage", format!("--user-data-dir={folder}"),
         ] });
         // Chromium refuses to run its sandbox as root.
-        if rustix::process::geteuid().is_root() {
+        if is_root() {
             options["args"].as_array_mut().expect("a list").push("--no-sandbox".into());
         }
         let wanted = json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });

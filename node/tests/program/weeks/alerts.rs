@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
+use banyan_testkit::has_tool;
 use serde_json::{Value, json};
-
-use crate::kit::fleet::has;
 
 /// The metrics of a week. Each scrape stands for a minute.
 #[derive(Default)]
@@ -32,7 +31,7 @@ impl Scrapes {
 
     /// Runs `promtool test rules` on a file that it writes into `folder`.
     pub(super) fn try_rules(&self, folder: &Path) {
-        if !has("promtool") {
+        if !has_tool("promtool") {
             return;
         }
         let mut input = Vec::new();

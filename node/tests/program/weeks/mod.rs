@@ -1,8 +1,7 @@
-//! Weeks in the life of a small mesh, drawn from seeds. A quiet week raises no alarm. In a bad one, a real fault is named by all
+//! Weeks in the life of a small mesh, randomised by seeds. A quiet week raises no alarm. In a bad one, a real fault is named by all
 //! views alike, and is gone after its repair.
 //!
-//! `BANYAN_SEED` is the first seed, and `BANYAN_WEEKS` the number of weeks of each kind. Several runs with other seeds can go
-//! side by side, and `BANYAN_PROGRAM` names another build of the program.
+//! Each seed is one week of each kind.
 
 #![cfg(all(feature = "video", feature = "mqtt"))]
 
@@ -10,16 +9,16 @@ mod alerts;
 mod school;
 
 use std::{
-    env, fs,
+    fs,
     io::{self, Write},
-    ops::Range,
     process::{Command, Stdio},
     thread,
     time::Instant,
 };
 
-use crate::kit::{fleet::eventually, process::banyan};
-use school::{HUB, LAPTOP, Running, SINK, SOURCE, STANDBY, School};
+use banyan_testkit::{Running, eventually, program, seeds, skip};
+
+use school::{HUB, LAPTOP, SINK, SOURCE, STANDBY, School};
 
 /// Something ordinary that happens in a week.
 #[derive(Debug, Clone, Copy)]
@@ -51,19 +50,13 @@ const ROUTINES: [Routine; 11] = [
 /// A fault happens to a school, checks the alarm, is repaired, and checks the silence.
 const FAULTS: [fn(&mut School); 5] = [dead_camera, gap, full_disk, stalled_reader, cut];
 
-fn seeds(by_default: u64) -> Range<u64> {
-    let number = |name: &str| Some(env::var(name).ok()?.parse::<u64>().expect("it is a number"));
-    let first = number("BANYAN_SEED").unwrap_or(0);
-    first..first + number("BANYAN_WEEKS").unwrap_or(by_default)
-}
-
 /// A school that has lived through `count` different routines, without any alarm.
 fn quiet_days(seed: u64, count: usize) -> School {
     let mut routines = ROUTINES;
     fastrand::Rng::with_seed(seed).shuffle(&mut routines);
     let mut school = School::open();
     for routine in &routines[..count] {
-        println!("BANYAN_SEED={seed}: {routine:?}");
+        println!("BANYAN_SEEDS={seed}: {routine:?}");
         live_through(&mut school, *routine);
         school.expect_flow();
         school.expect_silence();
@@ -103,7 +96,7 @@ fn live_through(school: &mut School, routine: Routine) {
 
 #[test]
 fn a_quiet_week_raises_no_alarm() {
-    for seed in seeds(1) {
+    for seed in seeds(0..1) {
         let mut school = quiet_days(seed, ROUTINES.len());
         school.expect_clean_checkups();
         school.close();
@@ -112,7 +105,7 @@ fn a_quiet_week_raises_no_alarm() {
 
 #[test]
 fn the_fault_of_a_bad_week_is_named_by_all_views_until_its_repair() {
-    for seed in seeds(2) {
+    for seed in seeds(0..2) {
         let mut school = quiet_days(seed, 2);
         FAULTS[seed as usize % FAULTS.len()](&mut school);
         school.expect_flow();
@@ -176,11 +169,10 @@ fn full_disk(school: &mut School) {
         command
     };
     if !with_disk("true").stderr(Stdio::null()).status().is_ok_and(|status| status.success()) {
-        let _ = writeln!(io::stderr(), "SKIPPED: a full disk needs the right to mount");
-        return;
+        return skip("the right to mount, for a full disk");
     }
     let mut command = with_disk("exec \"$@\"");
-    command.arg(banyan(&[]).get_program()).args(["run", "--library", &disk]).env("XDG_CONFIG_HOME", "/nonexistent");
+    command.arg(program()).args(["run", "--library", &disk]).env("XDG_CONFIG_HOME", "/nonexistent");
     school.start_as("store", command);
     let filler = format!("/proc/{}/root{disk}/.filler", school.node("store").child.id());
     assert!(fs::write(&filler, vec![1; 25 << 20]).is_err());

@@ -9,23 +9,20 @@ use std::{
     io::{self, Write},
     net::{SocketAddr, TcpListener, UdpSocket},
     os::unix::net::UnixStream,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
     time::Duration,
 };
 
+use banyan_testkit::{Process, Running, banyan, eventually, reserve_port, reserve_socket};
 use serde_json::Value;
 
 use super::alerts::Scrapes;
-use crate::kit::{
-    fleet::eventually,
-    process::{Process, banyan},
-    stage::Source,
-};
+use crate::kit::stage::Source;
 
 pub(super) const HUB: &str = "hub";
 pub(super) const SOURCE: &str = "source";
@@ -33,47 +30,7 @@ pub(super) const SINK: &str = "sink";
 pub(super) const LAPTOP: &str = "laptop";
 pub(super) const STANDBY: &str = "standby";
 
-/// Nodes go on dialling the ports of dead peers, which the system may hand out again, and MQTT warns of such a caller. They all
-/// dial 127.0.0.1. Only Linux has further loopback addresses by itself.
-const MQTT: &str = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
-
-/// A free port that no other test gets while the hub restarts: it is below those that systems hand out, and given only once.
-fn own_port() -> u16 {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let is_new = |port: u16| GIVEN.lock().expect("not poisoned").insert(port);
-    let is_free =
-        |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok();
-    let mut ports = std::iter::repeat_with(|| fastrand::u16(23_000..32_000)).take(1_000);
-    ports.find(|port| is_new(*port) && is_free(*port)).expect("a port is free")
-}
-
-/// A command that is ended when the test is.
-pub(super) struct Running(pub(super) Child);
-
-impl Running {
-    pub(super) fn ended(&mut self) -> Option<i32> {
-        eventually("the command's end", || self.0.try_wait().expect("it is ours")).code()
-    }
-
-    /// Ends the command's input.
-    fn finish(&mut self) -> Option<i32> {
-        drop(self.0.stdin.take());
-        self.ended()
-    }
-
-    fn stop(&mut self) -> Option<i32> {
-        assert!(Command::new("kill").arg(self.0.id().to_string()).status().expect("it runs").success());
-        // The input stays open meanwhile: its end would be the end of the track.
-        self.ended()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+const MQTT: &str = "127.0.0.1:0";
 
 pub(super) struct School {
     publisher: Option<Running>,
@@ -96,8 +53,8 @@ pub(super) struct School {
 impl School {
     pub(super) fn open() -> Self {
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let hub_port = own_port();
-        let camera = SocketAddr::from(([127, 0, 0, 1], own_port()));
+        let hub_port = reserve_port();
+        let camera = reserve_socket();
         let mut school = Self {
             publisher: None,
             follower: None,
@@ -174,11 +131,11 @@ impl School {
     /// Starts a node by `command`, to which the flags of all nodes are added, and waits until it has its mesh.
     pub(super) fn start_as(&mut self, name: &'static str, mut command: Command) {
         let socket = self.path(&format!("{name}.sock"));
-        let listen = format!("/ip4/127.0.0.1/tcp/{}", if name == HUB { self.hub_port } else { 0 });
+        let listen = format!("/ip4/127.0.0.1/tcp/{}", if name == HUB { self.hub_port } else { reserve_port() });
         command.args(["--no-mdns", "--label", name, "--listen", &listen, "--socket", &socket]);
         command.args(["--data-dir", &self.path(name), "--bootstrap", &format!("127.0.0.1:{}", self.hub_port)]);
         command.stdout(Stdio::null()).stderr(self.append_to(&format!("{name}.log")));
-        self.nodes.insert(name, Process { child: command.spawn().expect("it starts"), socket: socket.into() });
+        self.nodes.insert(name, Process::adopt(command.spawn().expect("it starts"), socket.into()));
         self.wait_for_mesh();
     }
 

@@ -3,12 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_testkit::seeds;
 use banyan_topics::{Config, Item, PeerRow, Presence, Subscription, Tags, Topic, Topics};
 
-use crate::{
-    random::seeds,
-    world::{S, World, draft, filters, peer},
-};
+use crate::world::{S, World, draft, filters, peer};
 
 const TOPICS: [&str; 4] = ["a/1", "a/2", "b/1", "c"];
 const FILTERS: [&str; 5] = ["#", "a/#", "a/1", "b/+", "c"];
@@ -297,7 +295,11 @@ fn a_running_listener_gets_a_gap_for_a_crashed_epoch_only_if_it_was_there_before
             assert!(!writes_again || matches!(listener.items.last(), Some(Item::Message(_))), "the gap comes first");
         }
         world.run(60 * S);
-        assert_eq!(world.with(0, |topics, _| topics.stats().readers), writes_again.into(), "it is asked only once");
+        assert_eq!(
+            world.with(0, |topics, _| topics.stats().readers),
+            usize::from(writes_again),
+            "it is asked only once"
+        );
     }
 }
 
@@ -411,7 +413,7 @@ fn a_responder_is_remembered_across_a_restart_for_a_day_unless_it_has_left() {
 
 #[test]
 fn a_writer_saves_its_note_rarely_and_the_saved_one_covers_its_last_message() {
-    for seed in 0..40 {
+    for seed in banyan_testkit::seeds(0..40) {
         let mut world = World::new(seed, 1, Config::default());
         let interval = [0, 1800 * S][seed as usize % 2];
         world.with(0, |topics, _| topics.set_epoch_save_interval(Duration::from_micros(interval)));
@@ -450,7 +452,7 @@ fn beyond_the_limit_of_notes_the_writer_that_is_absent_longest_is_forgotten() {
 
 #[test]
 fn a_restarted_writer_that_is_silent_keeps_no_reader() {
-    for seed in 0..40 {
+    for seed in banyan_testkit::seeds(0..40) {
         let mut world = World::new(seed, 2, Config::default());
         world.listen(1, filters(&["a"]));
         world.put(0, draft("a", "x", false)).expect("it is written");
@@ -464,7 +466,7 @@ fn a_restarted_writer_that_is_silent_keeps_no_reader() {
 
 #[test]
 fn a_listener_on_a_node_that_has_just_woken_waits_for_the_rows_of_new_writers() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = World::new(seed, 2, Config::default());
         world.isolate(1, 1);
         retain(&mut world, 0, "a", "x");

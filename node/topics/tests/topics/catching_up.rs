@@ -32,7 +32,7 @@ fn absence(seed: u64, config: Config) -> (World, usize) {
 
 #[test]
 fn a_node_that_returns_gets_everything_from_the_writer_or_from_another_reader() {
-    for seed in 0..60 {
+    for seed in banyan_testkit::seeds(0..60) {
         let (mut world, away) = absence(seed, Config::default());
         let fate = seed % 5;
         match fate {
@@ -98,7 +98,7 @@ fn a_holder_is_asked_only_if_it_may_write_what_the_writer_may_among_the_topics_o
 
 #[test]
 fn beyond_the_log_a_gap_counts_exactly_the_matching_messages() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let small = Config { log_bytes: 20_000, copies_bytes: 20_000, ..Config::default() };
         let (mut world, away) = absence(seed, if seed % 4 < 2 { small } else { Config::default() });
         world.run(if seed % 4 < 2 { 0 } else { 700 * S });
@@ -121,7 +121,7 @@ fn beyond_the_log_a_gap_counts_exactly_the_matching_messages() {
 
 #[test]
 fn history_comes_before_synced_also_from_a_dead_writer_and_disturbs_no_other_listener() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = World::new(seed, 3, Config::default());
         let old = world.listen(1, filters(&["a/#"]));
         write(&mut world, 10);
@@ -195,7 +195,7 @@ fn a_leaving_node_sends_no_receipt_for_a_value_that_it_does_not_keep() {
 
 #[test]
 fn a_writer_that_leaves_at_once_hands_its_first_message_over() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = World::new(seed, 3, Config::default());
         let listener = world.listen(1, filters(&["a"]));
         world.put(0, draft("a", "x", false)).expect("it is written");
@@ -211,7 +211,7 @@ fn a_writer_that_leaves_at_once_hands_its_first_message_over() {
 
 #[test]
 fn a_copy_that_seems_younger_than_the_writers_own_log_causes_no_gap() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = World::new(seed, 2, Config::default());
         world.delay = 50 * MS;
         world.listen(1, filters(&["a/x"]));
@@ -257,7 +257,7 @@ fn the_history_of_a_writer_that_has_crashed_and_restarted_comes_whole_before_syn
 
 #[test]
 fn a_node_that_has_just_started_gets_the_history_of_all_its_former_epochs() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = World::new(seed, 3, Config::default());
         // Each of the others has copies of one epoch.
         for holder in [1, 2] {
@@ -278,7 +278,7 @@ fn a_node_that_has_just_started_gets_the_history_of_all_its_former_epochs() {
 
 #[test]
 fn a_writer_that_stops_soon_after_a_crash_waits_for_a_reader_that_is_still_looking_for_copies() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = World::new(seed, 3, Config::default());
         let listener = world.listen(1, filters(&["a/x"]));
         write(&mut world, 1);
@@ -314,7 +314,7 @@ fn a_writer_whose_first_row_with_the_level_says_that_it_has_left_causes_a_gap() 
 
 #[test]
 fn a_writer_that_has_stopped_out_of_sight_still_delivers_its_saved_log_after_the_gap() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = World::new(seed, 3, Config::default());
         let listener = world.listen(1, filters(&["a/x"]));
         write(&mut world, 1);

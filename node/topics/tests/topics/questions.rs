@@ -26,7 +26,7 @@ fn outcomes(world: &mut World, ask: Handle) -> Vec<(usize, Outcome)> {
 
 #[test]
 fn each_target_ends_in_its_own_way_and_only_a_silent_responder_takes_until_the_deadline() {
-    for seed in 0..20 {
+    for seed in banyan_testkit::seeds(0..20) {
         let mut world = World::new(seed, 9, Config::default());
         let responders: Vec<Handle> = (0..8)
             .map(|node| world.with(node, |topics, now| topics.add_responder(now, name())).expect("added"))

@@ -2,8 +2,9 @@
 //!
 //! `BANYAN_SEEDS=0..10000 cargo test -p banyan-topics --test topics random::` runs other seeds than the first 150.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
+use banyan_testkit::seeds;
 use banyan_topics::{Config, Item, Subscription};
 
 use crate::world::{MS, S, World, draft, filters};
@@ -19,14 +20,6 @@ const END_BEFORE_ADVERT: u64 = 664_867_644;
 const COPIES_BEFORE_WRITER: u64 = 487_827_716;
 /// A removal replaces another, which still waits in a listener's queue.
 const REMOVAL_AFTER_REMOVAL: u64 = 7_005_241;
-
-pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
-    let given = std::env::var("BANYAN_SEEDS").ok().map(|text| {
-        let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
-        from.parse().expect("a number")..to.parse().expect("a number")
-    });
-    given.unwrap_or(default)
-}
 
 /// A world after random activity and faults, with all partitions healed.
 fn stir(seed: u64, noise: f64) -> World {
@@ -118,7 +111,7 @@ fn fault(world: &mut World, node: usize, rng: &mut fastrand::Rng) {
 fn every_listener_has_every_message_once_and_in_order_or_was_told_and_all_agree_on_last_values() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
     for seed in
-        seeds(0..150).chain([RESTART_BEFORE_ADVERT, END_BEFORE_ADVERT, COPIES_BEFORE_WRITER, REMOVAL_AFTER_REMOVAL])
+        seeds((0..150).chain([RESTART_BEFORE_ADVERT, END_BEFORE_ADVERT, COPIES_BEFORE_WRITER, REMOVAL_AFTER_REMOVAL]))
     {
         let mut world = stir(seed, 0.0);
         // A newcomer must agree with those that were there all along.
@@ -126,7 +119,7 @@ fn every_listener_has_every_message_once_and_in_order_or_was_told_and_all_agree_
             world.listen(node, filters(&["#", "$d/#"]));
         }
         world.run(10 * S);
-        failed.extend(world.check().err().map(|why| format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)));
+        failed.extend(world.check().err().map(|why| format!("BANYAN_SEEDS={seed}: {why}")));
         for item in world.listeners.iter().flat_map(|listener| &listener.items) {
             match item {
                 Item::Message(_) => totals[0] += 1,

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use banyan_testkit::seeds;
 use banyan_topics::{Config, Item, PeerRow, Presence, Tags, TopicError};
 use banyan_tree::Rules;
 
@@ -27,7 +28,7 @@ fn retain(world: &mut World, node: usize, topic: &str, payload: &str) {
 
 #[test]
 fn a_replaced_or_removed_value_stays_so_when_its_last_writer_is_gone_and_the_first_restarts() {
-    for seed in 0..10 {
+    for seed in banyan_testkit::seeds(0..10) {
         let mut world = World::new(seed, 3, Config::default());
         for (node, topic, payload) in [(0, "a/1", "old"), (0, "a/2", "old"), (1, "a/1", "new"), (1, "a/2", "")] {
             retain(&mut world, node, topic, payload);
@@ -57,7 +58,7 @@ fn forgetful() -> Config {
 
 #[test]
 fn a_removal_holds_against_a_node_that_was_away_for_any_time() {
-    for seed in crate::random::seeds(0..40) {
+    for seed in seeds(0..40) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut world = World::new(seed, 3, forgetful());
         let are_keepers = rng.bool();

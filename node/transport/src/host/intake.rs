@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(intake.buffer.len(), BYTES_MAX);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_the_first_byte_has_a_deadline() {
         let limit = Duration::from_millis(10);
         let (sender, receiver) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();

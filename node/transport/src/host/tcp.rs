@@ -112,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_is_begun_again_only_while_nothing_is_heard() {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let never = || async { panic!("it is begun") }.boxed();

@@ -385,7 +385,7 @@ fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
 #[test]
 fn transfer_removes_exactly_what_its_sender_has_sent_and_lost_unless_it_deletes() {
     const PATHS: [&str; 6] = ["a", "b", "d/a", "d/b", "d/e/a", "f/a"];
-    for seed in 0..100 {
+    for seed in banyan_testkit::seeds(0..100) {
         let (mut rng, disk) = (fastrand::Rng::with_seed(seed), SimStore::new());
         // The senders who may remove each file. A leftover has none.
         let mut model: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();

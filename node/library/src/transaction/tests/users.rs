@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use banyan_testkit::fresh_seeds;
+
 use super::*;
 use crate::{
     scan::{self, Index},
@@ -193,8 +195,7 @@ fn draw_version(rng: &mut fastrand::Rng, number: u8) -> Origin {
 
 #[test]
 fn no_byte_of_a_user_is_lost_whatever_happens() {
-    for _ in 0..25 {
-        let seed = fastrand::u64(..);
+    for seed in fresh_seeds(25) {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let mut origin = draw_version(rng, 0);
         let mut disk = with_package(&origin, rng.bool());

@@ -1,7 +1,5 @@
 //! The two sides of the comparison: simulated nodes, and a real mosquitto on a Unix socket.
 
-#![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
-
 use std::{
     collections::BTreeMap,
     fs,
@@ -10,13 +8,14 @@ use std::{
     os::unix::net::UnixStream,
     path::PathBuf,
     process::{Child, Command, Stdio},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use banyan_mqtt::{
     ConnectionId,
     unstable::{Access, Acl},
 };
+use banyan_testkit::{LIMIT, eventually, signal};
 use banyan_topics::Config;
 use mqtt_proto::v5::{self, Packet};
 
@@ -25,8 +24,6 @@ use crate::{
     mesh::{Mesh, S},
 };
 
-/// The longest wait for mosquitto.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Debian keeps the program outside the path of ordinary users.
 const PROGRAMS: [&str; 2] = ["mosquitto", "/usr/sbin/mosquitto"];
 
@@ -167,17 +164,9 @@ impl Mosquitto {
     }
 
     fn dial(&self) -> UnixStream {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match UnixStream::connect(self.folder.join("socket")) {
-                Ok(stream) => {
-                    stream.set_read_timeout(Some(PATIENCE)).expect("it is open");
-                    return stream;
-                }
-                Err(error) => assert!(Instant::now() < deadline, "mosquitto does not listen: {error}"),
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        let stream = eventually("mosquitto listens", || UnixStream::connect(self.folder.join("socket")).ok());
+        stream.set_read_timeout(Some(LIMIT)).expect("it is open");
+        stream
     }
 }
 
@@ -219,9 +208,8 @@ impl Broker for Mosquitto {
         let mut probe = self.dial();
         write(&mut probe, &connect("probe", 0).into());
         read(&mut probe);
-        let signal = format!("kill -HUP {}", self.process.id());
-        assert!(Command::new("sh").args(["-c", &signal]).status().expect("it runs").success());
-        let deadline = Instant::now() + PATIENCE;
+        signal(self.process.id(), "HUP");
+        let deadline = Instant::now() + LIMIT;
         loop {
             write(&mut probe, &publish(&topic, "", 1, 1).into());
             if !matches!(

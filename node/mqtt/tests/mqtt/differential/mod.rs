@@ -17,6 +17,7 @@ mod brokers;
 
 use std::collections::BTreeSet;
 
+use banyan_testkit::{seeds, skip};
 use mqtt_proto::{
     Pid, QoS, QosPid,
     v5::{self, Packet},
@@ -279,10 +280,7 @@ fn compare(seed: u64) -> Result<Agreement, String> {
             _ => {}
         }
         if here != there {
-            return Err(format!(
-                "BANYAN_SEEDS={seed}..{}: after {step:?}\n  nodes:     {here:?}\n  mosquitto: {there:?}",
-                seed + 1
-            ));
+            return Err(format!("BANYAN_SEEDS={seed}: after {step:?}\n  nodes:     {here:?}\n  mosquitto: {there:?}"));
         }
         agreed.messages += here.iter().filter(|(_, note)| note.starts_with("PUBLISH")).count();
     }
@@ -292,15 +290,9 @@ fn compare(seed: u64) -> Result<Agreement, String> {
 #[test]
 fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
     if !Mosquitto::is_installed() {
-        assert!(std::env::var_os("REQUIRE_TEST_TOOLS").is_none(), "this test needs mosquitto");
-        // The harness hides what a passing test prints, but not what it writes to the stream itself.
-        let _ = std::io::Write::write_all(&mut std::io::stderr(), b"SKIPPED: the comparison needs mosquitto\n");
-        return;
+        return skip("mosquitto");
     }
-    let seeds: BTreeSet<u64> = match std::env::var_os("BANYAN_SEEDS") {
-        Some(_) => crate::random::seeds().into_iter().collect(),
-        None => (0..8).chain(KNOWN).chain(UNBROKEN).collect(),
-    };
+    let seeds: BTreeSet<u64> = seeds((0..8).chain(KNOWN).chain(UNBROKEN)).collect();
     let (mut messages, mut broken, mut failed) = (0, Vec::new(), Vec::new());
     for seed in &seeds {
         match compare(*seed) {

@@ -76,7 +76,7 @@ impl Network {
 
 #[test]
 fn hosts_agree_on_sites_that_are_the_sides_of_the_full_links() {
-    for seed in 0..200 {
+    for seed in banyan_testkit::seeds(0..200) {
         let mut network = Network::draw(seed, 2 + seed as usize % 3);
         let learned = network.learn((seed % 2 == 0).then_some(SUBNET));
         for (a, b) in (0..learned.len()).flat_map(|a| (0..a).map(move |b| (a, b))) {
@@ -87,7 +87,7 @@ fn hosts_agree_on_sites_that_are_the_sides_of_the_full_links() {
 
 #[test]
 fn queues_at_the_own_links_of_hosts_make_no_site() {
-    for seed in 0..200 {
+    for seed in banyan_testkit::seeds(0..200) {
         let mut network = Network::draw(seed, 1);
         for link in &mut network.links {
             *link += Duration::from_millis(if network.rng.bool() { network.rng.u64(..80) } else { 0 });
@@ -133,7 +133,7 @@ fn survey_together(hosts: usize, cost: Duration, queue: Duration, rng: &mut fast
 #[test]
 fn surveys_that_would_saturate_a_shared_processor_spread_out_and_find_the_trunk() {
     let (mut found, mut crossing) = (0, 0);
-    for seed in 0..100 {
+    for seed in banyan_testkit::seeds(0..100) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (hosts, queue) = (rng.usize(8..=16), Duration::from_millis(rng.u64(20..50)));
         // One round of all hosts keeps the processor busy for longer than the least interval between rounds.
@@ -150,7 +150,7 @@ fn surveys_that_would_saturate_a_shared_processor_spread_out_and_find_the_trunk(
 
 #[test]
 fn surveys_that_share_a_processor_find_no_trunk_where_there_is_none() {
-    for seed in 0..100 {
+    for seed in banyan_testkit::seeds(0..100) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (hosts, cost) = (rng.usize(8..=16), Duration::from_micros(rng.u64(10..500)));
         let findings = survey_together(hosts, cost, Duration::ZERO, &mut rng);

@@ -6,14 +6,15 @@ use banyan_gossip::{
     Message, Row,
     op::{Op, SignedOp},
 };
+use banyan_testkit::fresh_seeds;
 
-use super::{Control, Input, World, drawn_seeds};
+use super::{Control, Input, World};
 
 #[test]
 fn rows_do_not_pile_up_in_a_stalled_link_and_the_peer_catches_up() {
     const NODES: usize = 6;
     const CHANGES: usize = 20;
-    for seed in drawn_seeds(3) {
+    for seed in fresh_seeds(3) {
         let mut world = World::seeded(seed, NODES, |config| {
             // Periodic comparisons must not do the catching up.
             config.gossip.sync_interval = (Duration::from_secs(3_600), Duration::from_secs(3_601));

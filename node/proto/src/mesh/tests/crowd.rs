@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use banyan_gossip::{PeerId, RowBody, TrackEntry};
+use banyan_testkit::fresh_seeds;
 use banyan_tree::State;
 
 use super::{
-    World, address, drawn_seeds,
+    World, address,
     many_tracks::{fed, name, publish, subscribe},
     track,
 };
@@ -61,7 +62,7 @@ impl World {
 
 #[test]
 fn a_waiting_crowd_is_fed_with_few_rows_and_few_dials_of_the_origin() {
-    for seed in drawn_seeds(2) {
+    for seed in fresh_seeds(2) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (nodes, origin) = (rng.usize(70..=90), rng.usize(1..70));
         let mut world = formed(seed, nodes);
@@ -79,7 +80,7 @@ fn a_waiting_crowd_is_fed_with_few_rows_and_few_dials_of_the_origin() {
 
 #[test]
 fn a_newcomer_that_all_discover_at_once_is_dialled_by_few() {
-    for seed in drawn_seeds(2) {
+    for seed in fresh_seeds(2) {
         let nodes = 60;
         let mut world = formed(seed, nodes);
         world.start(nodes, 1, |config| config.bootstraps = 0);
@@ -96,7 +97,7 @@ fn a_newcomer_that_all_discover_at_once_is_dialled_by_few() {
 /// Followers that are not linked to one another, and an origin that is soon full: only advertised slots lead to a parent.
 #[test]
 fn scattered_followers_find_one_another_and_the_shallowest_places() {
-    for seed in drawn_seeds(2) {
+    for seed in fresh_seeds(2) {
         let mut world = World::seeded(seed, 64, |config| config.tree.root_slots = 2);
         world.run(10 * SECOND);
         world.follow((4..64).step_by(4));
@@ -111,7 +112,7 @@ fn scattered_followers_find_one_another_and_the_shallowest_places() {
 
 #[test]
 fn a_census_shows_everybody_also_while_a_node_is_frozen() {
-    for seed in drawn_seeds(2) {
+    for seed in fresh_seeds(2) {
         let nodes = ENTRIES_MAX + 8;
         let mut world = formed(seed, nodes);
         world.follow(2..nodes);
@@ -156,7 +157,7 @@ fn every_track_is_counted_and_an_ended_one_is_ended_everywhere() {
 
 #[test]
 fn a_crowd_hears_of_unlisted_tracks_from_its_neighbours() {
-    for seed in drawn_seeds(1) {
+    for seed in fresh_seeds(1) {
         let nodes = 64;
         let mut world = formed(seed, nodes);
         (2..nodes).for_each(|node| subscribe(&mut world, node, 18..22));

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use banyan_gossip::{PeerId, RelayPolicy, TrackName};
+use banyan_testkit::fresh_seeds;
 
-use super::{World, drawn_seeds};
+use super::World;
 use crate::{
     mesh::{Control, Input, Output, RequestError, TRACKS_MAX, explain::inspect},
     relay::Terms,
@@ -82,7 +83,7 @@ fn a_subscriber_that_waits_finds_a_track_that_comes_unlisted() {
 /// The mesh has room whenever two slots a node are open to joins: a ring through all nodes takes one.
 #[test]
 fn everyone_follows_all_tracks_with_few_slots() {
-    for seed in drawn_seeds(6) {
+    for seed in fresh_seeds(6) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (nodes, each, capacity) = (rng.usize(6..=14), rng.usize(1..=5), rng.u16(3..=7));
         let mut world = World::seeded(seed, nodes, |config| config.capacity = Some(capacity));

@@ -79,13 +79,6 @@ fn track() -> TrackName {
     TrackName::new("feed").expect("valid")
 }
 
-/// Seeds that differ from run to run; `BANYAN_SEED` names the first, to repeat a failure. `BANYAN_SEEDS` replaces `count`.
-fn drawn_seeds(count: u64) -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let first = number("BANYAN_SEED").unwrap_or_else(|| fastrand::u64(..1 << 32));
-    first..first + number("BANYAN_SEEDS").unwrap_or(count)
-}
-
 fn pair(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
     (a.min(b), a.max(b))
 }

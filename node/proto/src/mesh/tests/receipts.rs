@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::RowBody;
+use banyan_testkit::fresh_seeds;
 
-use super::{World, crowd::former_row, drawn_seeds, track};
+use super::{World, crowd::former_row, track};
 use crate::{
     mesh::{
         Input, Output,
@@ -43,7 +44,7 @@ impl World {
 
 #[test]
 fn the_origin_names_the_fate_of_every_receiver_in_small_meshes_and_in_crowds() {
-    for (seed, nodes) in drawn_seeds(2).zip([12, ENTRIES_MAX + 12].into_iter().cycle()) {
+    for (seed, nodes) in fresh_seeds(2).map(|seed| (seed, [12, ENTRIES_MAX + 12][seed as usize % 2])) {
         let (mut rng, mut world) = (fastrand::Rng::with_seed(seed), World::seeded(seed, nodes, |_| {}));
         world.run(Duration::from_secs(10));
         let (now, receivers): (_, Vec<usize>) = (world.now, (1..nodes).filter(|_| rng.u8(..4) > 0).collect());

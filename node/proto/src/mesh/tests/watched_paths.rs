@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use banyan_gossip::PeerId;
+use banyan_testkit::fresh_seeds;
 
-use super::{World, drawn_seeds};
+use super::World;
 
 /// Lets node 1 watch `servers` for a second, as a download does. Returns the last answer.
 fn watch(world: &mut World, servers: &[PeerId]) -> Vec<PeerId> {
@@ -21,7 +22,7 @@ fn watch(world: &mut World, servers: &[PeerId]) -> Vec<PeerId> {
 
 #[test]
 fn a_server_behind_a_queue_is_found_among_more_links_than_a_survey_asks() {
-    for seed in drawn_seeds(4) {
+    for seed in fresh_seeds(4) {
         let mut world = World::seeded(seed, 30, |_| {});
         world.run(Duration::from_secs(5));
         let (fetcher, slow, quick) = (world.order[1], world.order[2], world.order[3]);

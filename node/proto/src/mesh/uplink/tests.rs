@@ -464,7 +464,7 @@ fn rates(samples: u32, mut arrived: impl FnMut(u32) -> Option<u64>) -> Vec<Optio
 
 #[test]
 fn catching_up_after_a_pause_is_no_rise_of_the_rate() {
-    for seed in 0..200 {
+    for seed in banyan_testkit::seeds(0..200) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (first, length, is_node_paused) = (rng.u32(20..150), rng.u32(1..=20), rng.bool());
         let arrived = |sample: u32| match sample.checked_sub(first) {

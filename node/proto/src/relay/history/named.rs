@@ -313,8 +313,7 @@ mod tests {
 
     #[test]
     fn a_fork_is_detected_exactly_if_a_follower_has_other_objects_and_nothing_after_it_counts_as_confirmed() {
-        for _ in 0..300 {
-            let seed = fastrand::u64(..);
+        for seed in banyan_testkit::fresh_seeds(300) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let mut origin = Origin::start(&[], 0, "");
             let mut snapshots = Vec::new();

@@ -168,30 +168,31 @@ mod tests {
     #[test]
     fn appended_lines_read_as_the_register_wherever_the_text_is_cut() {
         let now = Instant::now();
-        let seed = fastrand::u64(..);
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut register = Register::default();
-        let mut text = String::new();
-        for epoch in 1..200 {
-            let track = name(rng.usize(..2));
-            text += &register.note_beginning(&track, epoch, rng.u64(..));
-            let mut ring = Track::new_origin(TrackConfig::default(), Mode::Live);
-            for _ in 0..rng.usize(..20) {
-                ring.publish(now, b"object");
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut register = Register::default();
+            let mut text = String::new();
+            for epoch in 1..200 {
+                let track = name(rng.usize(..2));
+                text += &register.note_beginning(&track, epoch, rng.u64(..));
+                let mut ring = Track::new_origin(TrackConfig::default(), Mode::Live);
+                for _ in 0..rng.usize(..20) {
+                    ring.publish(now, b"object");
+                }
+                match rng.u8(..3) {
+                    0 => ring.finish(),
+                    1 => ring.interrupt(now),
+                    _ => {}
+                }
+                let before = register.to_string();
+                let Some(line) = register.note_end(&track, epoch, &ring) else { continue };
+                let torn = text.clone() + &line[..rng.usize(..line.len())];
+                assert_eq!(Register::parse(&torn).to_string(), before, "seed {seed}");
+                text += &line;
             }
-            match rng.u8(..3) {
-                0 => ring.finish(),
-                1 => ring.interrupt(now),
-                _ => {}
+            for text in [text, format!("nonsense\n{register}\0\0\0\n")] {
+                assert_eq!(Register::parse(&text).to_string(), register.to_string(), "seed {seed}");
             }
-            let before = register.to_string();
-            let Some(line) = register.note_end(&track, epoch, &ring) else { continue };
-            let torn = text.clone() + &line[..rng.usize(..line.len())];
-            assert_eq!(Register::parse(&torn).to_string(), before, "seed {seed}");
-            text += &line;
-        }
-        for text in [text, format!("nonsense\n{register}\0\0\0\n")] {
-            assert_eq!(Register::parse(&text).to_string(), register.to_string(), "seed {seed}");
         }
     }
 

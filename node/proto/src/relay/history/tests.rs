@@ -6,6 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
+use banyan_testkit::fresh_seeds;
 use bytes::{Bytes, BytesMut};
 
 use super::{
@@ -87,7 +88,7 @@ fn fetches_fill_any_holes_and_no_reader_loses_its_place() {
     for id in 0..OBJECTS {
         holder.publish(now, &payload(id));
     }
-    for seed in std::iter::repeat_with(|| fastrand::u64(..)).take(200) {
+    for seed in fresh_seeds(200) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut id = rng.u64(..30);
         let mut track = Track::new(TrackConfig::default(), if rng.bool() { Mode::Live } else { Mode::Reliable }, id);
@@ -259,24 +260,25 @@ fn a_replay_has_the_header_and_the_newest_objects_with_their_ids() {
 
 #[test]
 fn an_object_counts_as_missing_once() {
-    let seed = fastrand::u64(..);
-    let mut rng = fastrand::Rng::with_seed(seed);
-    let mut losses = Losses::default();
-    let mut missing = BTreeSet::new();
-    let mut reported = 0;
-    for _ in 0..200 {
-        let epoch = rng.u64(1..3);
-        let from = rng.u64(..500);
-        let to = from + rng.u64(..10);
-        losses.add(epoch, from, to);
-        missing.extend((from..to).map(|id| (epoch, id)));
-        if rng.u8(..30) == 0 {
-            let (gaps, further) = losses.take_unreported();
-            reported += further + gaps.iter().map(|(from, to)| to - from).sum::<u64>();
-            assert_eq!(reported, missing.len() as u64, "seed {seed}");
+    for seed in fresh_seeds(1) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut losses = Losses::default();
+        let mut missing = BTreeSet::new();
+        let mut reported = 0;
+        for _ in 0..200 {
+            let epoch = rng.u64(1..3);
+            let from = rng.u64(..500);
+            let to = from + rng.u64(..10);
+            losses.add(epoch, from, to);
+            missing.extend((from..to).map(|id| (epoch, id)));
+            if rng.u8(..30) == 0 {
+                let (gaps, further) = losses.take_unreported();
+                reported += further + gaps.iter().map(|(from, to)| to - from).sum::<u64>();
+                assert_eq!(reported, missing.len() as u64, "seed {seed}");
+            }
         }
+        assert_eq!(losses.total(), missing.len() as u64, "seed {seed}");
     }
-    assert_eq!(losses.total(), missing.len() as u64, "seed {seed}");
 }
 
 #[test]

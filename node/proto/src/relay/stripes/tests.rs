@@ -67,7 +67,7 @@ fn chunk(id: u64) -> Chunk {
 
 #[test]
 fn the_stream_is_whole_whatever_lenders_do() {
-    for seed in 0..12 {
+    for seed in banyan_testkit::seeds(0..12) {
         let (mut rng, mut now) = (fastrand::Rng::with_seed(seed), Instant::now());
         let mut track = track(&mut rng);
         let (whole, mut frames) = (encoded(stream(&mut track, false)), stream(&mut track, true));

@@ -107,36 +107,37 @@ mod tests {
 
     #[test]
     fn an_object_of_any_size_passes_the_decoder_whole_however_it_is_cut() {
-        let seed = fastrand::u64(..);
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let now = Instant::now();
-        let mut lengths = vec![0, 4_084, 256 * PACKET_BYTES, 256 * PACKET_BYTES + 1, OBJECT_BYTES_MAX];
-        lengths.extend((10..22).map(|bits| rng.usize(..1 << bits)));
-        for length in lengths {
-            let mut payload = vec![0; length];
-            rng.fill(&mut payload);
-            let mut parent = origin();
-            let mut feed = Feed::new(now, &mut parent, 1, Start::Oldest);
-            parent.publish(now, &payload);
-            let mut wire = BytesMut::new();
-            feed.fill(&mut parent, usize::MAX, |frame| frame.encode(&mut wire));
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let now = Instant::now();
+            let mut lengths = vec![0, 4_084, 256 * PACKET_BYTES, 256 * PACKET_BYTES + 1, OBJECT_BYTES_MAX];
+            lengths.extend((10..22).map(|bits| rng.usize(..1 << bits)));
+            for length in lengths {
+                let mut payload = vec![0; length];
+                rng.fill(&mut payload);
+                let mut parent = origin();
+                let mut feed = Feed::new(now, &mut parent, 1, Start::Oldest);
+                parent.publish(now, &payload);
+                let mut wire = BytesMut::new();
+                feed.fill(&mut parent, usize::MAX, |frame| frame.encode(&mut wire));
 
-            let mut child = Track::new(TrackConfig::default(), Mode::Live, 0);
-            let reader = child.open_reader(now, ReaderKind::Local, Start::Oldest).0;
-            let mut decoder = Decoder::with_runs();
-            let mut pull = Pull::new(1);
-            while let Some(frame) = decoder.decode(&mut wire).expect("it is within the limits") {
-                if let Frame::Chunk(chunk) = &frame {
-                    assert!(chunk.payload_bytes() <= length.div_ceil(256).max(4_083), "seed {seed}: {length}");
-                    pull.take(now, &mut child, frame).expect("it is in order");
+                let mut child = Track::new(TrackConfig::default(), Mode::Live, 0);
+                let reader = child.open_reader(now, ReaderKind::Local, Start::Oldest).0;
+                let mut decoder = Decoder::with_runs();
+                let mut pull = Pull::new(1);
+                while let Some(frame) = decoder.decode(&mut wire).expect("it is within the limits") {
+                    if let Frame::Chunk(chunk) = &frame {
+                        assert!(chunk.payload_bytes() <= length.div_ceil(256).max(4_083), "seed {seed}: {length}");
+                        pull.take(now, &mut child, frame).expect("it is in order");
+                    }
                 }
+                let mut assembler = Assembler::default();
+                let mut got = Vec::new();
+                while let Read::Frame(Frame::Chunk(chunk)) = child.read(reader) {
+                    got.extend(assembler.take(&chunk));
+                }
+                assert!(got == [(0, payload.into())], "seed {seed}: {length}");
             }
-            let mut assembler = Assembler::default();
-            let mut got = Vec::new();
-            while let Read::Frame(Frame::Chunk(chunk)) = child.read(reader) {
-                got.extend(assembler.take(&chunk));
-            }
-            assert!(got == [(0, payload.into())], "seed {seed}: {length}");
         }
     }
 

@@ -143,29 +143,31 @@ mod tests {
 
     #[test]
     fn a_reader_gets_each_object_once_wherever_the_replay_of_the_next_publisher_begins() {
-        let (now, seed) = (Instant::now(), fastrand::u64(..));
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
-        track.set_keep(stored());
-        let (reader, _) = track.open_reader(now, ReaderKind::Local, Start::Oldest);
-        for _ in 0..20 {
-            let next = track.ring().next().id;
-            let (first, end) = (rng.u64(..=next), next + rng.u64(..5));
-            let mut replayed = Track::new_resumed_origin(TrackConfig::default(), Mode::Reliable, first);
-            replayed.set_keep(stored());
-            for id in first..end {
-                replayed.replay(now, id, &id.to_be_bytes(), Mark::Plain);
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let now = Instant::now();
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
+            track.set_keep(stored());
+            let (reader, _) = track.open_reader(now, ReaderKind::Local, Start::Oldest);
+            for _ in 0..20 {
+                let next = track.ring().next().id;
+                let (first, end) = (rng.u64(..=next), next + rng.u64(..5));
+                let mut replayed = Track::new_resumed_origin(TrackConfig::default(), Mode::Reliable, first);
+                replayed.set_keep(stored());
+                for id in first..end {
+                    replayed.replay(now, id, &id.to_be_bytes(), Mark::Plain);
+                }
+                track.rest();
+                assert!(track.is_resting() && track.may_adopt(&replayed), "seed {seed}");
+                track.adopt(now, replayed);
+                assert_eq!((track.is_resting(), track.publish(now, &end.to_be_bytes())), (false, end), "seed {seed}");
             }
-            track.rest();
-            assert!(track.is_resting() && track.may_adopt(&replayed), "seed {seed}");
-            track.adopt(now, replayed);
-            assert_eq!((track.is_resting(), track.publish(now, &end.to_be_bytes())), (false, end), "seed {seed}");
+            let (mut assembler, mut got) = (Assembler::default(), Vec::new());
+            while let Read::Frame(Frame::Chunk(chunk)) = track.read(reader) {
+                got.extend(assembler.take(&chunk).map(|(_, payload)| payload.to_vec()));
+            }
+            assert!(got.into_iter().eq((0..track.ring().next().id).map(|id| id.to_be_bytes().to_vec())), "seed {seed}");
+            assert!(!track.may_adopt(&Track::new_resumed_origin(TrackConfig::default(), Mode::Reliable, 0)));
         }
-        let (mut assembler, mut got) = (Assembler::default(), Vec::new());
-        while let Read::Frame(Frame::Chunk(chunk)) = track.read(reader) {
-            got.extend(assembler.take(&chunk).map(|(_, payload)| payload.to_vec()));
-        }
-        assert!(got.into_iter().eq((0..track.ring().next().id).map(|id| id.to_be_bytes().to_vec())), "seed {seed}");
-        assert!(!track.may_adopt(&Track::new_resumed_origin(TrackConfig::default(), Mode::Reliable, 0)));
     }
 }

@@ -102,7 +102,7 @@ impl History {
 #[test]
 fn random_histories_keep_every_promise() {
     let mut delivered = 0;
-    for seed in 0..400 {
+    for seed in banyan_testkit::seeds(0..400) {
         let rng = fastrand::Rng::with_seed(seed);
         let lives = [BTreeMap::new(), BTreeMap::new()];
         let mut history = History { pair: Pair::new(), rng, lives, marks: 0, delivered: 0 };

@@ -160,20 +160,22 @@ mod tests {
 
     #[test]
     fn the_newest_object_is_kept_with_little_else_and_all_tracks_within_a_bound() {
-        let (now, seed, mut retained) = (Instant::now(), fastrand::u64(..), Retained::default());
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let name = |number: u64| TrackName::new(&format!("t/{number}")).expect("valid");
-        for number in 0..24 {
-            let mode = if rng.bool() { Mode::Live } else { Mode::Reliable };
-            let last = if number % 2 == 0 { 3 << 20 } else { rng.usize(..100) };
-            let lengths: Vec<usize> = (0..100).map(|_| 1 << rng.usize(..17)).chain([last]).collect();
-            let line = ended(now, mode, lengths.into_iter());
-            retained.keep(now, &name(number), Arc::clone(&line), Duration::ZERO, now + Duration::from_secs(number));
-            let state = line.lock();
-            assert!(state.ring().oldest() <= 100, "seed {seed}");
-            assert!(state.ring().bytes() <= last + 2 * RUN_BYTES, "seed {seed}");
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let (now, mut retained) = (Instant::now(), Retained::default());
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let name = |number: u64| TrackName::new(&format!("t/{number}")).expect("valid");
+            for number in 0..24 {
+                let mode = if rng.bool() { Mode::Live } else { Mode::Reliable };
+                let last = if number % 2 == 0 { 3 << 20 } else { rng.usize(..100) };
+                let lengths: Vec<usize> = (0..100).map(|_| 1 << rng.usize(..17)).chain([last]).collect();
+                let line = ended(now, mode, lengths.into_iter());
+                retained.keep(now, &name(number), Arc::clone(&line), Duration::ZERO, now + Duration::from_secs(number));
+                let state = line.lock();
+                assert!(state.ring().oldest() <= 100, "seed {seed}");
+                assert!(state.ring().bytes() <= last + 2 * RUN_BYTES, "seed {seed}");
+            }
+            assert!(!retained.0.contains_key(&name(0)) && retained.0.contains_key(&name(23)));
+            assert!(retained.0.values().map(|kept| kept.bytes).sum::<usize>() <= BYTES_MAX);
         }
-        assert!(!retained.0.contains_key(&name(0)) && retained.0.contains_key(&name(23)));
-        assert!(retained.0.values().map(|kept| kept.bytes).sum::<usize>() <= BYTES_MAX);
     }
 }

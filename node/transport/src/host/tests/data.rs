@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use banyan_testkit::reserve_socket;
 use tokio::{task::JoinSet, time::timeout};
 
 use super::super::{OpenError, parse_address};
@@ -33,7 +34,7 @@ async fn data_streams_have_a_connection_of_their_own() {
 async fn data_streams_fall_back_to_the_link() {
     let (mut a, mut b) = (Test::start(&[]).await, Test::start(&[TCP]).await);
     let (_at_a, _at_b) = linked(&mut a, &mut b).await;
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").expect("port").local_addr().expect("address");
+    let gone = reserve_socket();
     let gone = parse_address(&gone.to_string()).expect("address");
     for addresses in [vec![gone], vec![]] {
         let mut opened = within(a.host.open_data(b.id(), addresses.clone())).await.expect("on the link");

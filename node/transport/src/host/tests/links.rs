@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use banyan_testkit::reserve_socket;
 use tokio::time::timeout;
 
 use super::super::{DialFailure, OpenError, parse_address};
@@ -106,7 +107,7 @@ async fn an_unlisted_address_of_oneself_is_recognised_and_remembered() {
 #[tokio::test]
 async fn failures_are_told_with_their_reason() {
     let mut a = Test::start(&[]).await;
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").expect("port").local_addr().expect("address");
+    let gone = reserve_socket();
     let peer = Test::start(&[]).await.id();
     for peer in [None, Some(peer)] {
         a.dial(peer, &[parse_address(&gone.to_string()).expect("address")]);

@@ -272,7 +272,7 @@ async fn a_stream_that_another_takes_in_is_accepted() {
     reading.abort();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn closing_towards_a_frozen_remote_ends() {
     let (a, _frozen) = tokio::io::duplex(64);
     let mut muxer: Test = Muxer::new(a.compat(), true);
