@@ -25,4 +25,5 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      # The container's own /tmp is an overlay, on which some tests of the disk would be skipped, and so fail.
+      - run: TMPDIR=$RUNNER_TEMP .ci/run
