@@ -14,8 +14,8 @@ fail() { say "FAILED: $*" >&2; tail -n 5 "$work"/*.log >&2 || true; exit 1; }
 isolate() {
     local apart=(unshare --net --mount --pid --fork --kill-child --mount-proc)
     if [[ -z ${BANYAN_TEST_INSIDE:-} ]]; then
-        needs ip tc
         "${apart[@]}" true 2>/dev/null || skip "root, to make network namespaces"
+        needs ip tc
         BANYAN_TEST_INSIDE=1 exec "${apart[@]}" bash "$0" "$@"
     fi
     unset BANYAN_TEST_INSIDE http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY

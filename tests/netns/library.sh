@@ -256,10 +256,7 @@ blobs() { # Mbit/s MiB nodes KiB-of-a-part source|all|last seconds
 }
 
 run_beside() {
-    if [[ -z ${BLOBS:-} ]]; then
-        say "beside: skipped, for it needs BLOBS=path to the binary \`blobs\` of tests/bench"
-        return
-    fi
+    [[ -n ${BLOBS:-} ]] || { (skip "BLOBS, the path of the binary blobs of tests/bench") || (($? == 77)); return; }
     local mib=${MIB:-64} mbit=${MBIT:-80} nodes=${NODES:-8} part providers took sent_times banyan_took best best_of setting settings
     pushing "$mbit" "$mib" "$nodes"
     banyan_took=$(job 1 | jq '.took_s * 10 | round / 10')

@@ -234,7 +234,8 @@ def compare(name, path, film):
 
 
 def has(program):
-    return shutil.which(program) or print(f'  {program} is missing')
+    assert shutil.which(program) or not os.environ.get('REQUIRE_TEST_TOOLS'), f'this case needs {program}'
+    return shutil.which(program) or print(f'SKIPPED: a part of this case needs {program}')
 
 
 def rtsp(lab):

@@ -6,11 +6,12 @@
 # ffmpeg pushes by RTMP to the first of four nodes, each of which feeds the next; players ask the last one, and a receiver
 # takes its multicast. Then a camera is published by RTSP, goes, and comes back. All in one network namespace of its own.
 # The source is white in every other ten seconds of the clock: a player that sees it turn white late is late by that much.
-# Needs root, ffmpeg, jq and iproute2; VLC, Chromium and GStreamer's RTSP server are tried where they are. Exits 77 without.
+# Needs root, ffmpeg, jq, iproute2, VLC, Chromium and GStreamer's RTSP server. Exits with 77 without them.
 set -euo pipefail
 source "$(dirname "$0")/../netns/hosts.sh"
 source "$(dirname "$0")/../netns/players.sh"
-needs ffmpeg jq curl
+needs ffmpeg jq curl cvlc chromedriver
+/usr/bin/python3 -c "import gi; gi.require_version('GstRtspServer', '1.0')" 2>/dev/null || skip "GStreamer's RTSP server"
 isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
@@ -89,17 +90,12 @@ row DOOR PARTNER "FIRST PICTURE" DELAY
 url=http://127.0.0.1:7070
 for form in ts mp4 m3u8; do by_ffmpeg "/live/cam/1.$form" "$url/live/cam/1.$form"; done
 by_ffmpeg udp://239.0.0.1:5000 "udp://239.0.0.1:5000?overrun_nonfatal=1"
-if command -v cvlc >/dev/null; then
-    for form in ts mp4 m3u8; do by_vlc "/live/cam/1.$form" "$url/live/cam/1.$form"; done
-    by_vlc udp://239.0.0.1:5000 udp://@239.0.0.1:5000
-fi
-if command -v chromedriver >/dev/null; then
-    start_browser
-    by_chromium /watch/cam/1 "$url/watch/cam/1"
-    for form in mp4 m3u8; do by_chromium "/live/cam/1.$form" "$url/live/cam/1.$form"; done
-fi
+for form in ts mp4 m3u8; do by_vlc "/live/cam/1.$form" "$url/live/cam/1.$form"; done
+by_vlc udp://239.0.0.1:5000 udp://@239.0.0.1:5000
+start_browser
+by_chromium /watch/cam/1 "$url/watch/cam/1"
+for form in mp4 m3u8; do by_chromium "/live/cam/1.$form" "$url/live/cam/1.$form"; done
 
-/usr/bin/python3 -c "import gi; gi.require_version('GstRtspServer', '1.0')" 2>/dev/null || { echo "no GStreamer RTSP server: no camera"; exit; }
 cat >"$work/camera.py" <<'PYTHON'
 import gi
 gi.require_version('Gst', '1.0')

@@ -7,11 +7,11 @@
 # Twelve hosts with links of 100 Mbit/s and default settings. The first publishes H.264 and AAC at 4 Mbit/s with a key frame
 # every 10 s, as MPEG-TS, fragmented MP4 and Matroska. Eight follow all three, which is more than one uplink carries. Viewers
 # ask the other three, by HTTP. VIEWERS (3) come with each player, and 20 with ffmpeg the last time; SHOT names a file for a
-# picture of the page. Needs root, ffmpeg, curl and jq, or exits with 77; VLC, mpv and Chromium are tried where they are.
+# picture of the page. Needs root, ffmpeg, curl, jq, VLC, mpv and Chromium, or exits with 77.
 set -euo pipefail
 source "$(dirname "$0")/../netns/hosts.sh"
 source "$(dirname "$0")/../netns/players.sh"
-needs ffmpeg curl jq
+needs ffmpeg curl jq vlc mpv chromedriver
 isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
@@ -33,9 +33,8 @@ ffmpeg -v error -f lavfi -i "testsrc2=size=1280x720:rate=25" -f lavfi -i "sine=f
     -c:v libx264 -preset ultrafast -g 250 -keyint_min 250 -sc_threshold 0 -b:v 3800k -maxrate 4000k -bufsize 4000k \
     -c:a aac -ar 48000 -b:a 128k "$work/film.mp4"
 for host in {1..12}; do at "$host" wait peers=11 --timeout 30 >/dev/null; done
-players=(ffmpeg)
-for player in vlc mpv; do ! command -v "$player" >/dev/null || players+=("$player"); done
-! command -v chromedriver >/dev/null || { players+=(chromium) && start_browser; }
+players=(ffmpeg vlc mpv chromium)
+start_browser
 
 camera() { # KIND
     {

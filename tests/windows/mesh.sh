@@ -16,6 +16,7 @@ exe=$(realpath "${2:-target/windows/x86_64-pc-windows-gnu/debug/banyan.exe}")
 source tests/kit/skip.sh
 source tests/windows/wine.sh
 [[ -n $wine ]] || skip Wine
+needs jq
 export WINEPREFIX=${BANYAN_WINEPREFIX:-$work/wine}
 
 prepare_exe "$exe" "$work/bin"

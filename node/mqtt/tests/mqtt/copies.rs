@@ -28,7 +28,7 @@ fn write(mesh: &mut Mesh, node: usize, payload: &str) {
 
 #[test]
 fn an_absent_client_gets_every_message_once_after_any_crashes() {
-    for seed in seeds().step_by(3) {
+    for seed in seeds(3) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.usize(1..=3);
         let log_age: Time = 40 * S;
@@ -73,7 +73,7 @@ fn an_absent_client_gets_every_message_once_after_any_crashes() {
 #[test]
 fn nodes_fail_one_after_the_other_and_return_in_any_order() {
     let mut failed = Vec::new();
-    for seed in seeds().step_by(2) {
+    for seed in seeds(2) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let log_age: Time = 40 * S;
         let config = Config { log_age: std::time::Duration::from_millis(log_age), ..Config::default() };

@@ -97,7 +97,7 @@ fn what_was_acknowledged_for_a_group_survives_orderly_stops_in_any_order_or_its_
 
 fn stop_in_any_order(filters: &[(&'static str, QoS)]) {
     let mut whole = 0;
-    let seeds: Vec<u64> = seeds().step_by(3).collect();
+    let seeds: Vec<u64> = seeds(3).collect();
     for &seed in &seeds {
         let mut rng = fastrand::Rng::with_seed(seed);
         let nodes = rng.usize(2..=3);
@@ -141,7 +141,8 @@ fn stop_in_any_order(filters: &[(&'static str, QoS)]) {
         assert!(is_whole || is_told, "BANYAN_SEEDS={seed}: {:?} of {written:?}", device.payloads("data/"));
         whole += usize::from(is_whole && !is_told);
     }
-    assert!(whole * 10 >= seeds.len() * 9, "only {whole} of {} sessions are whole", seeds.len());
+    // A few seeds, as when one is repeated, say nothing about a share.
+    assert!(seeds.len() < 50 || whole * 10 >= seeds.len() * 9, "only {whole} of {} sessions are whole", seeds.len());
 }
 
 #[test]

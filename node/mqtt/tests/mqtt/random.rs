@@ -60,13 +60,14 @@ const KNOWN: &[u64] = &[
     537_554_755,
 ];
 
-pub(crate) fn seeds() -> Seeds {
-    seeds_below(150)
+/// The seeds below `end`, and all that have once failed.
+pub(crate) fn usual_seeds(end: u64) -> impl Iterator<Item = u64> + Send {
+    (0..end).chain(KNOWN.iter().copied())
 }
 
-/// The seeds below `end`, and all that have once failed.
-pub(crate) fn seeds_below(end: u64) -> Seeds {
-    banyan_testkit::seeds((0..end).chain(KNOWN.iter().copied()))
+/// The seeds of a test that usually runs only every `step`th one. `BANYAN_SEEDS` is never thinned out.
+pub(crate) fn seeds(step: usize) -> Seeds {
+    banyan_testkit::seeds(usual_seeds(150).step_by(step))
 }
 
 /// A mesh after random activity, with all partitions healed.
@@ -216,7 +217,7 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
 #[test]
 fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twice() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
-    for seed in seeds() {
+    for seed in seeds(1) {
         let mut stirred = stir(seed, true);
         failed.extend(check_until_whole(&mut stirred).err().map(|why| format!("BANYAN_SEEDS={seed}: {why}")));
         for device in &stirred.mesh.devices {
@@ -231,7 +232,7 @@ fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twic
 
 #[test]
 fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_message_once() {
-    for seed in seeds().step_by(3) {
+    for seed in seeds(3) {
         let stirred = stir(seed, false);
         let replay = format!("BANYAN_SEEDS={seed}");
         assert_eq!(check(&stirred), Ok(()), "{replay}");

@@ -8,7 +8,7 @@ use mqtt_proto::QoS;
 use crate::{
     handover::{DATA, GROUP, roamer},
     mesh::{Mesh, S},
-    random::seeds_below,
+    random::usual_seeds,
 };
 
 /// A mesh under load. All its devices have lasting sessions.
@@ -185,7 +185,7 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) ->
 fn assert_lossless(change: fn(&mut Loaded)) {
     let mut failed = Vec::new();
     // Each seed simulates minutes of load. The long CI run has thousands.
-    for seed in seeds_below(40).filter(|seed| seed.is_multiple_of(2)) {
+    for seed in banyan_testkit::seeds(usual_seeds(40).filter(|seed| seed.is_multiple_of(2))) {
         let mut loaded = Loaded::new(seed);
         change(&mut loaded);
         loaded.mesh.run(3 * S);

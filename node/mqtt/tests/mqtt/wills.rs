@@ -28,7 +28,7 @@ fn say_goodbye(mesh: &mut Mesh, device: usize) {
 #[test]
 fn cuts_and_restarts_of_idle_nodes_call_no_healthy_client_offline() {
     let mut guessed = 0;
-    for seed in seeds().step_by(3) {
+    for seed in seeds(3) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (busy, idle) = (rng.usize(1..=2), rng.usize(1..=2));
         // The order of the ids says which node guesses first.
@@ -80,7 +80,8 @@ fn cuts_and_restarts_of_idle_nodes_call_no_healthy_client_offline() {
             }
         }
     }
-    assert!(guessed > 0, "no idle node has published a will");
+    // A few seeds, as when one is repeated, need not reach that case.
+    assert!(guessed > 0 || seeds(3).count() < 50, "no idle node has published a will");
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn a_guess_is_taken_back_also_on_a_node_that_has_restarted_since() {
 
 #[test]
 fn a_will_wins_over_earlier_writes_that_its_server_had_not_seen() {
-    for seed in seeds() {
+    for seed in seeds(1) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut mesh = Mesh::new(seed, rng.usize(2..=3), Config::default());
         let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];

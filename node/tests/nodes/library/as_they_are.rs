@@ -95,17 +95,28 @@ async fn download_that_nobody_waits_for_makes_way_for_another_version() {
     assert!(same(&a.path().join("set"), &b.path().join("set")));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn folder_that_can_only_be_read_is_shared_and_nothing_is_fetched_into_it() {
+#[cfg(target_os = "linux")]
+#[test]
+fn folder_that_can_only_be_read_is_shared_and_nothing_is_fetched_into_it() {
+    use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
+
+    // Modes bind even root in a thread without capabilities, and in the threads that this one starts.
+    let test = std::thread::spawn(|| {
+        let held = capabilities(None).expect("they can be read");
+        set_capabilities(None, CapabilitySets { effective: CapabilitySet::empty(), ..held })
+            .expect("they can be dropped");
+        tokio::runtime::Runtime::new().expect("it starts").block_on(share_a_read_only_folder());
+    });
+    test.join().expect("the test passes");
+}
+
+#[cfg(target_os = "linux")]
+async fn share_a_read_only_folder() {
     let [a, b, c] = folders();
     package(a.path(), "mine", "1", 1000);
     package(b.path(), "other", "1", 1000);
     let mode = |mode| fs::set_permissions(a.path(), fs::Permissions::from_mode(mode)).expect("sets the mode");
     mode(0o555);
-    if fs::write(a.path().join("probe"), "").is_ok() {
-        // Modes do not bind the administrator.
-        return;
-    }
     let reader = Shared::start(a.path(), None).await;
     let writer = Shared::start(b.path(), Some(&reader)).await;
     writer.sees("mine", "1", 1).await;
