@@ -133,7 +133,7 @@ fn survey_together(hosts: usize, cost: Duration, queue: Duration, rng: &mut fast
 #[test]
 fn surveys_that_would_saturate_a_shared_processor_spread_out_and_find_the_trunk() {
     let (mut found, mut crossing) = (0, 0);
-    for seed in banyan_testkit::seeds(0..100) {
+    for seed in 0..100 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (hosts, queue) = (rng.usize(8..=16), Duration::from_millis(rng.u64(20..50)));
         // One round of all hosts keeps the processor busy for longer than the least interval between rounds.
