@@ -1,8 +1,13 @@
 //! Deadlines for tests that run on tokio. Each function panics after [`LIMIT`], with a message that names `what`.
 
-use tokio::time::{Instant, sleep, timeout};
+use std::time::Duration;
 
-use crate::wait::{LIMIT, pause};
+use tokio::time::{sleep, timeout};
+
+use crate::wait::LIMIT;
+
+/// The pause between two polls. It is short, because some tests must act while a download is still running.
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// Awaits `future`.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -11,13 +16,12 @@ pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 /// Polls `look` until it returns a value.
 pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let start = Instant::now();
     let polling = async {
         loop {
             if let Some(found) = look().await {
                 return found;
             }
-            sleep(pause(start.elapsed())).await;
+            sleep(PAUSE).await;
         }
     };
     within(what, polling).await

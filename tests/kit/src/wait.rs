@@ -10,9 +10,10 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// The pause before the next poll of a wait that has lasted `waited`.
 ///
-/// Many polls start a process. Short waits end promptly this way, and long ones leave the processor to the nodes.
-pub(crate) fn pause(waited: Duration) -> Duration {
-    (waited / 8).clamp(Duration::from_millis(10), Duration::from_millis(200))
+/// Many polls start a process, so long waits poll less often. The pause stays short, because some tests must act while a transfer
+/// is still running.
+fn pause(waited: Duration) -> Duration {
+    (waited / 8).clamp(Duration::from_millis(10), Duration::from_millis(50))
 }
 
 /// Polls `look` until it returns a value.
