@@ -71,10 +71,12 @@ impl Process {
         command.arg("--socket").arg(&socket).arg("--data-dir").arg(folder.join(name));
         command.stdout(Stdio::null()).stderr(log.try_clone().expect("it is open"));
         describe(&mut command);
-        let mut process = Self { child: command.spawn().expect("it starts"), socket, log: Some(log) };
+        let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
+        let mut process = Self { child, socket, log: Some(log) };
         until("the node answers", || {
-            let ended = process.child.try_wait().expect("it is our child");
-            assert!(ended.is_none(), "the node {name} has ended at its start: {ended:?}");
+            if let Some(status) = process.child.try_wait().expect("it is our child") {
+                panic!("the node has ended at its start, with {status}: {command:?}");
+            }
             process.socket.exists()
                 && process.json(&["status"]).is_some_and(|status| status["addresses"][0].is_string())
         });

@@ -8,7 +8,10 @@ use std::{env, ops::Range, thread};
 /// If the variable is set to anything else, or to an empty range, with which a test would check nothing.
 pub fn seeds(usual: impl IntoIterator<Item = u64, IntoIter: Send + 'static>) -> Seeds {
     let remaining: Box<dyn Iterator<Item = u64> + Send> = match env::var_os("BANYAN_SEEDS") {
-        Some(text) => Box::new(text.to_str().and_then(parse).expect("BANYAN_SEEDS is a seed, or FIRST..END")),
+        Some(text) => match text.to_str().and_then(parse) {
+            Some(named) => Box::new(named),
+            None => panic!("BANYAN_SEEDS is {text:?}, but must be one seed or FIRST..END"),
+        },
         None => Box::new(usual.into_iter()),
     };
     Seeds { remaining, current: None }
