@@ -90,7 +90,8 @@ async fn who_has_fetched_it_serves_those_who_began_with_a_part() {
 #[tokio::test(flavor = "multi_thread")]
 async fn download_goes_on_after_a_restart() {
     let [a, b] = folders();
-    package(a.path(), "set", "1", 128 << 20);
+    // The download runs on between the poll that sees 72 MiB and the kill, so much more than that must be left.
+    package(a.path(), "set", "1", 384 << 20);
     let source = Shared::start(a.path(), None).await;
     let target = Mortal::start(b.path(), Some(&source)).await;
     let seen = target.shared.sees("set", "1", 1).await;
