@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# A newcomer with two machines: follows the README's "Two machines, two terminals" to the letter, in two
-# fresh network namespaces on one LAN, and times it, from nothing but the binary to bytes that
-# stream on the second machine. It fails if that takes longer than a minute.
+# A newcomer with two machines: follows the README's examples of files and logs to the letter, in two fresh network
+# namespaces on one LAN. Fails unless both work within a minute, starting from nothing but the binary.
 #
 #   tests/netns/newcomer.sh [path to banyan]
 #
@@ -20,20 +19,21 @@ a=1 b=2
 typed() {
     local home=$work/home${!1}
     say "machine ${1^}: $3"
-    inside "${!1}" env -i PATH="$work/bin:/usr/bin:/bin" HOME="$home" XDG_RUNTIME_DIR="$home" bash -c "$3" \
+    inside "${!1}" env -i PATH="$work/bin:/usr/bin:/bin" HOME="$home" XDG_RUNTIME_DIR="$home" bash -c "cd && $3" \
         >"$work/$1.$2.out" 2>"$work/$1.$2.log" &
 }
 
-# The commands of the README: those that begin so, in its section on two machines.
+# A command of the README: the first line of its examples that contains this text.
 command_of() {
     local line
-    line=$(sed -n '/^## Two machines/,/^## /p' "$readme" | grep -m1 -F "$1") || fail "the README does not say: $1"
+    line=$(sed -n '/^## Three examples/,/^## /p' "$readme" | grep -m1 -F "$1") || fail "the README does not say: $1"
     printf '%s\n' "$line"
 }
 
 run=$(command_of 'banyan run')
-publish=$(command_of '| banyan publish demo/clock')
-subscribe=$(command_of 'banyan subscribe demo/clock')
+send=$(command_of 'banyan send')
+publish=$(command_of 'banyan publish')
+subscribe=$(command_of 'banyan subscribe')
 
 add_host $a
 add_host $b
@@ -42,13 +42,19 @@ install -D "$banyan" "$work/bin/banyan"
 start=${EPOCHREALTIME/[.,]/}
 typed a run "$run"
 typed b run "$run"
-wait_for $limit_s "machine A says that it runs" grep -q 'banyan publish' "$work/a.run.out"
-wait_for $limit_s "machine B says that it runs" grep -q 'banyan subscribe' "$work/b.run.out"
+wait_for $limit_s "machine A knows machine B" inside $a "$banyan" wait peers=1 --timeout 1
+
+mkdir "$work/home$a/dataset"
+head -c 3M /dev/urandom >"$work/home$a/dataset/samples.bin"
+typed a send "$send"
+wait $! || fail "$send: $(cat "$work/a.send.out")"
+diff -r -x '.banyan*' "$work/home$a/dataset" "$work/home$b/library/dataset" || fail "the folder differs on machine B"
+
+seq 5 >"$work/home$a/app.log"
 typed a publish "$publish"
 typed b subscribe "$subscribe"
-wait_for $limit_s "the first line is on machine B" test -s "$work/b.subscribe.out"
-streams_ms=$(((${EPOCHREALTIME/[.,]/} - start) / 1000))
-((streams_ms < limit_s * 1000)) || fail "it took $streams_ms ms"
-wait_for $limit_s "five lines are" bash -c "[[ \$(wc -l <'$work/b.subscribe.out') -ge 5 ]]"
-inside $b "$banyan" tree demo/clock
-echo "streams on the second machine after $streams_ms ms, $limit_s s allowed (typing not counted)"
+wait_for $limit_s "the log is on machine B" cmp -s "$work/home$a/app.log" "$work/home$b/collected/$(hostname)+app.log"
+
+took_ms=$(((${EPOCHREALTIME/[.,]/} - start) / 1000))
+((took_ms < limit_s * 1000)) || fail "it took $took_ms ms"
+echo "the folder and the log are on the second machine after $took_ms ms, $limit_s s allowed (typing not counted)"
