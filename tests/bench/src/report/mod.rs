@@ -94,69 +94,67 @@ const RACES: [&str; 2] = ["links.json", "buildings.json"];
 const INTRODUCTION: &str = "\
 # Benchmarks
 
-Banyan is compared with other systems [on links that have a rate](#links), and [on one machine](#one-machine). [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md), [crowds](benchmarks/crowds.md) and [the library](benchmarks/library.md) have pages of their own.
+This page compares Banyan with other systems [on rate-limited links](#links) and [on one machine](#one-machine). Separate pages cover [tracks and video](benchmarks/tracks.md), [multiple sites](benchmarks/sites.md), [large meshes](benchmarks/crowds.md), and [packages and file transfers](benchmarks/library.md).
 
-Banyan was built without link-time optimisation. Of the other systems, only the hand-built trees were measured beside this version.
+**The two tables for rate-limited links combine runs on two machines.** Banyan's rows are single runs of version 0.4.0 on two cores of a 2 GHz Intel Xeon. All other rows were measured earlier, on two cores of a faster AMD EPYC.
+Banyan was built without link-time optimisation.
 
 ```sh
-cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner
-cargo build --release                                           # the program that `links` measures
+cargo build --release --manifest-path tests/bench/Cargo.toml    # --no-default-features builds faster: only Banyan and the static trees
+cargo build --release                                           # the binary that `links` measures
 bench=tests/bench/target/release/bench
 
-sudo $bench links --out docs            # machines whose links have a rate; needs Linux, iproute2, uftp and udpcast
-sudo $bench links --trunk 50 --out docs                 # the same machines in two buildings
-$bench run --seconds 2 --budget 38 --out docs           # one machine, in less than 40 minutes; without the two options, in hours
+sudo $bench links --out docs                    # rate-limited links; needs Linux, iproute2, uftp and udpcast
+sudo $bench links --trunk 50 --out docs         # the same machines in two buildings
+$bench run --seconds 2 --budget 38 --out docs   # one machine, in less than 40 minutes; without the two options it takes hours
 ```
 ";
 
 const LINKS: &str = "\
-Banyan's rows are single runs on a slower processor, a Xeon of 2 GHz. The first row of zenoh's chain is a median of three. On one switch, that chain and Banyan saturate the two processors, so they measure the machine.
-These links pass 64 kB at once, which hides the [delay of a wire](benchmarks/tracks.md).
+## Notes on both tables
 
-The rate of a receiver is its payload until its last object came. Each node is a process, and Banyan runs with its defaults. Zenoh has larger queues and buffers than by default: `tests/bench/src/systems/` has all settings.
-iroh-gossip and gossipsub do not hold back a publisher, so the benchmark gives each the window that serves it best. Zenoh's routers are given their parents by hand, in the order of the hosts and whatever
-their buildings. Zenoh's chain is not encrypted: over TLS its routers close and reopen their connections while objects flow, and 20 to 99 % of the objects are lost.
-uftp and udpcast send a file of the same amount by multicast, at 96 % of the narrowest link: what a network can do at most, where it passes multicast,
-everybody is there from the beginning, and somebody has set the rate.
+- **Exceptions.** Banyan's rows are single runs on the Xeon, not on the EPYC. In the first table, the row for zenoh's chain is the median of three runs.
+- **CPU limit.** In the first table, Banyan and zenoh's chain saturate both cores, so their rates are limited by the machine.
+- **Rates and latency.** A receiver's rate is its payload divided by the time until its last object arrived. The links allow bursts of 64 kB, which hides the [serialisation delay of a real wire](benchmarks/tracks.md).
+- **Settings.** Each node is a process. Banyan runs with its defaults, and zenoh with larger queues and buffers than its defaults. `tests/bench/src/systems/` has all settings.
+- **iroh-gossip and gossipsub** have no backpressure, so the benchmark gives each the send window with which it performs best.
+- **zenoh's routers** have statically configured parents, in host order and regardless of the buildings. Its chain is not encrypted: over TLS the routers close and reopen their connections under load, and 20 to 99 % of the objects are lost.
+- **uftp and udpcast** send a file of the same total size by multicast, at 96 % of the slowest link's rate. They show the best that the network can do, provided that it forwards multicast, all receivers are present from the start, and the rate is set by hand.
 ";
 
 const ONE_MACHINE: &str = "\
 <a id=\"one-machine\"></a>
 ## One machine
 
-One publisher and N receivers in one process, every node with its own sockets on the loopback interface. Systems take turns, and the
-figures are medians where a case was run more than once. Read the ratios.
+One publisher and N receivers run in one process, each node with its own sockets on the loopback interface. The systems run in turn, and a figure is the median if its case was run more than once. Compare the ratios rather than the absolute figures.
 
-`tls-tree` is the reference: a relay tree built by hand over tokio and rustls, which knows its members beforehand,
-finds nobody, repairs nothing and resumes nothing. `tcp-tree` is the same without encryption.
+The baseline is `tls-tree`, a static relay tree written for this benchmark with tokio and rustls. It knows its members in advance, and has no discovery, repair or resumption. `tcp-tree` is the same without encryption.
 
-With 16 receivers Banyan reaches 69 to 88 % of the rate of `tls-tree`, and 29 to 34 % of that of `tcp-tree`. It needs 250 to 300 MiB, three to five times
-the memory of `tls-tree`, because each node fills a ring. When a relay is killed, objects pause for 73 ms, and when it is frozen for 79 ms; none is lost.
+With 16 receivers, Banyan reaches 69 to 88 % of the throughput of `tls-tree`, and 29 to 34 % of that of `tcp-tree`. It uses 250 to 300 MiB, three to five times as much memory as `tls-tree`, because each node fills a ring buffer.
+Delivery pauses for 73 ms when a relay is killed, and for 79 ms when a relay is frozen. No object is lost.
 
-In an earlier run on another machine, zenoh 1.10 reached 46 to 77 % of `tls-tree` with at most 78 MiB, iroh-gossip 0.101 5 to 19 %, and gossipsub 1 to 8 %.
-The last two paused for 14 ms after a kill, and for 92 and 20 ms after a freeze.
+The other systems were measured in a separate, earlier run on two cores of a different Xeon, with three runs per case. There, zenoh 1.10 reached 46 to 77 % of the throughput of `tls-tree` with at most 78 MiB, iroh-gossip 0.101 reached 5 to 19 %, and gossipsub 1 to 8 %.
+iroh-gossip and gossipsub both paused for 14 ms after a kill, and for 92 and 20 ms after a freeze.
+
+The plots show only Banyan and the two static trees, which were measured together.
 ";
 
 const HOW: &str = "\
-## How it is measured
+## Method
 
-- **Sustained.** The publisher sends for the given time as fast as the system takes objects; the rate is what receivers got
-  on average until the last object came. A system that does not hold back its publisher (iroh-gossip, gossipsub) gets a window of
-  unacknowledged objects, counted inside the process at no cost: the best of 16 KiB to 16 MiB that loses at most 0.1 %, looked
-  for in the first run of each case and kept for the others.
-- **CPU** is the processor time of the process with all its nodes, the making of objects included, per GiB that receivers got.
-  It is the figure to compare where other programs share the machine. **Memory** is the peak resident memory of that process.
-- **Latency** runs from just before the publisher's call to the receiver's callback, all receivers together.
-- **Loss.** Every node is a process. After a quarter of the time, a node that feeds others is killed (SIGKILL) or frozen (SIGSTOP):
-  in Banyan the child of the publisher that feeds most, in the hand-built trees a child of the publisher, elsewhere (where
-  no node feeds more than others by design) one of the first three that joined. The gap is the longest time that any survivor
-  had no new object; lost and doubled are deliveries, over all survivors.
-- All systems run on one tokio runtime with a thread a core, except zenoh, which brings its own threads.
+- **Sustained throughput.** The publisher sends for the given time, as fast as the system accepts objects. The rate is the receivers' average until the last object arrived.
+  A system without backpressure (iroh-gossip, gossipsub) is given a window of unacknowledged objects, which is counted inside the process at no cost.
+  The window is the best size between 16 KiB and 16 MiB that loses at most 0.1 %. It is determined in the first run of each case, and reused for the others.
+- **CPU** is the CPU time of the process with all its nodes, including the generation of objects, per GiB received. Compare this figure if other programs share the machine.
+- **Memory** is the peak resident memory of that process.
+- **Latency** is measured from just before the publisher's call to the receiver's callback, over all receivers.
+- **Loss of a relay.** Every node is a process. After a quarter of the time, a relay is killed (SIGKILL) or frozen (SIGSTOP). In Banyan it is the publisher's child that relays to the most nodes, and in the static trees it is a child of the publisher.
+  In the other systems, where no node relays more than another by design, it is one of the first three that joined. The *gap* is the longest time for which any survivor received no new object. *Lost* and *doubled* count deliveries over all survivors.
+- All systems run on one tokio runtime with one thread per core, except zenoh, which starts its own threads.
 
-## Where the CPU goes
+## CPU profile
 
-In the sustained run, `perf` finds 29 % of the time in the kernel,
-19 % in AES and 19 % in copies. [Decision 9](decisions/0009-data-plane.md) explains the data plane.
+In the sustained run, `perf` attributes 29 % of the time to the kernel, 19 % to AES and 19 % to memory copies. [Decision 9](decisions/0009-data-plane.md) explains the data plane.
 ";
 
 fn page(out: &mut String, results: &Results, races: &[Race], plots: &[String]) -> fmt::Result {

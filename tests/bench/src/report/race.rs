@@ -64,14 +64,15 @@ impl Race {
             Some(trunk) => format!("## Two buildings, {trunk} Mbit/s between them"),
         };
         let buildings = trunk.map(|_| {
-            format!(" Every second one of the {hosts} is in the other building, and no system is told which.")
+            format!(" The {hosts} machines alternate between the buildings, and no system is told the layout.")
         });
         let buildings = buildings.unwrap_or_default();
         let _ = writeln!(
             text,
-            "\n\nOne publishes objects of {} for {seconds} s as fast as the system takes them, all others receive. \
-             The machines are network namespaces whose links are held to {link} Mbit/s both ways.{buildings}\n\n\
-             | system | Mbit/s at the slowest receiver | median | lost | latency p50, p99 | processors busy |\n\
+            "\n\nOne machine publishes objects of {} for {seconds} s as fast as the system accepts them. \
+             All others receive. The machines are network namespaces with links limited to {link} Mbit/s \
+             both ways.{buildings}\n\n\
+             | system | Mbit/s at the slowest receiver | median Mbit/s | lost | latency p50, p99 | CPU utilisation |\n\
              |---|---|---|---|---|---|",
             size(bytes)
         );
@@ -98,7 +99,8 @@ impl Race {
                 100.0 * of(|found| Some(found.cpu)),
             );
         }
-        let _ = writeln!(text, "\nMeasured on {}. Runs of each: {}.", self.machine, self.runs);
+        let _ =
+            writeln!(text, "\nUnless noted otherwise: measured on {}; runs per system: {}.", self.machine, self.runs);
         text
     }
 }

@@ -54,7 +54,7 @@ impl System for RelayTree {
 
     fn settings(&self) -> &'static str {
         if self.tls {
-            "the same over TLS 1.3: rustls with ring, AES-128-GCM, the parent authenticated by its certificate; \
+            "tcp-tree over TLS 1.3: rustls with ring, AES-128-GCM, the parent authenticated by its certificate; \
              reads of 256 KiB below rustls, which by itself reads 4 KiB at a time"
         } else {
             "a complete 3-ary tree over TCP with TCP_NODELAY; length-prefixed frames, relayed in runs of whole frames that \
