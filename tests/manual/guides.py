@@ -44,6 +44,7 @@ VARYING = re.compile(
     | ^\w{8}(?=\ has\ left) | \d+\ of\ \d+(?=\ has\ all)       # the same; the objects into which a file is cut
     | http://127\S+ | \b\d+\.\d+\.\d+\b(?![./])                 # the address of a page; a version
     | \S*\d{4}-\d\d-\d\d\S* | \w+\ \w+\ \d+\ [\d:]+\ UTC\ \d+   # dates
+    | \b\d\d:\d\d:\d\d\b                                        # times of day
     | \b\d[\d.]*\ (?:ms|s|KiB)\b                                # times, and the size of a video
     """,
     re.VERBOSE,

@@ -48,7 +48,7 @@ impl Right {
         if self == Self::Administer || !name.starts_with(reserved) {
             return Ok(());
         }
-        let message = format!("names below {reserved} are the nodes' own");
+        let message = format!("names below {reserved} are reserved for the nodes");
         Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", message, "choose another name"))
     }
 
@@ -69,10 +69,12 @@ impl Right {
         {
             Some(needed) if needed <= self => return Ok(()),
             Some(Self::Administer) => (
-                "only the node's owner may do this; others may use tracks, topics and questions",
+                "only the node's owner may do this; others may use tracks, topics and requests",
                 "use the node's socket, as its user or as root",
             ),
-            Some(_) => ("this token is read-only", "use a token that has no `read-only` behind it in the node's file"),
+            Some(_) => {
+                ("this token is read-only", "use a token that is not marked `read-only` in the node's token file")
+            }
             None if routes.is_empty() => return Err(ApiError::unknown_route(path)),
             None => {
                 let methods: Vec<String> = routes.iter().map(|route| route.method.to_uppercase()).collect();

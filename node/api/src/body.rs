@@ -19,7 +19,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads a JSON body. `example` is shown in the error if the body is invalid.
 pub(super) async fn read<T: DeserializeOwned>(body: Body, example: &str) -> Result<T, ApiError> {
     let too_large = || {
-        let message = "the body of the request has more than 65536 bytes";
+        let message = "the body of the request is larger than 65536 bytes";
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send one small JSON document")
     };
     parse(&collect(body, BODY_BYTES_MAX, too_large).await?, example)
@@ -48,7 +48,7 @@ pub(super) async fn collect(body: Body, bytes_max: usize, too_large: fn() -> Api
         if error.is::<LengthLimitError>() {
             too_large()
         } else {
-            ApiError::bad_argument(format!("the body of the request broke off: {error}"), "send it whole")
+            ApiError::bad_argument(format!("the body of the request broke off: {error}"), "send the complete body")
         }
     })
 }

@@ -71,7 +71,7 @@ pub(super) async fn remove(State(shared): State<Shared>, uri: Uri) -> Result<Res
             StatusCode::NOT_FOUND,
             "not_found",
             message,
-            "banyan clients lists those of each node",
+            "`banyan clients` lists the sessions on each node",
         ));
     }
     Ok(json_view(ClientsView { clients: sessions(&shared.node) }))

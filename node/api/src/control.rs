@@ -100,6 +100,6 @@ async fn config(State(shared): State<Shared>, uri: Uri) -> Answer {
 }
 
 fn not_configurable(what: &str) -> ApiError {
-    let message = format!("{what} is up to the program that this node is a part of");
-    ApiError::new(StatusCode::CONFLICT, "not_configurable", message, "ask a node that `banyan run` started")
+    let message = format!("{what} is controlled by the program that embeds this node");
+    ApiError::new(StatusCode::CONFLICT, "not_configurable", message, "use a node that was started with `banyan run`")
 }

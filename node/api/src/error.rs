@@ -54,7 +54,12 @@ impl ApiError {
 
     pub(super) fn too_many_connections() -> Self {
         let hint = "end some subscriptions or publications of this node";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", "the node's socket is fully used", hint)
+        Self::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too_many_connections",
+            "the node's socket has reached its connection limit",
+            hint,
+        )
     }
 
     /// Adds the number of `objects` that were published before the error.
@@ -83,14 +88,14 @@ impl From<FramingError> for ApiError {
         match error {
             FramingError::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, "object_too_large", message, TOO_LARGE),
             FramingError::Truncated { .. } => {
-                let hint = "length framing is a 4-byte big-endian length and that many bytes, again and again";
+                let hint = "with length framing, each object is a 4-byte big-endian length followed by that many bytes";
                 Self::new(StatusCode::UNPROCESSABLE_ENTITY, "truncated", message, hint)
             }
         }
     }
 }
 
-const TOO_LARGE: &str = "cut it into objects of at most 16 MiB, or use bytes framing";
+const TOO_LARGE: &str = "split it into objects of at most 16 MiB, or use bytes framing";
 
 impl From<NodeError> for ApiError {
     fn from(error: NodeError) -> Self {
@@ -107,16 +112,16 @@ impl From<NodeError> for ApiError {
             NodeError::TooManyTracks => (StatusCode::CONFLICT, "too_many_tracks", "end other tracks of this node"),
             NodeError::ObjectTooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "object_too_large", TOO_LARGE),
             NodeError::UnknownTrack(_) => {
-                (StatusCode::NOT_FOUND, "unknown_track", "see what there is with `banyan tracks`")
+                (StatusCode::NOT_FOUND, "unknown_track", "list the tracks with `banyan tracks`")
             }
-            NodeError::UnknownPeer(_) => {
-                (StatusCode::NOT_FOUND, "unknown_peer", "see who there is with `banyan peers`")
-            }
-            NodeError::UnknownName(_) => {
-                (StatusCode::NOT_FOUND, "not_found", "see what there is with `banyan peers` and `banyan tracks`")
-            }
+            NodeError::UnknownPeer(_) => (StatusCode::NOT_FOUND, "unknown_peer", "list the peers with `banyan peers`"),
+            NodeError::UnknownName(_) => (
+                StatusCode::NOT_FOUND,
+                "not_found",
+                "list the peers with `banyan peers`, and the tracks with `banyan tracks`",
+            ),
             NodeError::NoAnswer(_) => {
-                (StatusCode::GATEWAY_TIMEOUT, "timeout", "is it there? see what is known with `banyan peers show PEER`")
+                (StatusCode::GATEWAY_TIMEOUT, "timeout", "check that the peer is running; see `banyan peers show PEER`")
             }
             NodeError::AmbiguousPeer { .. } => {
                 (StatusCode::BAD_REQUEST, "ambiguous", "write more of the id, or peer:NAME or track:NAME")
@@ -126,20 +131,22 @@ impl From<NodeError> for ApiError {
                 (StatusCode::BAD_REQUEST, "invalid_argument", "write KEY=VALUE, as in site=berlin")
             }
             NodeError::Event(UserEventError::TooMany) => {
-                (StatusCode::TOO_MANY_REQUESTS, "too_many_events", "events are for people; wait a second")
+                (StatusCode::TOO_MANY_REQUESTS, "too_many_events", "events are rate-limited; wait a second")
             }
-            NodeError::Event(_) => (StatusCode::BAD_REQUEST, "invalid_argument", "send much data on a track"),
+            NodeError::Event(_) => {
+                (StatusCode::BAD_REQUEST, "invalid_argument", "use a track for larger amounts of data")
+            }
             NodeError::Address { .. } => {
                 (StatusCode::BAD_REQUEST, "invalid_argument", "write host:port or /ip4/10.0.0.7/tcp/4001")
             }
             NodeError::NotJoined { .. } => {
-                (StatusCode::BAD_GATEWAY, "not_joined", "does a node of this mesh run and listen there?")
+                (StatusCode::BAD_GATEWAY, "not_joined", "check that a node of this mesh is listening at that address")
             }
             NodeError::Forbidden { .. } => {
                 (StatusCode::FORBIDDEN, "forbidden", "see the rules of this node with `banyan config show`")
             }
             NodeError::NotHandedOver(_) => (StatusCode::BAD_GATEWAY, "partial", "publish it again"),
-            NodeError::NotResumable(_) => (StatusCode::CONFLICT, "already_published", "publish the track anew"),
+            NodeError::NotResumable(_) => (StatusCode::CONFLICT, "already_published", "publish the track again"),
             NodeError::Shutdown => {
                 (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`")
             }

@@ -27,10 +27,10 @@ pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Res
     let min_peers = query::min_peers(&uri)?;
     let (health, standing) = probe(&shared).await?;
     if let Some(reason) = standing.unready() {
-        return Err(not_ready(reason.to_owned(), "wait a moment, then look at its log"));
+        return Err(not_ready(reason.to_owned(), "wait a moment, then check the node's log"));
     }
     if standing.alive() < min_peers {
-        let message = format!("{} live peers are known, {min_peers} are wanted", standing.alive());
+        let message = format!("{} live peers are known, {min_peers} are required", standing.alive());
         return Err(not_ready(message, "see `banyan peers`; is there a --bootstrap address, or multicast?"));
     }
     Ok(json_view(health))
@@ -47,7 +47,7 @@ async fn probe(shared: &Shared) -> Result<(Health, Standing), ApiError> {
 
 fn stuck_error() -> ApiError {
     let hint = "is the machine overloaded? if not, restart the node and report this";
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stuck", "the main loop has not turned within 1 s", hint)
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stuck", "the main loop has not responded within 1 s", hint)
 }
 
 fn not_ready(message: String, hint: &str) -> ApiError {

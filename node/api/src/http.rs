@@ -239,9 +239,9 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
         },
         Shown::Wrong => {
             tokio::time::sleep(WRONG_SECRET_DELAY).await;
-            tokens::refusal("this node has no such token")
+            tokens::refusal("the token is not valid on this node")
         }
-        Shown::Nothing if guard.needs_token() => tokens::refusal("this node answers only who has a token"),
+        Shown::Nothing if guard.needs_token() => tokens::refusal("this node requires a token"),
         Shown::Nothing => match check_request(&guard, site.is_some(), &request) {
             Ok(is_open) => {
                 let next = if is_open { Onward::Route(next) } else { Onward::Hidden };
@@ -364,32 +364,33 @@ pub(super) fn is_own_host(bound: IpAddr, hosts: &[String], host: &str) -> bool {
 }
 
 fn password_required() -> ApiError {
-    let message = "this node answers only who knows its password";
-    let hint = "give it with any user, or put ?key=PASSWORD behind the address";
+    let message = "this node requires a password";
+    let hint = "send it by HTTP Basic authentication with any user name, or append ?key=PASSWORD to the URL";
     ApiError::new(StatusCode::UNAUTHORIZED, "password_wanted", message, hint)
 }
 
 pub(super) fn foreign_host() -> ApiError {
-    let message = "the host of the request is not this node";
+    let message = "the request's Host header does not name this node";
     let hint = "use its address or its host name, or add the name: banyan run --http-host NAME";
     ApiError::new(StatusCode::FORBIDDEN, "foreign_host", message, hint)
 }
 
 fn foreign_origin() -> ApiError {
-    let message = "the request comes from another site";
+    let message = "the request comes from another origin";
     let hint = "`banyan run --http-origin https://SITE` lets that site read tracks; for more it needs a token too";
     ApiError::new(StatusCode::FORBIDDEN, "foreign_origin", message, hint)
 }
 
 fn read_only() -> ApiError {
-    let message = "over TCP the node only shows; without a token it takes GET and HEAD";
+    let message = "the HTTP port is read-only without a token: it accepts only GET and HEAD";
     let hint = "use the unix socket, or a token of `banyan run --http-token-file`";
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "read_only", message, hint)
 }
 
 fn socket_only() -> ApiError {
-    let message = "over TCP the node does not show this";
-    let hint = "use the unix socket; topics and questions also open to a token of `banyan run --http-token-file`";
+    let message = "this route is not available on the HTTP port";
+    let hint =
+        "use the unix socket; topics and requests are also available with a token from `banyan run --http-token-file`";
     ApiError::new(StatusCode::FORBIDDEN, "socket_only", message, hint)
 }
 

@@ -94,7 +94,7 @@ async fn invite(shared: &Shared, body: Body) -> Result<Response, ApiError> {
     let InviteRequest { expires_s, uses } = read(body, r#"{"expires_s":86400,"uses":1}"#).await?;
     let expires = Duration::from_secs(expires_s);
     if expires.is_zero() || expires > INVITE_MAX || uses == 0 || uses > USES_MAX {
-        let message = "an invitation is good for 1 s to 365 days and for 1 to 10,000 nodes";
+        let message = "an invitation can be valid for 1 s to 365 days, and for 1 to 10,000 nodes";
         return Err(ApiError::bad_argument(message, r#"send {"expires_s":86400,"uses":1}"#));
     }
     let status = shared.node.status().await?;

@@ -125,7 +125,7 @@ pub(super) async fn answer(
 
 fn check_root(path: &Path) -> Result<(), ApiError> {
     if !path.is_absolute() || path.as_os_str().len() > ROOT_BYTES_MAX {
-        let message = "the folder is no absolute path of at most 4096 bytes";
+        let message = "the folder is not an absolute path of at most 4096 bytes";
         return Err(ApiError::bad_argument(message, &format!("send {ROOT_EXAMPLE}")));
     }
     Ok(())
@@ -178,13 +178,13 @@ pub fn parse_selector(text: &str) -> Result<Selector, String> {
 /// Parses the targets of a push: `all`, `label=GLOB`, or a peer id.
 pub fn parse_targets(text: &str) -> Result<Targets, String> {
     if text.len() > TARGETS_BYTES_MAX {
-        return Err("what names targets has at most 256 bytes".to_owned());
+        return Err("a target selector can have at most 256 bytes".to_owned());
     }
     text.parse().map_err(|error: NoTarget| error.to_string())
 }
 
 fn selector(text: &str) -> Result<Selector, ApiError> {
-    parse_selector(text).map_err(|message| ApiError::bad_argument(message, "see what there is with `banyan library`"))
+    parse_selector(text).map_err(|message| ApiError::bad_argument(message, "list the packages with `banyan library`"))
 }
 
 fn no_library() -> ApiError {

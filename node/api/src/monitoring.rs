@@ -86,7 +86,7 @@ fn check_request(bound: IpAddr, hosts: &[String], request: &Request) -> Result<(
         },
         _ => {
             let message = "this port serves only /metrics, /livez and /readyz";
-            let hint = "the page, the tracks and the API need `banyan run --http IP:PORT`, or the unix socket";
+            let hint = "the web UI, the tracks and the API need `banyan run --http IP:PORT`, or the unix socket";
             Err(ApiError::new(StatusCode::NOT_FOUND, "unknown_route", message, hint))
         }
     }

@@ -77,9 +77,9 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         "x-right": route.right.as_str(),
         "parameters": in_path.chain(in_query).collect::<Vec<_>>(),
         "responses": {
-            "200": { "description": "It is done", "content": content },
+            "200": { "description": "Success", "content": content },
             "default": {
-                "description": "It is not; the code says why",
+                "description": "An error; the code gives the reason",
                 "content": { "application/json": { "schema": reference("banyan.error/v1") } },
             },
         },

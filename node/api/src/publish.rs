@@ -352,7 +352,7 @@ impl Source {
                 }
             }
             Some(Err(_)) => {
-                logging::info!("a publishing client is gone without ending its stream");
+                logging::info!("a publishing client disconnected without ending its stream");
                 return Err(ApiError::bad_argument("the stream broke off", "end it cleanly"));
             }
         }

@@ -174,7 +174,7 @@ fn unconfirmed(Written { id, receipts, .. }: &Written, wait: usize) -> ApiError 
     let who = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
     let message =
         format!("the message is written, but only {} of {wait} other nodes have confirmed it{who}", names.len());
-    let hint = "only nodes with a matching listener confirm; those that are away get the message when they return";
+    let hint = "only nodes with a matching listener confirm; nodes that are away get the message when they return";
     let mut error = ApiError::new(StatusCode::BAD_GATEWAY, "partial", message, hint);
     let ids: Vec<&str> = receipts.iter().map(|name| &*name.peer_id).collect();
     error.view.details.extend([("id".to_owned(), id.clone()), ("receipts".to_owned(), ids.join(","))]);

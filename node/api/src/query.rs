@@ -121,11 +121,11 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             }
             "resume" => {
                 let wrong =
-                    |_| invalid_value(format!("{} is no epoch", quoted(&value)), "the banyan-epoch of the answer");
+                    |_| invalid_value(format!("{} is not an epoch", quoted(&value)), "the banyan-epoch of the answer");
                 epoch = Some(value.parse().map_err(wrong)?);
             }
             "replay" => {
-                let wrong = || invalid_value(format!("{} is no replay", quoted(&value)), "replay=FIRST_ID:COUNT");
+                let wrong = || invalid_value(format!("{} is not a replay", quoted(&value)), "replay=FIRST_ID:COUNT");
                 stretches = Some(parse_stretches(&value).ok_or_else(wrong)?);
             }
             "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
@@ -154,7 +154,7 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
 
 fn check_reconnect(publish: &Publish) -> Result<(), ApiError> {
     if publish.framing == Framing::Bytes {
-        let message = "with reconnect a replay must give the same objects, and bytes framing does not";
+        let message = "with reconnect, a replay must produce the same objects, which bytes framing cannot guarantee";
         return Err(ApiError::bad_argument(message, "write framing=lines or framing=length"));
     }
     if publish.integrity == Integrity::Signed || publish.receivers.is_some() {
@@ -190,7 +190,7 @@ pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Opti
         match key.as_str() {
             "from" => from = parse_from(&value).map_err(|error| invalid_value(error, "from=latest or from=oldest"))?,
             "position" => {
-                let wrong = |_| invalid_value(format!("{} is no position", quoted(&value)), "position=EPOCH:ID");
+                let wrong = |_| invalid_value(format!("{} is not a position", quoted(&value)), "position=EPOCH:ID");
                 position = Some(value.parse().map_err(wrong)?);
             }
             "name" if may_have_name => name = Some(Label::new(&value)?),
@@ -211,8 +211,12 @@ pub(super) fn header<T: FromStr<Err: Display>>(headers: &HeaderMap, name: &Heade
 
 /// Parses how much of a track is kept: a time (`10m`) or a size (`100MB`, `64MiB`), with its unit.
 pub fn parse_keep(text: &str) -> Result<Keep, String> {
-    let wrong =
-        || format!("{} is no time or size to keep: write it with a unit, as in 10m, 2h, 100MB or 64MiB", quoted(text));
+    let wrong = || {
+        format!(
+            "{} is not a valid retention: give a duration or size with a unit, such as 10m, 2h, 100MB or 64MiB",
+            quoted(text)
+        )
+    };
     if !text.trim_end().ends_with(|last: char| last.is_ascii_alphabetic()) {
         return Err(wrong());
     }
@@ -281,7 +285,12 @@ pub(super) fn events(uri: &Uri, headers: &HeaderMap) -> Result<Events, ApiError>
 
 /// Parses where an event stream starts: after an event number (`90`), a time ago (`30s`, `10m`, `2h`, `1d`), or `all`.
 pub fn parse_since(text: &str) -> Result<Since, String> {
-    let wrong = || format!("{} is no time to start: it is an event's number, or 30s, 10m, 2h, 1d, all", quoted(text));
+    let wrong = || {
+        format!(
+            "{} is not a valid start: expected an event's number, a duration such as 30s, 10m, 2h or 1d, or all",
+            quoted(text)
+        )
+    };
     if text == "all" {
         return Ok(Since::Oldest);
     }
@@ -312,7 +321,8 @@ pub(super) fn min_peers(uri: &Uri) -> Result<usize, ApiError> {
     for (key, value) in pairs(uri)? {
         match key.as_str() {
             "min_peers" => {
-                let no_number = |_| invalid_value(format!("{} is no number of peers", quoted(&value)), "min_peers=3");
+                let no_number =
+                    |_| invalid_value(format!("{} is not a number of peers", quoted(&value)), "min_peers=3");
                 peers = value.parse().map_err(no_number)?;
             }
             _ => return Err(unknown_parameter(&key, "min_peers")),
@@ -386,7 +396,7 @@ pub fn parse_from(text: &str) -> Result<From, String> {
         _ => match text.parse() {
             Ok(id) => Ok(From::Id(id)),
             Err(_) => {
-                Err(format!("{} is no place to start: it is latest, newest, oldest or an object id", quoted(text)))
+                Err(format!("{} is not a valid start: expected latest, newest, oldest or an object id", quoted(text)))
             }
         },
     }
@@ -397,7 +407,7 @@ pub fn parse_mode(text: &str) -> Result<Mode, String> {
     match text {
         "live" => Ok(Mode::Live),
         "reliable" => Ok(Mode::Reliable),
-        _ => Err(format!("unknown mode {}: it is live or reliable", quoted(text))),
+        _ => Err(format!("unknown mode {}: expected live or reliable", quoted(text))),
     }
 }
 
@@ -406,7 +416,7 @@ pub fn parse_integrity(text: &str) -> Result<Integrity, String> {
     match text {
         "signed" => Ok(Integrity::Signed),
         "none" => Ok(Integrity::None),
-        _ => Err(format!("unknown integrity {}: it is signed or none", quoted(text))),
+        _ => Err(format!("unknown integrity {}: expected signed or none", quoted(text))),
     }
 }
 
@@ -414,14 +424,17 @@ pub fn parse_integrity(text: &str) -> Result<Integrity, String> {
 pub fn parse_object_size(text: &str) -> Result<usize, String> {
     let size = text::bytes(text).and_then(|size| usize::try_from(size).ok());
     size.filter(|size| (1..=OBJECT_BYTES_MAX).contains(size)).ok_or_else(|| {
-        format!("{} is no object size: it is 1 to {OBJECT_BYTES_MAX} bytes, as in 65536 or 64KiB", quoted(text))
+        format!(
+            "{} is not a valid object size: expected 1 to {OBJECT_BYTES_MAX} bytes, such as 65536 or 64KiB",
+            quoted(text)
+        )
     })
 }
 
 /// Parses a number of receivers, from 1 to `RECEIVERS_MAX`.
 pub fn parse_receivers(text: &str) -> Result<usize, String> {
     let count = text.parse().ok().filter(|count| (1..=RECEIVERS_MAX).contains(count));
-    count.ok_or_else(|| format!("{} is no number of receivers: it is 1 to {RECEIVERS_MAX}", quoted(text)))
+    count.ok_or_else(|| format!("{} is not a valid number of receivers: expected 1 to {RECEIVERS_MAX}", quoted(text)))
 }
 
 /// Parses a positive timeout: `5` (seconds), `10s`, `500ms`, `2m`.
@@ -429,7 +442,7 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIMEOUT_MAX);
     time.ok_or_else(|| {
         format!(
-            "{} is no timeout: it is a time of more than 0 and at most a year, as in 5 or 10s, 500ms, 2m",
+            "{} is not a valid timeout: expected a duration above 0 and up to a year, such as 5, 10s, 500ms or 2m",
             quoted(text)
         )
     })

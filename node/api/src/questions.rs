@@ -109,7 +109,7 @@ async fn reply(
     body: Body,
 ) -> Result<Response, ApiError> {
     let id = name_in(&uri, "/v1/answers/")?;
-    let (id, mut failed) = (id.parse().map_err(|_| invalid("id", &id, "the id of the question's line"))?, false);
+    let (id, mut failed) = (id.parse().map_err(|_| invalid("id", &id, "the id of the request's line"))?, false);
     for (key, value) in arguments(&uri)? {
         failed = if key == "failed" {
             parse_flag(&key, &value)?

@@ -141,26 +141,28 @@ const fn undescribed(path: &'static str) -> Route {
     Route::new("get", path, None, Answer::Bytes)
 }
 
-const FRAMING: (&str, &str) = ("framing", "bytes, lines or length: what an object is");
-const WAIT: (&str, &str) = ("wait", "answer when this many other nodes have the message; else with the error partial");
-const RECEIPTS_TIMEOUT: (&str, &str) = ("timeout", "how long to wait for them: 10s unless it is given");
+const FRAMING: (&str, &str) = ("framing", "how the body is split into objects: bytes, lines or length");
+const WAIT: (&str, &str) =
+    ("wait", "respond when this many other nodes have the message; otherwise fail with the error partial");
+const RECEIPTS_TIMEOUT: (&str, &str) = ("timeout", "how long to wait for them; the default is 10s");
 const LOST: (&str, &str) = (
     "lost",
-    "true: only a line synced, with the writers that were lost within since and are not back; a running listener may lack their messages, and has no gap yet",
+    "true: send only a synced line, listing the writers that were lost within since and have not returned; a \
+     running listener may be missing their messages without having seen a gap",
 );
 
 pub(crate) const ROUTES: &[Route] = &[
-    get("/v1/status", "This node at a glance", View("banyan.status/v1")).on_http_port().for_library_page(),
-    get("/v1/peers", "Who is in the mesh", View("banyan.peers/v1")).on_http_port().for_library_page(),
-    get("/v1/tracks", "What is published and followed", View("banyan.tracks/v1")).on_http_port(),
+    get("/v1/status", "The state of this node", View("banyan.status/v1")).on_http_port().for_library_page(),
+    get("/v1/peers", "The other nodes in the mesh", View("banyan.peers/v1")).on_http_port().for_library_page(),
+    get("/v1/tracks", "The tracks in the mesh", View("banyan.tracks/v1")).on_http_port(),
     get("/v1/tracks/{*track}/tree", "The relay tree of a track", View("banyan.tree/v1")).on_http_port(),
-    get("/v1/tracks/{*track}/offload", "Who forwards how much", View("banyan.offload/v1")).on_http_port(),
+    get("/v1/tracks/{*track}/offload", "How much each node forwards", View("banyan.offload/v1")).on_http_port(),
     get("/v1/tracks/{*track}/lag", "How far each member is behind", View("banyan.lag/v1")).on_http_port(),
     get("/v1/sites", "The sites and the links between them", View("banyan.sites/v1")).on_http_port(),
     get("/v1/tracks/{*track}/sites", "The sites and links of one track", View("banyan.sites/v1")).on_http_port(),
     put(
         "/v1/tracks/{*track}/publish",
-        "Publishes the body as a track, which ends with it",
+        "Publishes the request body as a track, which ends when the body ends",
         View("banyan.published/v1"),
     )
     .query(&[
@@ -168,13 +170,20 @@ pub(crate) const ROUTES: &[Route] = &[
         ("mode", "live or reliable"),
         ("integrity", "signed or none"),
         ("object_size", "largest object of bytes framing, in bytes"),
-        ("receivers", "wait for so many nodes with a subscriber, and in the end until each has all"),
-        ("timeout", "how long to wait for them to come: 30s unless it is given"),
-        ("keep", "how much the members keep for followers that come back: 10m, 100MB"),
-        ("reconnect", "true: the answer begins at once with the header banyan-epoch, and the client may resume"),
+        (
+            "receivers",
+            "wait for this many nodes with a subscriber, and at the end wait until each has received everything",
+        ),
+        ("timeout", "how long to wait for the receivers to appear; the default is 30s"),
+        ("keep", "retention: how much the members keep for subscribers that reconnect: 10m, 100MB"),
+        (
+            "reconnect",
+            "true: the response begins at once with the header banyan-epoch, which identifies the publication, and \
+             the client may resume",
+        ),
         (
             "stored",
-            "true: as reconnect, and the client has its objects on a disk, so it may also resume after its own restart",
+            "true: like reconnect, but the client has its objects on disk, so it may also resume after its own restart",
         ),
         ("resume", "the epoch to continue after the node's restart"),
         ("replay", "with resume, the objects at the beginning of the body that were sent before: FIRST_ID:COUNT"),
@@ -184,13 +193,13 @@ pub(crate) const ROUTES: &[Route] = &[
     .needs(Right::Use),
     get(
         "/v1/tracks/{*track}/subscribe",
-        "Writes a track as the body; how it ended is in the trailers banyan-end and banyan-missing",
+        "Streams a track as the response body; the trailers banyan-end and banyan-missing report how it ended",
         Answer::Bytes,
     )
     .query(&[
         FRAMING,
         ("from", "latest, newest, oldest or an object id"),
-        ("timeout", "end when no object came for so long: 5 or 5s, 500ms, 2m"),
+        ("timeout", "end when no object has arrived for this long: 5 or 5s, 500ms, 2m"),
     ])
     .on_http_port(),
     get(
@@ -201,77 +210,81 @@ pub(crate) const ROUTES: &[Route] = &[
     )
     .query(&[
         ("from", "latest, newest, oldest or an object id"),
-        ("position", "where an earlier follower stopped: EPOCH:ID"),
+        ("position", "the offset at which an earlier subscriber stopped: EPOCH:ID"),
     ])
     .or_events("banyan.object/v1")
     .on_http_port(),
     post(
         "/v1/tracks/{*track}/follow",
-        "As GET, for a follower that the publisher's node remembers by its name",
+        "Like GET, for a durable subscriber, which the publisher's node remembers by name",
         Answer::Bytes,
     )
     .query(&[
         ("from", "latest, newest, oldest or an object id"),
-        ("position", "where an earlier follower stopped: EPOCH:ID"),
-        ("name", "the follower's name: that of the node unless it is given"),
+        ("position", "the offset at which an earlier subscriber stopped: EPOCH:ID"),
+        ("name", "the durable subscriber's name; the default is the node's name"),
     ])
     .needs(Right::Use),
     post(
         "/v1/tracks/{*track}/pause",
-        "Pauses a stored publication, and tells what its named followers lack",
+        "Pauses a stored publication, and reports what its durable subscribers are missing",
         View("banyan.lag/v1"),
     )
     .query(&[("epoch", "the publication"), ("objects", "how many objects its publisher has")])
     .needs(Right::Use),
-    post("/v1/tracks/{*track}/problem", "Lists a problem of a feed's files while the answer is read", Answer::Bytes)
-        .query(&[
-            ("kind", "feed_stuck, log_missing, or feed_mishap, which is answered at once and stays"),
-            ("text", "what is wrong"),
-            ("remedy", "what to do"),
-        ])
-        .needs(Right::Use),
+    post(
+        "/v1/tracks/{*track}/problem",
+        "Reports a problem with a feed's files for as long as the response is being read",
+        Answer::Bytes,
+    )
+    .query(&[
+        ("kind", "feed_stuck, log_missing, or feed_mishap, which is answered at once and stays"),
+        ("text", "what is wrong"),
+        ("remedy", "what to do"),
+    ])
+    .needs(Right::Use),
     get("/v1/events", "What happens", Events("banyan.event/v1"))
         .query(&[
             ("since", "an event's number, or how long ago: 10m, or all"),
-            ("follow", "false: end with what has happened"),
+            ("follow", "false: end after the past events"),
         ])
         .on_http_port(),
-    get("/v1/peers/{peer}", "What is known of a peer", View("banyan.peer_detail/v1")).on_http_port(),
+    get("/v1/peers/{peer}", "The details of a peer", View("banyan.peer_detail/v1")).on_http_port(),
     // Not on the HTTP port, since it sends traffic to the peer.
     get("/v1/peers/{peer}/ping", "Measures a round trip to a peer", View("banyan.ping/v1")),
     get(
         "/v1/wait/{condition}",
-        "Answers when something is so: ready, peers=N, track=T or receivers=N@T",
+        "Responds when a condition is met: ready, peers=N, track=T or receivers=N@T",
         View("banyan.waited/v1"),
     )
-    .query(&[("timeout", "answer after so long at the latest: 5 or 5s, 500ms, 2m")])
+    .query(&[("timeout", "respond after this time at the latest: 5 or 5s, 500ms, 2m")])
     .needs(Right::Read),
-    get("/livez", "Whether the main loop turns", View("banyan.health/v1")).on_http_port(),
-    get("/readyz", "Whether the node listens and knows enough others", View("banyan.health/v1"))
-        .query(&[("min_peers", "so many other live peers at least")])
+    get("/livez", "Liveness: whether the main loop is running", View("banyan.health/v1")).on_http_port(),
+    get("/readyz", "Readiness: whether the node is listening and has enough peers", View("banyan.health/v1"))
+        .query(&[("min_peers", "the minimum number of other live peers")])
         .on_http_port(),
-    get("/metrics", "Figures for Prometheus", Other(metrics::MEDIA_TYPE)).on_http_port(),
-    get("/v1/problems", "What is wrong", View("banyan.problems/v1")).on_http_port(),
+    get("/metrics", "Prometheus metrics", Other(metrics::MEDIA_TYPE)).on_http_port(),
+    get("/v1/problems", "The node's problems", View("banyan.problems/v1")).on_http_port(),
     delete("/v1/problems/{kind}", "Dismisses the problems of a kind, and lists them", View("banyan.problems/v1"))
         .query(&[("subject", "only the problem with this subject")]),
-    get("/v1/doctor", "What is wrong with the node, and what to do", View("banyan.checkup/v1")),
+    get("/v1/doctor", "Runs the node's diagnostic checks, and suggests remedies", View("banyan.checkup/v1")),
     get("/v1/log/lines", "The last lines of the log", View("banyan.log_lines/v1")),
-    get("/v1/why/{*what}", "Why a peer or a track is as it is", View("banyan.why/v1")).on_http_port(),
-    get("/v1/repairs", "How this node found other parents", View("banyan.repairs/v1")).on_http_port(),
-    post("/v1/events", "Tells every node of the mesh, each once", View("banyan.told/v1"))
+    get("/v1/why/{*what}", "Explains the state of a peer or a track", View("banyan.why/v1")).on_http_port(),
+    get("/v1/repairs", "This node's recoveries from a lost parent", View("banyan.repairs/v1")).on_http_port(),
+    post("/v1/events", "Broadcasts an event, which each node reports once", View("banyan.told/v1"))
         .body(Json(schema_of::<TellRequest>)),
-    put("/v1/capacity", "Offers another number of slots", View("banyan.capacity/v1"))
+    put("/v1/capacity", "Changes the number of slots", View("banyan.capacity/v1"))
         .body(Json(schema_of::<CapacityRequest>)),
-    post("/v1/tags", "Changes what the node says of itself", View("banyan.tags/v1"))
-        .body(Json(schema_of::<TagsRequest>)),
-    post("/v1/join", "Joins by an address", View("banyan.joined/v1")).body(Json(schema_of::<JoinRequest>)),
-    post("/v1/leave", "Says goodbye and ends the node", View("banyan.left/v1")),
-    put("/v1/log", "Logs by another filter", View("banyan.log/v1")).body(Json(schema_of::<Log>)),
+    post("/v1/tags", "Sets or removes the node's tags", View("banyan.tags/v1")).body(Json(schema_of::<TagsRequest>)),
+    post("/v1/join", "Connects to a node by its address", View("banyan.joined/v1"))
+        .body(Json(schema_of::<JoinRequest>)),
+    post("/v1/leave", "Leaves the mesh and shuts the node down gracefully", View("banyan.left/v1")),
+    put("/v1/log", "Changes the log filter", View("banyan.log/v1")).body(Json(schema_of::<Log>)),
     get("/v1/config", "The settings, and where each comes from", View("banyan.config/v1")),
     get("/v1/openapi.json", "This document", Other("application/json")).needs(Right::Read),
     get("/v1/keys", "Which mesh keys are accepted", View("banyan.keys/v1")),
-    post("/v1/keys", "Accepts one more key", View("banyan.keys/v1")).body(Json(schema_of::<InstallRequest>)),
-    post("/v1/keys/{fingerprint}/use", "Uses an accepted key", View("banyan.keys/v1")),
+    post("/v1/keys", "Adds an accepted key", View("banyan.keys/v1")).body(Json(schema_of::<InstallRequest>)),
+    post("/v1/keys/{fingerprint}/use", "Switches to another accepted key", View("banyan.keys/v1")),
     delete(
         "/v1/keys/{fingerprint}",
         "No longer accepts a key, and ends the connections and invitations that depend on it",
@@ -282,7 +295,7 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/v1/invitations", "Which invitations of this node can still be used", View("banyan.invitations/v1")),
     delete("/v1/invitations", "Revokes all invitations of this node", View("banyan.invitations/v1")),
     delete("/v1/invitations/{id}", "Revokes an invitation", View("banyan.invitations/v1")),
-    post("/v1/open", "Opens the page of the library to a browser of this machine's user", View("banyan.opened/v1"))
+    post("/v1/open", "Opens the library's web UI for a browser of this machine's user", View("banyan.opened/v1"))
         .body(Json(schema_of::<OpenRequest>)),
     post(
         "/v1/share",
@@ -294,47 +307,51 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/live/{*track}.ts", "Plays a track as MPEG-TS", Other("video/mp2t")).on_http_port(),
     get("/live/{*track}.webm", "Plays a track that is WebM or Matroska", Other("video/webm")).on_http_port(),
     get("/live/{*track}.m3u8", "Plays a track by HLS", Other("application/vnd.apple.mpegurl")).on_http_port(),
-    get("/segments/{*track}/{file}", "A part of a track that its HLS names", Other("video/*")).on_http_port(),
-    get("/watch", "A page that lists what is on", Other("text/html")).on_http_port(),
+    get("/segments/{*track}/{file}", "An HLS segment of a track", Other("video/*")).on_http_port(),
+    get("/watch", "A page that lists the live streams", Other("text/html")).on_http_port(),
     get("/watch/{*track}", "A page that plays a track", Other("text/html")).on_http_port(),
-    post("/v1/topics", "Writes many messages, in their order", View("banyan.batch/v1"))
+    post("/v1/topics", "Publishes a batch of messages in order", View("banyan.batch/v1"))
         .query(&[WAIT, RECEIPTS_TIMEOUT])
         .body(Json(schema_of::<BatchRequest>))
         .needs(Right::Use),
     post("/v1/topics/{*topic}", "Writes the body to a topic", View("banyan.written/v1"))
-        .query(&[("retain", "true: keep it as the last value"), WAIT, RECEIPTS_TIMEOUT])
+        .query(&[("retain", "true: store it as the retained message"), WAIT, RECEIPTS_TIMEOUT])
         .body(Body::Bytes)
         .needs(Right::Use),
-    delete("/v1/topics/{*topic}", "Removes the last value of a topic", View("banyan.written/v1"))
+    delete("/v1/topics/{*topic}", "Removes the retained message of a topic", View("banyan.written/v1"))
         .query(&[WAIT, RECEIPTS_TIMEOUT])
         .needs(Right::Use),
-    get("/v1/topics", "Last values and messages of topics", Lines("banyan.heard/v1"))
+    get("/v1/topics", "Subscribes to topics: retained messages, then new messages", Lines("banyan.heard/v1"))
         .query(&[
             ("filter", "topics, with + for one level and a last # (%23) for any number; may be repeated"),
-            ("since", "begin with the messages of so long ago: 30s, 10m"),
-            ("position", "go on after the server-sent event that had this id"),
+            ("since", "first replay the messages from this long ago: 30s, 10m"),
+            ("position", "resume after the server-sent event with this id"),
             ("once", "true: end after the line synced"),
             LOST,
         ])
         .or_events("banyan.heard/v1")
         .needs(Right::Read),
-    post("/v1/questions/{*name}", "Asks nodes the body; a line for each node", Lines("banyan.answer/v1"))
-        .query(&[
-            ("to", "all, a label, label=GLOB, tag:KEY, tag:KEY=VALUE or a peer id; may be repeated"),
-            ("timeout", "how long the nodes have to answer: 5s unless it is given, at most 1h"),
-        ])
-        .body(Body::Bytes)
-        .needs(Right::Use),
-    get("/v1/questions/{*name}", "Takes the questions of this name", Lines("banyan.question/v1")).needs(Right::Use),
-    post("/v1/answers/{id}", "Answers a question with the body", View("banyan.replied/v1"))
+    post(
+        "/v1/questions/{*name}",
+        "Sends the body as a request to other nodes (scatter-gather); returns a line for each node",
+        Lines("banyan.answer/v1"),
+    )
+    .query(&[
+        ("to", "all, a label, label=GLOB, tag:KEY, tag:KEY=VALUE or a peer id; may be repeated"),
+        ("timeout", "how long to wait for replies; the default is 5s, and the maximum 1h"),
+    ])
+    .body(Body::Bytes)
+    .needs(Right::Use),
+    get("/v1/questions/{*name}", "Receives the requests with this name", Lines("banyan.question/v1")).needs(Right::Use),
+    post("/v1/answers/{id}", "Replies to a request with the body", View("banyan.replied/v1"))
         .query(&[("failed", "true: the body says why there is no answer")])
         .body(Body::Bytes)
         .needs(Right::Use),
-    get("/v1/status/topics", "Counters of topics and questions", View("banyan.topics/v1")).on_http_port(),
+    get("/v1/status/topics", "Counters of topics and requests", View("banyan.topics/v1")).on_http_port(),
     // A client id is all that another client needs to take over a session.
     get("/v1/status/clients", "The MQTT clients of this node", Other("application/json")).on_guarded_http_port(),
     delete("/v1/clients/{id}", "Ends the session of an MQTT client", Other("application/json")),
-    get("/v1/library", "What the mesh has", View("banyan.library/v1"))
+    get("/v1/library", "The packages in the mesh", View("banyan.library/v1"))
         .on_http_port()
         .needs(Right::Administer)
         .for_library_page(),
@@ -342,7 +359,7 @@ pub(crate) const ROUTES: &[Route] = &[
         .on_http_port()
         .needs(Right::Administer)
         .for_library_page(),
-    get("/v1/library/jobs", "What is being done", View("banyan.jobs/v1"))
+    get("/v1/library/jobs", "The library's jobs", View("banyan.jobs/v1"))
         .on_http_port()
         .needs(Right::Administer)
         .for_library_page(),
@@ -350,33 +367,33 @@ pub(crate) const ROUTES: &[Route] = &[
         .on_http_port()
         .needs(Right::Administer)
         .for_library_page(),
-    get("/v1/library/jobs/{id}/explain", "Why a job is not faster", View("banyan.explanation/v1"))
+    get("/v1/library/jobs/{id}/explain", "Explains what limits the speed of a job", View("banyan.explanation/v1"))
         .on_http_port()
         .needs(Right::Administer)
         .for_library_page(),
     post("/v1/library/jobs/{id}/cancel", "Stops a job", View("banyan.job/v1")).for_library_page(),
     post("/v1/library/get", "Fetches a package", View("banyan.job/v1")).body(START_JOB_BODY).for_library_page(),
     post("/v1/library/install", "Unpacks a package", View("banyan.job/v1")).body(START_JOB_BODY).for_library_page(),
-    post("/v1/library/update", "Brings a package to the newest version", View("banyan.job/v1"))
+    post("/v1/library/update", "Updates a package to the newest version", View("banyan.job/v1"))
         .body(START_JOB_BODY)
         .for_library_page(),
-    post("/v1/library/uninstall", "Removes what was unpacked", View("banyan.job/v1"))
+    post("/v1/library/uninstall", "Removes a package's installed files", View("banyan.job/v1"))
         .body(START_JOB_BODY)
         .for_library_page(),
     post("/v1/library/remove", "Removes a package from the disk", View("banyan.job/v1"))
         .body(START_JOB_BODY)
         .for_library_page(),
-    post("/v1/library/verify", "Reads a package again", View("banyan.job/v1")).body(START_JOB_BODY).for_library_page(),
+    post("/v1/library/verify", "Verifies a package against its hashes", View("banyan.job/v1"))
+        .body(START_JOB_BODY)
+        .for_library_page(),
     post("/v1/library/push", "Pushes a package to other nodes", View("banyan.job/v1")).body(START_JOB_BODY),
     post("/v1/send", "Sends a file or folder. Only for `banyan send` of the same version", Answer::Bytes)
         .body(Body::Bytes),
     post("/v1/library/roots", "Shares a folder", View("banyan.library/v1")).body(SHARE_BODY).for_library_page(),
-    post("/v1/library/make", "Makes a folder in a shared one a package", View("banyan.library/v1"))
+    post("/v1/library/make", "Turns a sub-folder of a shared folder into a package", View("banyan.library/v1"))
         .body(ROOT_BODY)
         .for_library_page(),
-    delete("/v1/library/roots", "No longer shares a folder", View("banyan.library/v1"))
-        .body(ROOT_BODY)
-        .for_library_page(),
+    delete("/v1/library/roots", "Stops sharing a folder", View("banyan.library/v1")).body(ROOT_BODY).for_library_page(),
     // What only the pages and players ask for.
     undescribed("/").on_http_port(),
     undescribed("/page/{file}").on_http_port(),

@@ -123,7 +123,7 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
     let order = banyan_system::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
     let order = order.filter(|order| order.listing.source.is_absolute()).ok_or_else(|| {
         ApiError::bad_argument(
-            "the order is not understood, or too large",
+            "the transfer request is not understood, or too large",
             "use the `banyan send` of this node's version",
         )
     })?;

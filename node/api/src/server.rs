@@ -149,7 +149,7 @@ pub(super) async fn accept_all<L: Listener>(
     stopping.cancel();
     tasks.close();
     if timeout(SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
-        logging::debug!(connections = tasks.len(), "connections are cut off");
+        logging::debug!(connections = tasks.len(), "connections are being dropped");
         cut.cancel();
         tasks.wait().await;
     }

@@ -42,7 +42,9 @@ pub fn parse_origin(text: &str) -> Result<String, &'static str> {
         Some(("http", host)) if is_host(host) => Ok(text.strip_suffix(":80").unwrap_or(text).to_owned()),
         Some(("https", host)) if is_host(host) => Ok(text.strip_suffix(":443").unwrap_or(text).to_owned()),
         None if text == "*" => Ok(text.to_owned()),
-        _ => Err("write a site without a path, as https://intranet.example or http://10.0.0.7:8080, or * for all"),
+        _ => Err(
+            "write an origin without a path, such as https://intranet.example or http://10.0.0.7:8080, or * for all",
+        ),
     }
 }
 

@@ -98,7 +98,7 @@ impl Tokens {
         }
         let mut state = lock(&self.state);
         if let Ok(tokens) = &listed {
-            logging::info!(tokens = tokens.len(), "the file of tokens has changed");
+            logging::info!(tokens = tokens.len(), "the token file has changed");
             state.replace(tokens);
         }
         state.listed = listed;
@@ -155,7 +155,7 @@ impl State {
 fn read(path: &Path) -> Listed {
     // Opening a named pipe would wait for ever.
     if path.metadata().is_ok_and(|found| !found.is_file() || found.len() > FILE_BYTES_MAX) {
-        return Err("it is no file of at most 64 KiB".to_owned());
+        return Err("it is not a file of at most 64 KiB".to_owned());
     }
     let file = open_secret(path, false)?.ok_or("it is gone")?;
     let mut text = String::new();

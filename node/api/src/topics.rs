@@ -227,11 +227,11 @@ impl From<TopicError> for ApiError {
                 (StatusCode::CONFLICT, "busy", "name fewer nodes, or see `banyan publish --help`")
             }
             TopicError::UnknownQuestion => {
-                (StatusCode::NOT_FOUND, "not_found", "answer each question once, within its timeout_ms")
+                (StatusCode::NOT_FOUND, "not_found", "answer each request once, within its timeout_ms")
             }
-            TopicError::NoTarget(_) => (StatusCode::NOT_FOUND, "unknown_peer", "see who there is with `banyan peers`"),
+            TopicError::NoTarget(_) => (StatusCode::NOT_FOUND, "unknown_peer", "list the peers with `banyan peers`"),
             TopicError::NotSaved(_) => {
-                (StatusCode::INSUFFICIENT_STORAGE, "disk_full", "make room in the node's data directory")
+                (StatusCode::INSUFFICIENT_STORAGE, "disk_full", "free some space in the node's data directory")
             }
             _ => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`"),
         };

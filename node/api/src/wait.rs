@@ -33,7 +33,7 @@ pub fn parse_condition(text: &str) -> Result<Condition, String> {
             Ok(Condition::Receivers(track, query::parse_receivers(count)?))
         }
         _ => Err(format!(
-            "{:?} is no condition: it is ready, peers=N, track=T or receivers=N@T",
+            "{:?} is not a valid condition: expected ready, peers=N, track=T or receivers=N@T",
             text.chars().take(64).collect::<String>()
         )),
     }
@@ -54,7 +54,7 @@ pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Respo
         }
         Err(_) => match timeout(LAST_LOOK_TIMEOUT, shared.node.missing(&condition)).await {
             Ok(missing) => missing?,
-            Err(_) => Some("the node has not found out in time".to_owned()),
+            Err(_) => Some("the node could not determine this in time".to_owned()),
         },
     };
     Ok(json_view(Waited { condition: text, met: missing.is_none(), missing }))

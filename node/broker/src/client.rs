@@ -91,7 +91,7 @@ impl Client {
         let deadline = self.port.with(|server, _, _| server.deadline(self.id))?;
         let opened = tokio::select! {
             opened = transport::open(stream, tls, listen.takes_websocket) => opened,
-            () = sleep_until(deadline.into()) => Err(io::Error::other("it has not begun in time")),
+            () = sleep_until(deadline.into()) => Err(io::Error::other("it did not start its handshake in time")),
             () = self.wake.notified() => return None,
         };
         match opened {

@@ -84,7 +84,7 @@ impl Files {
                 self.log_skipped(&access);
             }
             if has_new_users || has_new_rights {
-                logging::info!("MQTT: the passwords or rights have changed");
+                logging::info!("MQTT: the passwords or permissions have changed");
                 port.with(|server, topics, now| server.set_access(topics, now, access.clone()));
             }
         }
@@ -131,7 +131,7 @@ fn parse<T>(path: &Path, parse: fn(&str) -> Result<T, LineError>) -> Result<T, S
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| failed(&error))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(failed(&"it has more than 4 MiB"));
+        return Err(failed(&"it is larger than 4 MiB"));
     }
     parse(&String::from_utf8_lossy(&bytes)).map_err(|error| failed(&error))
 }

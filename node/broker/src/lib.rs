@@ -135,7 +135,7 @@ impl Mqtt {
         let Settings { access, files, is_alone, .. } = settings;
         if (access.has_passwords() || access.acl.is_some()) && node.admission().view().keys.is_empty() {
             logging::warn!(
-                "MQTT has passwords or rights, but the mesh has no key: any node on the network may join, and read and write all topics; see `banyan key new`"
+                "MQTT has passwords or an ACL, but the mesh has no key: any node on the network may join, and read and write all topics; see `banyan key new`"
             );
         }
         let file = node.hub().data_dir.as_deref().filter(|_| is_first).map(saved::path);

@@ -56,18 +56,20 @@ pub(super) async fn save(hub: &Hub, file: Option<PathBuf>, sessions: Vec<u8>, co
         Some(file) => file,
         None if count == 0 => return,
         None => {
-            return logging::warn!("MQTT: {count} lasting sessions end, because there is no data directory for them");
+            return logging::warn!(
+                "MQTT: {count} persistent sessions are dropped, because there is no data directory for them"
+            );
         }
     };
     let write = spawn_blocking(move || {
         StateFile::new(file.clone(), FILE_BYTES_MAX).write(&sessions).map_err(|error| {
-            format!("{count} lasting MQTT sessions and their queues are lost: {}: {error}", file.display())
+            format!("{count} persistent MQTT sessions and their queues are lost: {}: {error}", file.display())
         })
     });
     match write.await.unwrap_or_else(|error| Err(error.to_string())) {
         Ok(()) if count == 0 => {}
         Err(error) if count == 0 => logging::warn!("MQTT: the log is not saved; {error}"),
-        Ok(()) => logging::info!("MQTT: {count} lasting sessions are saved"),
+        Ok(()) => logging::info!("MQTT: {count} persistent sessions are saved"),
         Err(error) => {
             logging::warn!("{error}");
             hub.lost_at_stop.get_or_init(|| error);

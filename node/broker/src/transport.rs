@@ -44,7 +44,7 @@ pub(super) async fn open(
     let (stream, names): (Stream, _) = match (tls, first == [TLS]) {
         (None, false) => (Box::new(stream), ["TCP", "WebSocket"]),
         (None, true) => return Err(io::Error::other("it speaks TLS, and this port does not; see --mqtt-tls")),
-        (Some(_), false) => return Err(io::Error::other("this port is for TLS, and it speaks none")),
+        (Some(_), false) => return Err(io::Error::other("this port requires TLS, and the client does not use it")),
         (Some(certificate), true) => {
             let hello = client_hello::read(&mut stream).await?;
             let tls = certificate.acceptor_with_records(client_hello::record_bytes_max(&hello));

@@ -26,10 +26,10 @@ pub struct Title {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TitleError {
     /// The sentinel is too large.
-    #[error("the sentinel has more than 65536 bytes")]
+    #[error("the version file is larger than 65536 bytes")]
     Large,
     /// The sentinel's text encoding is invalid or cannot be determined.
-    #[error("the sentinel does not say in which encoding it is: save it as UTF-8")]
+    #[error("the encoding of the version file is unknown: save it as UTF-8")]
     Encoding,
     /// The name or version is missing, too long or has control characters.
     #[error("{0} is empty, too long, or has control characters")]

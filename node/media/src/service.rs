@@ -11,7 +11,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
     /// The stream is not MPEG-TS.
-    #[error("it is no MPEG-TS, and has no services")]
+    #[error("it is not MPEG-TS, and has no services")]
     Container,
     /// The first program association table lacks the service. Holds the service numbers that the table lists.
     #[error("it has no such service, but {}", .0.iter().map(u16::to_string).collect::<Vec<_>>().join(", "))]

@@ -80,7 +80,7 @@ def test_every_time_is_seconds_a_timedelta_or_text(mesh: Mesh) -> None:
     times: list[banyan.Duration] = [5400, "5400", "90m", "1.5h", "1h30m", "90 minutes", timedelta(hours=1.5)]
     assert {to_seconds(time) for time in times} == {5400}
     for wrong in (-1, math.nan, "", "soon", "10 months", "10m5", "-5s"):
-        with pytest.raises(ValueError, match="no duration"):
+        with pytest.raises(ValueError, match="not a duration"):
             to_seconds(wrong)
     with banyan.Node(mesh.add("a").socket) as node:
         node.put("a", "1", wait=0, timeout=math.inf)

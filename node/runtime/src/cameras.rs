@@ -60,7 +60,7 @@ impl Camera {
     /// Reports why it is not.
     pub fn set_down(&self, why: impl Display) {
         lock(&self.cameras.states).insert(self.track.clone(), false);
-        let remedy = "check its address in `source`, and the camera's power and network; it is tried again and again";
+        let remedy = "check the address in `source`, and the camera's power and network; the node keeps retrying";
         self.alarm.raise(format!("{}: {why}", self.track), remedy);
     }
 }

@@ -68,11 +68,11 @@ pub(crate) struct Hello {
 /// Why the exchange of greetings failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GreetError {
-    #[error("the greeting broke off: {0}")]
+    #[error("the handshake broke off: {0}")]
     Io(#[from] io::Error),
-    #[error("no greeting in time")]
+    #[error("the handshake timed out")]
     TimedOut,
-    #[error("the greeting cannot be read")]
+    #[error("the handshake cannot be parsed")]
     Malformed,
     #[error("the peer speaks protocol version {0}, this node {PROTOCOL_VERSION}")]
     Version(u16),

@@ -58,25 +58,30 @@ impl Meters {
         CAUSES.iter().for_each(|cause| drop(repairs.get_or_create(&[("cause", *cause)])));
         let (messages, bytes, queue) = (Family::default(), Family::default(), Gauge::default());
         let seconds = || Unit::Seconds;
-        registry.register_with_unit("loop_turn", "Time of one turn of the main loop", seconds(), turns.clone());
+        registry.register_with_unit(
+            "loop_turn",
+            "Duration of one iteration of the main loop",
+            seconds(),
+            turns.clone(),
+        );
         let help = "Time from the last object before a parent was lost to the first after it";
         registry.register_with_unit("repair_gap", help, seconds(), gaps.clone());
-        let help = "Time from noticing that a parent is lost to the open stream from the next";
+        let help = "Time from detecting a lost parent until the stream from the new parent is open";
         registry.register_with_unit("repair_attach", help, seconds(), attaches.clone());
         registry.register("repairs", "Repairs after a parent was lost, by cause", repairs.clone());
-        registry.register("events", "What happened on the node, by kind", events.clone());
+        registry.register("events", "Events on this node, by kind", events.clone());
         let help = "Control messages, by direction and kind";
         registry.register("control_messages", help, messages.clone());
         let help = "Bytes of control messages, by direction and kind";
         registry.register_with_unit("control", help, Unit::Bytes, bytes.clone());
-        let help = "Bytes of control messages that wait to be written";
+        let help = "Bytes of control messages queued for sending";
         registry.register_with_unit("control_queue", help, Unit::Bytes, queue.clone());
         let away = Family::<Label, Counter>::default();
         let [track_egress, package_egress] =
             ["tracks", "packages"].map(|kind| away.get_or_create(&[("kind", kind)]).clone());
         registry.register_with_unit("site_egress", "Bytes sent to nodes in other sites, by kind", Unit::Bytes, away);
         let missing = Counter::default();
-        registry.register("missing_objects", "Objects missed on all tracks together", missing.clone());
+        registry.register("missing_objects", "Objects missed across all tracks", missing.clone());
         let started = SystemTime::now();
         Self {
             started,

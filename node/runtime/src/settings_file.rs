@@ -17,8 +17,8 @@ pub fn note_certificate(problems: &Problems, setting: &str, error: Option<&str>)
 
 fn note(problems: &Problems, kind: Kind, setting: &str, error: Option<&str>) {
     let Some(error) = error else { return problems.clear(kind, setting) };
-    let text = format!("{error}; what was read before stays in force");
-    let remedy = "mend the file, or the node's next start fails; settings and keys are read again on SIGHUP";
+    let text = format!("{error}; the previous contents remain in effect");
+    let remedy = "fix the file, or the node will fail to start next time; settings and keys are reloaded on SIGHUP";
     problems.raise(kind, Report::new(setting, text, remedy));
 }
 

@@ -166,7 +166,7 @@ pub enum BuildError {
 #[non_exhaustive]
 pub enum JoinError {
     /// The node that invited does not answer at any address.
-    #[error("{inviter}, who invited, cannot be reached: {reason}")]
+    #[error("the inviting node {inviter} cannot be reached: {reason}")]
     Unreachable {
         /// The inviting node.
         inviter: PeerId,
@@ -174,7 +174,7 @@ pub enum JoinError {
         reason: String,
     },
     /// The inviting node answers, but the invitation is used up, has expired, was revoked, or is unknown there.
-    #[error("the invitation is used up, or has expired, or was ended by a revocation or a change of the mesh key")]
+    #[error("the invitation is used up, has expired, was revoked, or became invalid when the mesh key changed")]
     Refused,
     /// The received key cannot be stored.
     #[error(transparent)]
@@ -200,22 +200,22 @@ pub enum NodeError {
     #[error("track {0} was taken over by another origin")]
     TakenOver(TrackName),
     /// The publication to resume is still on this node, or has ended here.
-    #[error("this node has that publication of track {0} already, so it cannot be resumed here")]
+    #[error("this node already has that publication of track {0}, so it cannot be resumed here")]
     NotResumable(TrackName),
     /// The node has no room for another track.
-    #[error("too many tracks on this node: it may have a part in 2,048")]
+    #[error("too many tracks on this node: the limit is 2,048")]
     TooManyTracks,
     /// The object is larger than [`banyan_proto::relay::OBJECT_BYTES_MAX`].
     #[error("object of {0} bytes is over the limit of 16 MiB")]
     ObjectTooLarge(usize),
     /// No peer publishes or follows the track.
-    #[error("no peer publishes or follows track {0}")]
+    #[error("no peer publishes or subscribes to track {0}")]
     UnknownTrack(TrackName),
     /// No peer has this id, part of an id, or label.
     #[error("no peer {0:?} is known")]
     UnknownPeer(String),
     /// Neither a peer nor a track has this name.
-    #[error("neither a peer nor a track {0:?} is known")]
+    #[error("no peer or track {0:?} is known")]
     UnknownName(String),
     /// A peer cannot be reached, or has not answered in time.
     #[error("no answer from {0}")]
@@ -243,7 +243,7 @@ pub enum NodeError {
         reason: String,
     },
     /// No node of this mesh answers at an address.
-    #[error("cannot join by {address}: {reason}")]
+    #[error("cannot join through {address}: {reason}")]
     NotJoined {
         /// The address.
         address: String,

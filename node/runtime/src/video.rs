@@ -249,7 +249,7 @@ impl RecorderStatus {
     /// Reports why the track is not being recorded.
     pub fn fail(&self, trouble: String) {
         self.change(|recorder| {
-            let remedy = "look at the disk of --record-dir, and at the source; recording goes on by itself";
+            let remedy = "check the disk of --record-dir, and the source; recording resumes automatically";
             self.raise(NOT_RECORDING, format!("{} is not being recorded: {trouble}", self.1), remedy);
             recorder.trouble = Some(trouble);
         });
@@ -296,7 +296,7 @@ impl RecorderStatus {
             recorder.missing_s += missing_s;
             *run_missing_s += missing_s;
         }
-        self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "the log has the times");
+        self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "see the log for the times");
         self.note(RECORDING_GAP, warning);
     }
 
@@ -323,7 +323,7 @@ impl RecorderStatus {
     fn doubt(&self, kind: Kind, warning: String) {
         let text = format!("{}: {warning}", self.1);
         if self.note(kind, warning) {
-            self.raise(kind, text, "look at the last recording");
+            self.raise(kind, text, "check the last recording");
         }
     }
 

@@ -13,10 +13,10 @@ use clap::{
 /// Which node to talk to.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NodeSelector {
-    /// The node's unix socket [default: that of the mesh]
+    /// The node's Unix socket [default: the socket of the mesh]
     #[arg(long, value_name = "PATH", env = "BANYAN_SOCKET", hide_env_values = true, value_parser = path())]
     pub(crate) socket: Option<PathBuf>,
-    /// The mesh whose node on this machine is meant
+    /// The name of the mesh, which selects the node if this machine runs several
     #[arg(long, value_name = "NAME", env = "BANYAN_MESH", hide_env_values = true, default_value = "default")]
     pub(crate) mesh: MeshName,
 }
@@ -41,18 +41,18 @@ impl NodeSelector {
 pub(crate) struct Show {
     #[command(flatten)]
     pub(crate) at: NodeSelector,
-    /// How to print
+    /// The output format
     #[arg(long, default_value = "table")]
     pub(crate) format: Format,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable text
     Table,
-    /// One document
+    /// One JSON document
     Json,
-    /// One item a line
+    /// One JSON object per line
     Jsonl,
 }
 

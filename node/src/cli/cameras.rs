@@ -19,9 +19,9 @@ const HINT: &str = "write \"cam/door = rtsp://HOST/PATH\" or \"cam/yard = udp://
 pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> {
     let mut tracks = BTreeSet::new();
     let mut read = |Secret(text): &Secret| {
-        let (track, source) = text.split_once('=').ok_or_else(|| Failure::usage("a source has no track", HINT))?;
+        let (track, source) = text.split_once('=').ok_or_else(|| Failure::usage("a source has no track name", HINT))?;
         let track = TrackName::new(track.trim())
-            .map_err(|_| Failure::usage("a source has no valid name of a track before its =", HINT))?;
+            .map_err(|_| Failure::usage("a source has no valid track name before the =", HINT))?;
         let source = Source::new(Some(&source.trim().into()), &[]).map_err(|mut failure| {
             failure.view.message = format!("the source of {track}: {}", failure.view.message);
             failure
@@ -35,7 +35,7 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
             }
         };
         if !tracks.insert(track.clone()) {
-            return Err(Failure::usage(format!("{track} has two sources"), "give each a track of its own"));
+            return Err(Failure::usage(format!("{track} has two sources"), "give each source its own track"));
         }
         Ok(feed)
     };

@@ -46,7 +46,7 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn new(text: &str) -> Result<Self, &'static str> {
-        let hint = "write udp://239.0.0.1:5000 or udp://10.0.0.7:5000, with ?ttl=4 behind it to pass four networks";
+        let hint = "write udp://239.0.0.1:5000 or udp://10.0.0.7:5000; append ?ttl=4 to set the TTL";
         let rest = text.strip_prefix("udp://").ok_or(hint)?;
         let (address, ttl) = match rest.split_once("?ttl=") {
             Some((address, ttl)) => (address, Some(ttl.parse().map_err(|_| hint)?)),
@@ -81,7 +81,7 @@ impl Target {
 /// Sends `track` to `target` until the track ends. Fails if no data arrives for the duration `limit`.
 pub(super) async fn cast(at: &NodeSelector, track: &TrackName, limit: Option<Duration>, target: &Target) -> Outcome {
     let unsent = |error: io::Error| {
-        let hint = "is there a way to it? for multicast: ip route add 239.0.0.0/8 dev eth0";
+        let hint = "check that there is a route to it; for multicast: ip route add 239.0.0.0/8 dev eth0";
         Failure::new(Exit::Unreachable, format!("cannot send to {}: {error}", target.address), hint)
     };
     let client = Client::new(at.path())?;

@@ -25,7 +25,7 @@ pub(super) async fn clicked() -> Outcome {
         while matches!(open().await, Err(Failure { exit: Exit::Unreachable, .. })) {
             sleep(RETRY_INTERVAL).await;
         }
-        say("The page in the browser shows what is there. Double-click the program again to have it back.");
+        say("The browser shows the available packages. Double-click Banyan again to reopen that page.");
         std::future::pending().await
     };
     tokio::select! {

@@ -277,7 +277,11 @@ impl Client {
     /// The error for a node that has a socket, but has not responded within `waited`.
     pub(crate) fn frozen(&self, waited: Duration) -> Failure {
         let message = format!("the node on {} did not answer within {} s", self.socket.display(), waited.as_secs());
-        Failure::new(Exit::Timeout, message, "is its process stopped or out of files, or its machine overloaded?")
+        Failure::new(
+            Exit::Timeout,
+            message,
+            "check whether its process is suspended or out of file descriptors, or the machine is overloaded",
+        )
     }
 
     fn timed_out(&self) -> Failure {
@@ -487,7 +491,7 @@ impl Client {
         let path = self.socket.display();
         match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused | io::ErrorKind::NotADirectory => {
-                let hint = "start one with `banyan run`, or name its --socket or --mesh";
+                let hint = "start a node with `banyan run`, or select one with --socket or --mesh";
                 Failure::new(Exit::Unreachable, format!("no node answers on {path}"), hint)
             }
             io::ErrorKind::PermissionDenied => {
@@ -502,7 +506,7 @@ impl Client {
     }
 
     pub(crate) fn not_understood(&self) -> Failure {
-        let message = format!("the answer on {} is not one of a node that this program knows", self.socket.display());
+        let message = format!("the response on {} is not from a compatible Banyan node", self.socket.display());
         Failure::internal(message, "use the same version of banyan for both")
     }
 }

@@ -76,8 +76,8 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
                 Err(failure) if failure.exit == Exit::Conflict => break 'collecting Err(failure),
                 Err(failure) => {
                     if refused.len() < TRACKS_MAX && refused.insert(track.clone()) {
-                        let text = format!("{track} is not followed for now: {}", failure.view.message);
-                        troubles.stuck(&track, &text, "check the folder and its disk; the track is tried again");
+                        let text = format!("{track} is paused for now: {}", failure.view.message);
+                        troubles.stuck(&track, &text, "check the folder and its disk; the track will be retried");
                     }
                 }
             }
@@ -127,11 +127,11 @@ fn is_position_of(path: &Path, track: &TrackName) -> bool {
 fn check(args: &Subscribe) -> Outcome {
     if !args.program.is_empty() || args.timeout.is_some() {
         let what = if args.program.is_empty() { "--timeout is for" } else { "a program takes" };
-        return Err(Failure::usage(format!("{what} one track"), "name the track, without a last slash"));
+        return Err(Failure::usage(format!("{what} one track"), "give one track, without a trailing slash"));
     }
     if args.output.is_none() && args.framing() != Framing::Lines {
         return Err(Failure::usage(
-            "several tracks share a stream only as lines",
+            "several tracks can share one output only with lines framing",
             "leave out --framing, or add --output FOLDER",
         ));
     }

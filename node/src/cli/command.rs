@@ -7,7 +7,7 @@ use super::{
     run::Run, show, subscribe::Subscribe, top, topics, wait, watch::Read, why,
 };
 
-/// One source, many machines: nodes that find each other, send files and relay live streams.
+/// Send files, live streams and messages to many machines, through nodes that find each other.
 #[derive(Debug, Parser)]
 #[command(name = "banyan", version, max_term_width = 100, after_help = EXAMPLES)]
 pub(crate) struct Cli {
@@ -17,7 +17,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run the node of this machine until Ctrl-C.
+    /// Run a node on this machine until Ctrl-C.
     Run(Box<Run>),
     /// Publish standard input, a file or a camera as a track.
     Publish(Publish),
@@ -26,23 +26,23 @@ pub(crate) enum Command {
     /// Share a screen, a window or a camera from a browser.
     #[cfg(feature = "video")]
     Share(super::share::ShareArgs),
-    /// Write a small message to a topic.
+    /// Publish a small message to a topic.
     Put(topics::put::Args),
-    /// Print the last values and messages of topics.
+    /// Subscribe to topics, and print their retained and new messages.
     Listen(topics::listen::Args),
-    /// Ask nodes a question, and print the answer of each.
+    /// Send a request to other nodes, and print each node's reply.
     Ask(topics::ask::Args),
-    /// Answer questions with a program.
+    /// Reply to requests by running a program.
     Answer(topics::answer::Args),
-    /// Show this node at a glance.
+    /// Show this node's state and its problems.
     #[command(after_help = STATUS_EXAMPLES)]
     Status(Read),
-    /// Show who is in the mesh.
+    /// List the other nodes in the mesh.
     Peers(peers::Peers),
-    /// Show what is published and followed.
+    /// List the tracks in the mesh.
     #[command(after_help = TRACKS_EXAMPLES)]
     Tracks(Read),
-    /// Show this node's counters of topics, questions and MQTT.
+    /// Show this node's counters for topics, requests and MQTT.
     #[command(after_help = topics::EXAMPLES)]
     Topics(Read),
     /// List the MQTT clients of this node, or remove their sessions.
@@ -53,68 +53,68 @@ pub(crate) enum Command {
     /// Watch the mesh live: the tree, peers, tracks, rates, repairs.
     #[command(after_help = top::EXAMPLES)]
     Top(top::Args),
-    /// Follow what happens: joins, losses, parent changes, repairs.
+    /// Print events as they happen: joins, failures, parent changes, repairs.
     Events(show::Events),
-    /// Wait until the node is ready, peers are known, or a track is there.
+    /// Wait until the node is ready, has peers, or sees a track.
     Wait(wait::Args),
-    /// Look for what is wrong with this machine, its node and its mesh.
+    /// Diagnose problems with this machine, its node and its mesh.
     Doctor(doctor::Args),
-    /// Take a problem off the list that no repair can end.
+    /// Dismiss a problem that does not clear by itself.
     Dismiss(super::dismiss::Args),
-    /// Collect what helps to find out what is wrong.
+    /// Collect diagnostics for a bug report.
     Debug(debug::Debug),
-    /// Say why a peer, or this node's place in a track, is as it is.
+    /// Explain the state of a peer, or this node's place in a track's tree.
     Why(why::Args),
-    /// Show how this node found other parents: causes, detection, pauses.
+    /// List this node's recoveries from a lost parent, with causes and timings.
     Repairs(repairs::Args),
-    /// The mesh keys: who is admitted.
+    /// Manage the mesh keys, which decide who can join.
     Key(key::Key),
-    /// Invite another machine into the mesh: print a token for `banyan run --join`.
+    /// Print a token with which another machine joins: `banyan run --join TOKEN`.
     Invite(key::Invite),
-    /// Tell every node of the mesh something.
+    /// Broadcast a custom event to every node in the mesh.
     Event(control::EventArgs),
     /// Set or remove this node's tags, which every node can see.
     Tags(control::TagsArgs),
-    /// Offer another number of slots.
+    /// Change how many nodes this node relays to.
     Capacity(control::CapacityArgs),
-    /// Join by an address.
+    /// Connect to another node by its address.
     Join(control::JoinArgs),
-    /// Leave the mesh and end the node.
+    /// Leave the mesh and shut the node down gracefully.
     Leave(control::LeaveArgs),
-    /// Change what the node logs.
+    /// Change the running node's log level.
     Log(control::LogArgs),
-    /// Settings: show them, check a file, write one.
+    /// Show the settings, or check or create a configuration file.
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Packages: what the mesh has, fetched from everyone who has it, and installed.
+    /// List, download, install and share packages.
     Library(library::Library),
-    /// Send a file or folder to other nodes, and say who has it.
+    /// Send files or folders to other nodes, and report the result for each.
     Send(library::Send),
-    /// Open the library in a browser: see what the mesh has, and click to get it.
+    /// Browse and download the mesh's packages in a web browser.
     Open(open::OpenArgs),
-    /// See it work: real nodes on this machine, a stream, and kills.
+    /// Run a demo: start local nodes, stream to them, and kill some relays.
     Demo(demo::Args),
-    /// Measure how fast streams get through, on this machine or in a mesh that runs.
+    /// Measure throughput and latency, on this machine or in a running mesh.
     #[command(subcommand)]
     Bench(bench::Bench),
     /// Write a completion script for a shell.
     Completions(program::CompletionsArgs),
     /// Write the manual pages.
     Man(program::ManArgs),
-    /// Say which version this is.
+    /// Print the version.
     Version(program::VersionArgs),
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan demo                                     see it work
-  banyan run                                      be a node of this LAN
-  banyan send disk.img                            a file or folder to every node
+  banyan demo                                     watch a demo on this machine
+  banyan run                                      start a node, and find the others on the LAN
+  banyan send disk.img                            send a file or folder to every node
   ffmpeg … -f mpegts - | banyan publish cam/1     publish, on one machine
   banyan subscribe cam/1 | ffplay -               subscribe, on any other
   banyan put room/temperature 21.5 --retain       write to a topic, on any machine
   banyan listen 'room/#'                          read topics, on any other
-  banyan library                                  what the mesh has in its libraries
-  banyan open                                     the same in a browser, to click on
+  banyan library                                  list the packages in the mesh
+  banyan open                                     the same in a browser
 
 EXIT CODES:
   0 done, 1 internal error, 2 wrong usage, 3 not found, 4 no node answers, 5 denied, 6 timeout,
@@ -123,7 +123,9 @@ EXIT CODES:
 const STATUS_EXAMPLES: &str = "EXAMPLES:
   banyan status
   banyan status --format json | jq .data.addresses
-  banyan status --mesh lab";
+  banyan status --mesh lab
+
+Each problem is listed with its remedy. `problem` marks an error, and `doubt` marks a warning.";
 
 const TRACKS_EXAMPLES: &str = "EXAMPLES:
   banyan tracks

@@ -27,7 +27,7 @@ pub(crate) struct LeaveArgs {
 #[derive(Debug, Args)]
 #[command(after_help = CAPACITY_EXAMPLES)]
 pub(crate) struct CapacityArgs {
-    /// How many children to feed at most, over all tracks; 0 never relays
+    /// The maximum number of children to relay to, across all tracks; 0 never relays
     slots: u16,
     #[command(flatten)]
     show: Show,
@@ -71,7 +71,7 @@ pub(crate) struct EventArgs {
 
 #[derive(Debug, Subcommand)]
 enum EventAction {
-    /// Tell every node of the mesh, each once
+    /// Broadcast an event, which each node reports once
     #[command(after_help = EVENT_EXAMPLES)]
     Send {
         /// The event's name: 1 to 64 bytes
@@ -87,7 +87,7 @@ enum EventAction {
 #[derive(Debug, Args)]
 #[command(after_help = JOIN_EXAMPLES)]
 pub(crate) struct JoinArgs {
-    /// Where a node of the mesh listens: host:port or a multiaddr
+    /// The address of any node in the mesh: host:port or a multiaddr
     #[arg(value_name = "ADDR")]
     address: String,
     #[command(flatten)]
@@ -123,7 +123,7 @@ pub(crate) async fn leave(args: LeaveArgs) -> Outcome {
 pub(crate) async fn capacity(args: CapacityArgs) -> Outcome {
     let request = CapacityRequest { capacity: args.slots };
     send(&args.show, Method::PUT, "/v1/capacity", Some(&request), |capacity: &Capacity| {
-        format!("{} of {} slots are free", capacity.slots_free, capacity.capacity)
+        format!("{} slots used", super::render::slots(capacity.slots_free, capacity.capacity))
     })
     .await
 }
@@ -143,20 +143,20 @@ pub(crate) async fn tags(args: TagsArgs) -> Outcome {
 pub(crate) async fn event(args: EventArgs) -> Outcome {
     let EventAction::Send { name, payload, show } = args.action;
     let request = TellRequest { name, payload };
-    send(&show, Method::POST, "/v1/events", Some(&request), |told: &Told| format!("told as {}", told.id)).await
+    send(&show, Method::POST, "/v1/events", Some(&request), |told: &Told| format!("sent as event {}", told.id)).await
 }
 
 pub(crate) async fn join(args: JoinArgs) -> Outcome {
     if let Some((scheme, _)) = args.address.split_once("://") {
         let hint =
-            "nodes meet at a port of their own: give HOST:22692, or an address from `banyan status` on that machine";
+            "nodes connect on their own port: give HOST:22692, or an address from `banyan status` on that machine";
         let mut failure = super::exit::Failure::usage(format!("{scheme}:// is not the address of a node"), hint);
         failure.view.code = "invalid_argument".to_owned();
         return Err(failure);
     }
     let request = JoinRequest { address: args.address };
     send(&args.show, Method::POST, "/v1/join", Some(&request), |joined: &Joined| {
-        format!("joined by {}", joined.peer_id)
+        format!("joined through {}", joined.peer_id)
     })
     .await
 }
@@ -187,19 +187,19 @@ pub(crate) fn parse_tag(text: &str) -> Result<(String, String), String> {
 }
 
 const LEAVE_EXAMPLES: &str = "EXAMPLES:
-  banyan leave                                    hand the children over, say goodbye, end the node
+  banyan leave                                    hand over the children, and shut down gracefully
   banyan leave --mesh lab";
 
 const CAPACITY_EXAMPLES: &str = "EXAMPLES:
-  banyan capacity 4                               feed at most four others until the node ends
-  banyan capacity 0                               feed nobody; children look for other parents";
+  banyan capacity 4                               relay to at most four nodes until the node stops
+  banyan capacity 0                               stop relaying; children look for other parents";
 
 const TAGS_EXAMPLES: &str = "EXAMPLES:
   banyan tags set site=berlin rack=7              everybody sees them in `banyan peers --format json`
   banyan tags unset rack";
 
 const EVENT_EXAMPLES: &str = "EXAMPLES:
-  banyan event send deploy v2                     tell every node of the mesh
+  banyan event send deploy v2                     broadcast to every node
   banyan events --format jsonl | jq -r 'select(.data.event == \"user\").data.payload'";
 
 const JOIN_EXAMPLES: &str = "EXAMPLES:

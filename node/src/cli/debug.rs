@@ -35,14 +35,14 @@ pub(crate) struct Debug {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write one .tar.gz with what the node says of itself, its log and its limits. No keys are in it.
+    /// Write a .tar.gz with the node's state, log and resource limits. It contains no keys.
     #[command(after_help = EXAMPLES)]
     Bundle(Bundle),
 }
 
 #[derive(Debug, Args)]
 struct Bundle {
-    /// Where to write it [default: banyan-debug-SECONDS.tar.gz here]
+    /// The file to write [default: banyan-debug-SECONDS.tar.gz in the current folder]
     file: Option<PathBuf>,
     #[command(flatten)]
     at: NodeSelector,
@@ -66,7 +66,7 @@ pub(crate) async fn debug(args: Debug) -> Outcome {
     for (name, content) in &parts {
         text += &format!("  {name:<28} {}\n", amount(content.len() as u64));
     }
-    text += "no keys are in it; labels, addresses, track names and the log are: read it before you pass it on\n";
+    text += "the bundle contains no keys, but it has labels, addresses, track names and the log: review it before you share it\n";
     print(&text)
 }
 

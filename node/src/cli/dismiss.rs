@@ -17,15 +17,15 @@ pub(crate) struct Args {
     /// The kind of problem, as `banyan status` shows it
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     kind: String,
-    /// Only the problem of this track, peer or path [default: all of the kind]
+    /// Dismiss only the problem about this track, peer or path [default: all problems of the kind]
     subject: Option<String>,
     #[command(flatten)]
     show: Show,
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan dismiss objects_missing                  the loss is known, and was dealt with
-  banyan dismiss camera_down cam/yard             silent until that camera has been back
+  banyan dismiss objects_missing                  acknowledge a loss that you have dealt with
+  banyan dismiss camera_down cam/yard             mute it until that camera has returned
 
 EXIT CODES:
   3 no such problem is listed";

@@ -42,23 +42,20 @@ pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
         ),
         "complete" if broken > 0 => partial(
             "a publication of the track broke off before its end",
-            "what was written has that part, and then the next publication",
+            "the output has that partial publication, followed by the next one",
         ),
         "complete" => partial(
             "the track is incomplete",
-            "a live track skips what a slow link or reader cannot take; publish with --mode reliable to wait for them",
+            "a live track skips objects when a link or reader is too slow; publish with --mode reliable to apply \
+             backpressure instead",
         ),
         "origin-lost" => {
-            let hint = "what was written is incomplete; subscribe again when it is published anew";
-            Err(Failure::new(
-                Exit::Partial,
-                "the publisher of the track was interrupted, or has vanished, before its end",
-                hint,
-            ))
+            let hint = "the output is incomplete; subscribe again when the track is republished";
+            Err(Failure::new(Exit::Partial, "the publisher was interrupted or lost before the end of the track", hint))
         }
         "too-slow" => partial("this subscriber held up a reliable track and was cut off", "read faster"),
         "shutdown" => partial("the node shut down before the track ended", "start it again with `banyan run`"),
-        "timeout" if missing > 0 => partial("no object came in time", "wait longer with --timeout"),
+        "timeout" if missing > 0 => partial("no object arrived in time", "wait longer with --timeout"),
         "timeout" => Err(nothing_came()),
         _ => Err(Failure::internal(
             "the node did not say how the track ended",
@@ -69,7 +66,7 @@ pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
 
 /// The failure for an expired `--timeout`.
 pub(super) fn nothing_came() -> Failure {
-    Failure::new(Exit::Timeout, "no object came in time", "is the track being published? see `banyan tracks`")
+    Failure::new(Exit::Timeout, "no object arrived in time", "is the track being published? see `banyan tracks`")
 }
 
 #[cfg(test)]

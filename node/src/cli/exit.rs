@@ -134,7 +134,7 @@ impl From<banyan_video::rtmp::RtmpListenError> for Failure {
 #[cfg(feature = "mqtt")]
 impl From<banyan_broker::MqttListenError> for Failure {
     fn from(error: banyan_broker::MqttListenError) -> Self {
-        Self::new(io_exit(&error.source), error.to_string(), "does a broker run there? choose another --mqtt address")
+        Self::new(io_exit(&error.source), error.to_string(), "is another broker running? choose another --mqtt address")
     }
 }
 
@@ -166,25 +166,27 @@ impl From<BuildError> for Failure {
             BuildError::DataDir { source, .. } => {
                 #[expect(clippy::wildcard_enum_match_arm, reason = "the system has many kinds of error")]
                 let hint = match source.kind() {
-                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on its disk",
-                    io::ErrorKind::PermissionDenied => "it must be yours to write; choose another --data-dir",
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free some space on its disk",
+                    io::ErrorKind::PermissionDenied => "the directory must be writable; choose another --data-dir",
                     _ => "choose another --data-dir",
                 };
                 Self::new(io_exit(&source), message, hint)
             }
             BuildError::KeyFile(error) => {
                 let hint = if error.path.as_os_str().as_encoded_bytes().starts_with(b"bnyk") {
-                    "that is a key itself: set BANYAN_KEY to it, or write it to a file"
+                    "that is a key, not a file name: set BANYAN_KEY to it, or write it to a file"
                 } else if error.reason.contains("denied") || error.reason.contains("another user") {
-                    "give it to the node's user, or to root and the group of that user with mode 640"
+                    "make the node's user its owner, or use root and that user's group with mode 640"
                 } else {
-                    "make one with `banyan key new FILE`, or copy that of another node"
+                    "create one with `banyan key new FILE`, or copy the key file from another node"
                 };
                 Self::new(Exit::Denied, message, hint)
             }
-            BuildError::Identity { .. } => {
-                Self::new(Exit::Integrity, message, "restore it from a copy, or remove it to become a new peer")
-            }
+            BuildError::Identity { .. } => Self::new(
+                Exit::Integrity,
+                message,
+                "restore it from a backup, or delete it to give the node a new identity",
+            ),
             BuildError::Address { .. } => {
                 Self::usage(message, "write /ip4/10.0.0.7/tcp/4001 or, to bootstrap, host:port")
             }
@@ -193,7 +195,7 @@ impl From<BuildError> for Failure {
             BuildError::Library { ref reason, .. } if reason.contains("has it open") => {
                 Self::new(Exit::Conflict, message, "stop the node that shares it, or choose another folder")
             }
-            BuildError::Library { .. } => Self::usage(message, "choose a folder that is there and yours to write"),
+            BuildError::Library { .. } => Self::usage(message, "choose an existing folder that you can write to"),
             BuildError::Listen { ref reason, .. } => {
                 let reason = reason.to_lowercase();
                 if reason.contains("in use") {

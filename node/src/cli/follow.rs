@@ -177,7 +177,7 @@ impl<'a> Follower<'a> {
             return Err(Failure::new(
                 Exit::Partial,
                 message,
-                "drop that part; with --position the next run writes the object whole",
+                "discard the partial object; with --position, the next run writes the object in full",
             ));
         }
         match (ended, notices.verdict(args.strict)) {
@@ -249,7 +249,7 @@ impl Follower<'_> {
                 () = sleep_until_deadline(deadline) => return Err(nothing_came()),
             };
             let frame =
-                frame.ok_or_else(|| Failure::new(Exit::Unreachable, "the node shuts down", "start it again"))?;
+                frame.ok_or_else(|| Failure::new(Exit::Unreachable, "the node is shutting down", "start it again"))?;
             records.push(frame.map_err(|error| self.client.connection_lost(&error))?.into_data().unwrap_or_default());
             let mut has_objects = false;
             while let Some(record) = records.next_record().map_err(|_| self.client.not_understood())? {
@@ -287,7 +287,7 @@ impl Follower<'_> {
                     self.output.write(id, payload).await;
                 }
                 if std::mem::take(&mut self.awaits_oldest) && id > 0 && self.is_new_file {
-                    let text = format!("the first {id} objects of {} are no longer kept", self.track);
+                    let text = format!("the first {id} objects of {} are no longer retained", self.track);
                     self.troubles.mishap(&self.track, &text);
                 }
                 // The header of a video has smaller ids than the position.

@@ -22,10 +22,11 @@ const COMMANDS: &[(&str, &str)] = &[
     ("pub write set emit produce", PUT),
     ("sub read consume follow tail watch", LISTEN),
     ("request req rr query call", "`banyan ask NAME PAYLOAD` asks all nodes, or those of --to"),
-    ("reply respond service micro", "`banyan answer NAME -- PROGRAM` answers questions"),
+    ("reply respond service micro", "`banyan answer NAME -- PROGRAM` answers requests"),
     (
         "ls list",
-        "`banyan tracks`, `banyan peers` and `banyan library` list those; `banyan listen '#' --once` lists last values",
+        "`banyan tracks`, `banyan peers` and `banyan library` list those; `banyan listen '#' --once` lists retained \
+         messages",
     ),
     (
         "kv get",
@@ -33,7 +34,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     (
         "stream str jetstream js consumer con",
-        "a track needs no creating: `banyan publish TRACK --keep 10m`, and `banyan subscribe TRACK --position FILE`",
+        "a track does not have to be created: use `banyan publish TRACK --keep 10m` and `banyan subscribe TRACK \
+         --position FILE`",
     ),
     ("object obj", "`banyan send FILE` copies a file to other nodes"),
     (
@@ -59,7 +61,7 @@ const FLAGS: &[(&str, &str, &str)] = &[
     ("run", "-d --daemon", "a node stays in the foreground; `systemctl start banyan` runs it as a service"),
     ("run", "-n --name --server_name", "use --label NAME"),
     ("run", "--routes --cluster", "use --bootstrap HOST:PORT; on a LAN the nodes find each other"),
-    ("run", "-j --js --jetstream", "history needs no setting: `banyan publish TRACK --keep 10m`"),
+    ("run", "-j --js --jetstream", "retention is set per track: `banyan publish TRACK --keep 10m`"),
     ("run", "-s --store_dir", "use --data-dir DIR"),
     (
         "run",
@@ -73,13 +75,17 @@ const FLAGS: &[(&str, &str, &str)] = &[
     ("put", "-r", "use --retain"),
     ("put", "-l --stdin-line", "use --lines"),
     ("put", "-f --file -s --stdin-file", "without a value the message is standard input: banyan put TOPIC <FILE"),
-    ("put", "-n --null-message", "give '' as the value, or --remove to remove a last value"),
+    ("put", "-n --null-message", "give '' as the value, or --remove to remove a retained message"),
     (
         "put publish",
         "-q --qos",
         "`banyan put --wait 1` returns when another node has the message; a track has --mode reliable",
     ),
-    ("listen subscribe", "-q --qos", "there are no levels: everything comes once and in order, or a gap is told"),
+    (
+        "listen subscribe",
+        "-q --qos",
+        "there are no QoS levels: messages arrive once and in order, or a gap is reported",
+    ),
     ("listen", "-C", "use --count N"),
     ("listen", "-W --wait", "use --timeout TIME"),
     ("listen", "-v --verbose", "topics are printed by default; --raw leaves them out"),
@@ -90,7 +96,8 @@ const FLAGS: &[(&str, &str, &str)] = &[
     (
         "listen subscribe",
         "--durable -c -i",
-        "`banyan subscribe TRACK --position FILE` goes on where it was; `banyan listen --since 10m` begins in the past",
+        "`banyan subscribe TRACK --position FILE` resumes from a checkpoint; `banyan listen --since 10m` replays \
+         past messages",
     ),
     (
         "listen subscribe answer",

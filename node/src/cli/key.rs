@@ -42,15 +42,15 @@ pub(crate) struct Key {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Make a mesh key: print it, or write it to a file that only you can read
+    /// Generate a mesh key, and print it or write it to a file that only you can read
     New {
-        /// The file, which must not be there yet
+        /// The file to create; it must not exist yet
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
     /// Show which keys the running node accepts, and which one it uses
     List(Read),
-    /// Accept one more key
+    /// Add a key to the keys that this node accepts
     Install {
         /// A file with the key; - is standard input
         #[arg(value_name = "FILE")]
@@ -58,9 +58,9 @@ enum Action {
         #[command(flatten)]
         show: Show,
     },
-    /// Use an accepted key from now on; this ends the node's invitations
+    /// Switch to another accepted key; this revokes the node's invitations
     Use(Named),
-    /// No longer accept a key: disconnect the nodes that have no other, and end this node's invitations
+    /// Stop accepting a key; this disconnects nodes that have no other key, and revokes this node's invitations
     Remove(Named),
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Invite {
     /// How long the invitation is valid: 30m, 24h, 7d
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
     expires: Duration,
-    /// How many nodes it admits
+    /// How many nodes can join with the invitation
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     uses: u32,
     #[command(flatten)]
@@ -92,12 +92,12 @@ pub(crate) struct Invite {
 enum InviteAction {
     /// Show the invitations of this node that can still be used
     List(Show),
-    /// End an invitation of this node; machines that have joined with it stay
+    /// Revoke an invitation; machines that have already joined with it stay in the mesh
     Revoke {
-        /// Its id, as `banyan invite list` shows it, or its token
+        /// The invitation's id, as `banyan invite list` shows it, or its token
         #[arg(value_name = "ID|TOKEN", value_parser = parse_invitation, required_unless_present = "all")]
         id: Option<InviteId>,
-        /// End all invitations of this node
+        /// Revoke all invitations of this node
         #[arg(long, conflicts_with = "id")]
         all: bool,
         #[command(flatten)]
@@ -159,16 +159,18 @@ pub(crate) async fn invite(Invite { expires, uses, show, action }: Invite) -> Ou
 /// Redeems an invitation, if it is needed, before the node of `builder` starts.
 pub(crate) async fn join(builder: &Builder, token: &Token, data_dir: &Path) -> Outcome {
     match builder.join(token, data_dir).await {
-        Ok(true) => tracing::info!(inviter = %token.inviter, "the invitation was taken up"),
+        Ok(true) => tracing::info!(inviter = %token.inviter, "the invitation was accepted"),
         Ok(false) => {} // the reason is in the log
         Err(error) => {
             let message = error.to_string();
             #[deny(clippy::wildcard_enum_match_arm)]
             return Err(match error {
                 JoinError::Refused => Failure::new(Exit::Denied, message, "ask for another one: `banyan invite`"),
-                JoinError::Unreachable { .. } => {
-                    Failure::new(Exit::Unreachable, message, "does that node run, and can this machine reach it?")
-                }
+                JoinError::Unreachable { .. } => Failure::new(
+                    Exit::Unreachable,
+                    message,
+                    "check that the inviting node is running, and that this machine can reach it",
+                ),
                 JoinError::File(_) => {
                     Failure::new(Exit::Denied, message, "check that file, or choose another --data-dir")
                 }
@@ -180,15 +182,16 @@ pub(crate) async fn join(builder: &Builder, token: &Token, data_dir: &Path) -> O
 }
 
 fn generate_key(file: Option<&Path>) -> Outcome {
-    let random = random().map_err(|error| Failure::internal(error.to_string(), "the system gives no random bytes"))?;
+    let random = random()
+        .map_err(|error| Failure::internal(error.to_string(), "the system's random number generator failed"))?;
     let key = MeshKey::from_bytes(random);
     let Some(file) = file else { return print(&format!("{}\n", key.to_text())) };
     if fs::symlink_metadata(file).is_ok() {
-        let message = format!("{} is there already", file.display());
+        let message = format!("{} already exists", file.display());
         return Err(Failure::new(
             Exit::Conflict,
             message,
-            "a key that is lost cannot be made again: name another file",
+            "a key that is overwritten cannot be recovered: choose another file",
         ));
     }
     keys::save_keys(file, &Keyring::new([key]).expect("one key is not too many"))
@@ -210,7 +213,7 @@ fn read_key(file: &Path) -> Outcome<MeshKey> {
 fn table(style: Style, keys: &KeysView) -> String {
     let mut text = match keys.keys.is_empty() {
         true => format!("mesh {} is open: it has no key\n", keys.mesh),
-        false => format!("mesh {} admits who has one of these keys\n", keys.mesh),
+        false => format!("mesh {} admits nodes that have one of these keys\n", keys.mesh),
     };
     for key in &keys.keys {
         let used = if key.in_use { "  in use" } else { "" };
@@ -222,7 +225,7 @@ fn table(style: Style, keys: &KeysView) -> String {
         text.push('\n');
     }
     if let Some(path) = &keys.kept_in {
-        text += &format!("kept in {path}\n");
+        text += &format!("stored in {path}\n");
     }
     text += &format!(
         "{} invitations wait; {} connections refused, {} not listened to\n",
@@ -284,7 +287,7 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|_| has_unit).ok_or("write a number and its unit: 90s, 30m, 24h, 7d")?;
     let whole = Duration::from_secs(time.as_secs());
     let good = (Duration::from_secs(1)..=INVITE_MAX).contains(&whole);
-    good.then_some(whole).ok_or_else(|| "an invitation is good for 1 s to 365 days".to_owned())
+    good.then_some(whole).ok_or_else(|| "an invitation can be valid for 1 s to 365 days".to_owned())
 }
 
 /// How to end the connections and invitations of a node that is too old to do so.
@@ -293,24 +296,24 @@ pub(crate) const OLDER_REMEDY: &str =
 
 const KEY_EXAMPLES: &str = "EXAMPLES:
   banyan key new ~/mesh.key                       make a key; copy the file to every machine
-  banyan run --key-file ~/mesh.key                admit only who has it
+  banyan run --key-file ~/mesh.key                admit only nodes that have it
   banyan key list                                 which keys this node accepts
 
-CHANGE A KEY, WITHOUT A BREAK, ON EVERY MACHINE IN TURN:
+ROTATE A KEY WITHOUT DOWNTIME:
   banyan key install new.key                      first everywhere,
   banyan key use FINGERPRINT                      then this everywhere,
-  banyan key remove FINGERPRINT                   then this, of the old one
+  banyan key remove FINGERPRINT                   then remove the old key everywhere
 
 A machine that did not get the new key is disconnected in the last round.";
 
 const INVITE_EXAMPLES: &str = "EXAMPLES:
-  banyan invite                                   a token for one node, good for a day
+  banyan invite                                   a token for one node, valid for a day
   banyan invite --uses 20 --expires 7d
   banyan run --join TOKEN                         on the machine that is invited
   banyan invite list                              this node's open invitations
-  banyan invite revoke ID                         end one; --all ends all
+  banyan invite revoke ID                         revoke one; --all revokes all
 
-The token is a secret: who has it can join. Changing the mesh key ends all invitations.";
+The token is a secret: anyone who has it can join. Changing the mesh key revokes all invitations.";
 
 #[cfg(test)]
 mod tests {
@@ -338,7 +341,7 @@ mod tests {
             refused: 2,
             ignored: 3,
         };
-        let text = "mesh lab admits who has one of these keys\n  0badcafe  in use\n  0000beef\nkept in /k\n\
+        let text = "mesh lab admits nodes that have one of these keys\n  0badcafe  in use\n  0000beef\nstored in /k\n\
                     1 invitations wait; 2 connections refused, 3 not listened to\n";
         assert_eq!(table(Style::PLAIN, &keys), text);
         keys.keys.clear();

@@ -15,9 +15,9 @@ use super::exit::{Failure, Outcome};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// An object a line
+    /// One JSON object per line
     Json,
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn normalise_filter(filter: &str) -> Result<String, String> {
         let word: String = word.chars().take(64).collect();
         let near = text::nearest(&word.to_lowercase(), LEVELS.iter().map(|(known, _)| *known));
         let near = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
-        format!("{word:?} is no level: write off, error, warn, info, debug or trace{near}")
+        format!("{word:?} is not a level: write off, error, warn, info, debug or trace{near}")
     };
     let (mut all, mut general) = (Vec::new(), false);
     for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {

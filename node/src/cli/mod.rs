@@ -119,7 +119,12 @@ enum Invocation {
 
 impl Invocation {
     fn read(words: &[OsString]) -> Result<Self, clap::Error> {
-        let matches = config::lenient(overview::grouped(Cli::command())).try_get_matches_from(words)?;
+        let mut program = overview::grouped(Cli::command());
+        // Clap uses one template for both `-h` and `--help`, so the choice is made before it parses.
+        if words.iter().find(|word| *word == "-h" || *word == "--help").is_some_and(|word| word == "-h") {
+            program = overview::with_short_run_help(program);
+        }
+        let matches = config::lenient(program).try_get_matches_from(words)?;
         match matches.subcommand() {
             Some(("run", given)) => Ok(Self::Run(config::flags(given))),
             _ => Cli::from_arg_matches(&matches).map(|cli| Self::Other(cli.command)),

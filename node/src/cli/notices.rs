@@ -72,7 +72,8 @@ impl Notices {
             }
             NoticeKind::PassedOver => {
                 eprintln!(
-                    "warning: a publication of {track} was out of reach, and is missing; --from oldest gets what is still kept"
+                    "warning: a publication of {track} was unreachable, and is missing; --from oldest gets what is \
+                     still retained"
                 );
             }
             NoticeKind::OriginLost => {
@@ -91,8 +92,8 @@ impl Notices {
 
     /// The outcome of a follower, by what its node has told. Doubt is a failure only if it `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
-        const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable. \
-            Only running nodes keep a track; after a reboot a log has only the rotated files that are left";
+        const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable. Only running nodes retain a \
+             track; after a reboot, a log can be recovered only from its remaining rotated files";
         const WARNINGS: &str = "the warnings above say where";
         let track = &self.track;
         let (message, hint) = match self.missing {

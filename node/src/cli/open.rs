@@ -28,7 +28,7 @@ const FAILS_WITHIN: Duration = Duration::from_secs(3);
 pub(crate) struct OpenArgs {
     #[command(flatten)]
     at: NodeSelector,
-    /// Print the address, and start no browser
+    /// Print the URL instead of opening a browser
     #[arg(long)]
     print: bool,
 }
@@ -62,7 +62,7 @@ pub(super) async fn open_page(at: &NodeSelector, route: &str, query: &str, only_
 fn with_hint(mut failure: Failure) -> Failure {
     let hint = match (failure.exit, failure.view.code.as_str()) {
         (Exit::Unreachable, _) => "start a node with `banyan run`, leave it running, and try again in another terminal",
-        (_, "unknown_route") => "the node is older than this program: end it, and start it with this one",
+        (_, "unknown_route") => "the node is older than this command: restart it with this version of banyan",
         _ => return failure,
     };
     failure.view.hint = Some(hint.to_owned());
@@ -90,10 +90,10 @@ fn command(browser: Option<&str>, system: Option<&str>, url: &str) -> Option<Vec
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan open                                     see what the mesh has, and click to get it
+  banyan open                                     browse the packages, and download them
   banyan open --print                             print the address, for a browser of your choice
 
-The address is a secret and good for one browser. The page closes when nobody has used it for half an hour.";
+The address is a secret, and works in one browser. The page closes when nobody has used it for half an hour.";
 
 #[cfg(test)]
 mod tests {

@@ -6,16 +6,16 @@ use clap::Command;
 
 /// The headings, each with its commands in order.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Begin", &["run", "demo"]),
+    ("Getting started", &["run", "demo"]),
     ("Files", &["send", "library", "open"]),
     ("Live streams", &["publish", "subscribe", "share", "tracks", "tree"]),
-    ("Small messages", &["put", "listen", "ask", "answer", "event", "topics", "clients"]),
+    ("Messaging", &["put", "listen", "ask", "answer", "event", "topics", "clients"]),
     (
-        "Watch, and find faults",
+        "Monitoring and troubleshooting",
         &["status", "peers", "top", "events", "wait", "why", "repairs", "doctor", "dismiss", "debug", "bench"],
     ),
-    ("Manage a node and its mesh", &["config", "key", "invite", "join", "leave", "tags", "capacity", "log"]),
-    ("This program", &["completions", "man", "version"]),
+    ("Managing a node and its mesh", &["config", "key", "invite", "join", "leave", "tags", "capacity", "log"]),
+    ("Other", &["completions", "man", "version"]),
 ];
 /// The width of the column of names.
 const NAME_COLUMNS: usize = 12;
@@ -31,9 +31,45 @@ pub(super) fn grouped(program: Command) -> Command {
             let _ = writeln!(page, "  {:NAME_COLUMNS$} {about}", command.get_name());
         }
     }
-    let _ = writeln!(page, "  {:NAME_COLUMNS$} Print this page, or that of a command", "help");
+    let _ = writeln!(page, "  {:NAME_COLUMNS$} Print this help, or the help of a command", "help");
     let _ = write!(page, "\n{heading}Options:{heading:#}\n{{options}}{{after-help}}");
     program.help_template(page)
+}
+
+/// The options that `banyan run -h` lists, each with a description that fits on its line.
+const COMMON_RUN_OPTIONS: [(&str, &str); 13] = [
+    ("label", "This node's display name [default: the host name]"),
+    ("mesh", "The name of the mesh to join [default: default]"),
+    ("bootstrap", "Join through the node at HOST:PORT, if multicast does not reach it"),
+    ("listen", "The address to listen on [default: port 22692, TCP and QUIC]"),
+    ("key-file", "Admit only nodes that have this mesh key; see `banyan key new`"),
+    ("join", "Join a mesh with a token from `banyan invite`"),
+    ("library", "Share the packages in this folder, and store downloads in it"),
+    ("library-accept", "Accept files from `banyan send`: all, none, or a peer id"),
+    ("http", "Serve the web UI, metrics and the API, as on 127.0.0.1:7070"),
+    ("mqtt", "Serve MQTT clients, as on 127.0.0.1:1883"),
+    ("capacity", "Relay to at most this many nodes; 0 never relays"),
+    ("data-dir", "Where the node stores its identity and state"),
+    ("config", "Read settings from this file; see `banyan config init`"),
+];
+
+/// Replaces the help page of `banyan run` with one that fits on a screen. `--help` keeps the full page.
+pub(super) fn with_short_run_help(program: Command) -> Command {
+    program.mut_subcommand("run", |run| {
+        let heading = *run.get_styles().get_header();
+        let mut page =
+            format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{heading}Common options:{heading:#}\n");
+        for (name, text) in COMMON_RUN_OPTIONS {
+            // An option is missing if its feature is not compiled in.
+            let Some(option) = run.get_arguments().find(|option| option.get_long() == Some(name)) else { continue };
+            let value =
+                option.get_value_names().and_then(<[_]>::first).map_or(name.to_uppercase(), ToString::to_string);
+            let _ = writeln!(page, "  {:25}{text}", format!("--{name} <{value}>"));
+        }
+        page += "\nWithout options, the node finds the other nodes on its LAN, and any machine there can join.\n\
+                 Run `banyan run --help` for all options, with examples.";
+        run.help_template(page)
+    })
 }
 
 #[cfg(test)]
@@ -42,6 +78,19 @@ mod tests {
 
     use super::*;
     use crate::cli::command::Cli;
+
+    #[test]
+    fn the_short_help_of_run_fits_one_screen() {
+        let help = |program: Command, flag| {
+            program.try_get_matches_from(["banyan", "run", flag]).expect_err("it is help").to_string()
+        };
+        let (short, long) = (help(with_short_run_help(Cli::command()), "-h"), help(Cli::command(), "--help"));
+        assert!(short.lines().count() <= 24 && short.lines().all(|line| line.chars().count() <= 100), "{short}");
+        for (name, _) in COMMON_RUN_OPTIONS.iter().filter(|(name, _)| *name != "mqtt" || cfg!(feature = "mqtt")) {
+            assert!([&short, &long].iter().all(|page| page.contains(&format!("--{name} <"))), "{name}");
+        }
+        assert!(long.contains("--max-links") && !short.contains("--max-links"));
+    }
 
     #[test]
     fn help_lists_every_command_once_and_send_among_the_first() {

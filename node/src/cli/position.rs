@@ -65,14 +65,14 @@ impl PositionFile {
         }
         let mut bytes = Vec::new();
         (&mut file).take(BYTES_MAX).read_to_end(&mut bytes).map_err(cannot)?;
-        let hint = "name another file, or remove this one to begin anew";
+        let hint = "choose another file, or delete this one to start over";
         let found = match parse_plain_position(&bytes) {
             Some((of, position)) if of == *track => Found::At(position),
             Some((of, _)) => {
                 return Err(Failure::usage(format!("{name} has the position of track {of}, not of {track}"), hint));
             }
             None if bytes.len() as u64 == BYTES_MAX => {
-                return Err(Failure::usage(format!("{name} is no position file; it is left as it is"), hint));
+                return Err(Failure::usage(format!("{name} is not a position file; it was left unchanged"), hint));
             }
             None if bytes.trim_ascii().is_empty() => Found::Nothing,
             None => Found::Damage(keep_damaged(path, &bytes).map_err(cannot)?),
@@ -115,7 +115,8 @@ impl PositionFile {
 pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles: &Troubles) -> Position {
     let (path, copy) = (path.display(), copy.display());
     let text = format!(
-        "{path} is damaged, and kept as {copy}; the follower begins at the oldest object, so objects may come twice"
+        "{path} is damaged and was saved as {copy}; the subscriber begins at the oldest object, so objects may be \
+         duplicated"
     );
     troubles.mishap(track, &text);
     Position::FIRST
@@ -138,7 +139,7 @@ pub(super) fn cannot_use(path: &Path, what: &str, error: &io::Error) -> Failure 
 
 /// The failure for a position file that is locked.
 pub(super) fn in_use(path: &Path) -> Failure {
-    let hint = "give each subscriber files of its own";
+    let hint = "give each subscriber its own files";
     Failure::new(Exit::Conflict, format!("another subscriber is using {}", path.display()), hint)
 }
 

@@ -27,14 +27,14 @@ pub(crate) struct CompletionsArgs {
 #[derive(Debug, Args)]
 #[command(after_help = MAN_EXAMPLES)]
 pub(crate) struct ManArgs {
-    /// The folder to write a page for every command into [default: the page of `banyan`, to standard output]
+    /// Write a page for every command into this folder [default: print the main page to standard output]
     dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = VERSION_EXAMPLES)]
 pub(crate) struct VersionArgs {
-    /// How to print
+    /// The output format
     #[arg(long, default_value = "table")]
     format: Format,
 }
@@ -72,7 +72,7 @@ fn page(command: &Command, name: &str) -> io::Result<Vec<u8>> {
 }
 
 fn write_failed(error: &io::Error) -> Failure {
-    Failure::usage(format!("cannot write the manual pages: {error}"), "name a folder that is yours to write")
+    Failure::usage(format!("cannot write the manual pages: {error}"), "choose a folder that you can write to")
 }
 
 pub(crate) fn version(args: VersionArgs) -> Outcome {

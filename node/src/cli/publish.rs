@@ -38,19 +38,20 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(after_help = PUBLISH_EXAMPLES)]
 pub(crate) struct Publish {
-    /// The track: A-Z a-z 0-9 . _ / -
+    /// The track's name, made of A-Z a-z 0-9 . _ / -
     pub(crate) track: TrackName,
-    /// What to publish: a file, rtsp://HOST/PATH of a camera, udp://IP:PORT for MPEG-TS that is sent there, or - for standard
-    /// input [default: -]
+    /// What to publish: a file, a camera's rtsp://HOST/PATH, udp://IP:PORT to receive MPEG-TS, or - for standard input
+    /// [default: -]
     #[arg(value_name = "SOURCE", conflicts_with = "program")]
     pub(crate) source: Option<OsString>,
-    /// A program whose output is published; if it ends with an error it is started again, with --receivers only if it
-    /// has written nothing
+    /// A program whose output is published. It is restarted if it fails; with --receivers, only if it has written
+    /// nothing yet
     #[arg(last = true, value_name = "PROGRAM")]
     pub(crate) program: Vec<OsString>,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
-    /// What is an object: what was read at once, a line, or what a 4-byte big-endian length says
+    /// How to split the input into objects: as it is read (bytes), by line (lines), or by a 4-byte big-endian length
+    /// prefix (length)
     #[arg(
         long,
         value_name = "bytes|lines|length",
@@ -58,32 +59,34 @@ pub(crate) struct Publish {
         default_value_if("follow", "true", "lines")
     )]
     pub(crate) framing: Framing,
-    /// What happens to subscribers that cannot keep up: they skip, or the publisher waits
+    /// What happens when a subscriber is too slow: it skips ahead (live), or backpressure makes the publisher wait
+    /// (reliable)
     #[arg(long, value_name = "live|reliable", default_value = "live", default_value_if("receivers", ArgPredicate::IsPresent, "reliable"), default_value_if("follow", "true", "reliable"), value_parser = query::parse_mode)]
     pub(crate) mode: Mode,
-    /// Whether the objects are signed, so that no relay can change them unnoticed
+    /// Whether objects are signed, so that subscribers detect tampering by a relay
     #[arg(long, value_name = "signed|none", default_value = "none", value_parser = query::parse_integrity)]
     pub(crate) integrity: Integrity,
-    /// Largest object of bytes framing [default: 64KiB, where streams of video and sound are cut so that late viewers can begin]
+    /// The maximum object size with bytes framing [default: 64KiB, and video and audio are split so that late viewers
+    /// can start playing]
     #[arg(long, value_name = "N", value_parser = query::parse_object_size)]
     pub(crate) object_size: Option<usize>,
-    /// Let the members of the track keep its objects for at least this long, or at least this much of them, for subscribers
-    /// that come back: 10m, 2h, 100MB [default with --follow: 32MiB]
+    /// Retention: the track's members keep at least this duration or size of objects for subscribers that reconnect:
+    /// 10m, 2h, 100MB [default with --follow: 32MiB]
     #[arg(long, value_name = "TIME|SIZE", value_parser = query::parse_keep)]
     pub(crate) keep: Option<Keep>,
-    /// Go on after the node's restart, as the same publication; the command holds what it has read meanwhile
+    /// Resume the same publication after the node restarts; the command buffers its input meanwhile
     #[arg(long, conflicts_with = "receivers")]
     pub(crate) reconnect: bool,
-    /// Publish the lines of the file SOURCE as it grows, each once, through rotations and restarts of anything
+    /// Tail the file SOURCE, and publish each line once, across log rotation and restarts
     #[arg(long, requires = "source", conflicts_with_all = ["receivers", "object_size"])]
     pub(crate) follow: bool,
-    /// Where --follow notes how far it has come [default: in ~/.local/state/banyan/positions.d]
+    /// The checkpoint file in which --follow saves its offset [default: in ~/.local/state/banyan/positions.d]
     #[arg(long, value_name = "FILE", requires = "follow")]
     pub(crate) position: Option<PathBuf>,
-    /// Wait while the track has another publisher, and then take over; implies --reconnect
+    /// Wait while the track has another publisher, then take over; implies --reconnect
     #[arg(long, conflicts_with = "receivers")]
     pub(crate) standby: bool,
-    /// Exit with 9 also if objects only may be missing, or if a subscriber has not confirmed them all
+    /// Also exit with code 9 if objects might be missing, or if a subscriber has not confirmed all of them
     #[arg(long)]
     pub(crate) strict: bool,
     #[command(flatten)]
@@ -120,7 +123,7 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
 
 /// The hint for a publication that has not ended normally.
-const INCOMPLETE: &str = "subscribers that have got a part are told that it is incomplete; publish it again";
+const INCOMPLETE: &str = "subscribers that received a part are notified that it is incomplete; publish it again";
 
 /// The minimum run time for a restartable source to count as live. If a live source fails, the request ends with a trailer,
 /// and the node decides whether to pause or interrupt the track. An earlier failure aborts the request.
@@ -174,16 +177,13 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
         ));
     }
     if args.keep.and_then(|keep| keep.bytes()).is_some_and(|bytes| bytes > RINGS_BYTES_MAX as u64) {
-        eprintln!(
-            "warning: a node keeps at most {} of all its tracks together",
-            render::amount(RINGS_BYTES_MAX as u64)
-        );
+        eprintln!("warning: a node retains at most {} across all its tracks", render::amount(RINGS_BYTES_MAX as u64));
     }
     if args.follow {
         let (Source::File(path), Framing::Lines) = (&source, args.framing) else {
             return Err(Failure::usage(
                 "--follow takes a file of lines",
-                "for other sources there are --keep and --reconnect",
+                "for other sources, use --keep and --reconnect",
             ));
         };
         let target = format!("{}&framing=lines&stored=true", request_target(&args));
@@ -285,7 +285,7 @@ impl Restart for Runs<'_> {
 fn cannot_read(error: &io::Error) -> Failure {
     let (exit, hint) = match error.kind() {
         io::ErrorKind::PermissionDenied => (Exit::Denied, "write them before the host: USER:PASSWORD@HOST"),
-        io::ErrorKind::NotFound => (Exit::NotFound, "the manual of the camera names the path"),
+        io::ErrorKind::NotFound => (Exit::NotFound, "see the camera's manual for the path"),
         _ => {
             let hint = "choose H.264 in the camera, or let a program convert it: \
                 banyan publish TRACK -- ffmpeg -i URL -c:v libx264 -f mpegts -";
@@ -336,7 +336,7 @@ async fn run(
         Stop::Failed(_) | Stop::Interrupted => publication.interrupt(),
         Stop::Paused => publication.pause(),
         Stop::EndedWithinLine => {
-            eprintln!("warning: the source has ended within a line, which is left out");
+            eprintln!("warning: the source ended in the middle of a line, which is skipped");
             publication.pause();
         }
         Stop::Ended | Stop::Refused => {}

@@ -27,11 +27,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(crate) struct Receivers {
-    /// Wait until this many nodes have a subscriber; at the end wait until they are done, list them, and exit with 9 if
-    /// one is incomplete. Makes the mode reliable by default
+    /// Start when this many nodes have a subscriber. At the end, wait for them to finish, list them, and exit with code
+    /// 9 if any is incomplete. The default mode becomes reliable
     #[arg(long, value_name = "N", value_parser = query::parse_receivers)]
     receivers: Option<usize>,
-    /// Exit with 6 if the receivers have not come within this time: 10s, 2m [default: wait for ever]
+    /// Exit with code 6 if the receivers do not appear within this time: 10s, 2m [default: no limit]
     #[arg(long, value_name = "TIME", requires = "receivers", value_parser = query::parse_timeout)]
     timeout: Option<Duration>,
 }
@@ -61,7 +61,7 @@ impl Receivers {
                 return Err(Failure::new(
                     Exit::Timeout,
                     missing,
-                    "nothing was published; see who waits with `banyan tree`",
+                    "nothing was published; `banyan tree` shows the waiting subscribers",
                 ));
             }
             if missing != said {
@@ -76,7 +76,7 @@ impl Receivers {
     pub(super) fn report(&self, delivered: &Delivered, is_strict: bool) -> Outcome {
         let receivers = delivered.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {
-            eprintln!("warning: only {RECEIVERS_MAX} receivers are followed; nothing is known of any others");
+            eprintln!("warning: only {RECEIVERS_MAX} receivers are tracked; the results of any others are unknown");
         }
         let shortfall = shortfall(receivers);
         if self.receivers.is_none() && (!is_strict || shortfall.is_none()) {
@@ -89,7 +89,7 @@ impl Receivers {
         let rows: Vec<_> = receivers.iter().map(row).collect();
         eprint!("{}", table(Style::PLAIN, &["RECEIVER", "CONFIRMED OBJECTS", "STATE"], &rows));
         shortfall.map_or(Ok(()), |message| {
-            Err(Failure::new(Exit::Partial, message, "publish it again for those that lack it"))
+            Err(Failure::new(Exit::Partial, message, "publish it again for the incomplete receivers"))
         })
     }
 }

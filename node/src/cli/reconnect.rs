@@ -235,9 +235,9 @@ impl Publishing {
             return failure;
         }
         let message =
-            format!("the last {unsent} objects that were read have reached no node; earlier ones may be lost too");
+            format!("the last {unsent} objects that were read did not reach any node; earlier ones may be lost too");
         if is_stopped {
-            return Failure::new(Exit::Partial, message, "with --follow FILE they would wait in the file");
+            return Failure::new(Exit::Partial, message, "with --follow FILE, unsent lines stay in the file");
         }
         eprintln!("warning: {message}");
         failure

@@ -13,7 +13,7 @@ use crate::views::repairs::Repairs;
 pub(crate) struct Args {
     #[command(flatten)]
     read: Read,
-    /// Show only this many of the latest [default: all that are remembered, at most 1000]
+    /// Show only the last N repairs [default: all stored repairs, at most 1000]
     #[arg(long, value_name = "N")]
     last: Option<usize>,
 }
@@ -23,10 +23,10 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan repairs --last 10
   banyan repairs --format jsonl | jq -c 'select(.data.gap_ms > 200).data'
 COLUMNS:
-  SILENT    for how long nothing had come from the old parent when it was noticed
-  ATTACHED  from then to the open stream from the new parent
-  PAUSE     from the last object before to the first after
-  REPLAYED  objects that the new parent had waiting";
+  SILENT    how long the old parent had been silent when the failure was detected
+  ATTACHED  time from detection until the stream from the new parent was open
+  PAUSE     time between the last object before the failure and the first after it
+  REPLAYED  objects that the new parent resent from its buffer";
 
 pub(crate) async fn repairs(args: Args) -> Outcome {
     let last = |repairs: &mut Repairs| {

@@ -12,7 +12,7 @@ pub(crate) struct ShareArgs {
     track: Option<TrackName>,
     #[command(flatten)]
     at: NodeSelector,
-    /// Print the address, and start no browser
+    /// Print the URL instead of opening a browser
     #[arg(long)]
     print: bool,
 }
@@ -30,4 +30,4 @@ const EXAMPLES: &str = "EXAMPLES:
 
 The page shows the address and a QR code for viewers. They need a node that runs with --http 0.0.0.0:7070.
 Give that node an http-password: the code then opens this lesson alone. Without one, viewers can watch every track of the mesh.
-The printed address is a secret and good for one browser.";
+The printed address is a secret, and works in one browser.";

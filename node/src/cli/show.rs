@@ -12,7 +12,7 @@ use super::{
     args::{Format, NodeSelector, Show},
     client::Client,
     exit::{Exit, Failure, Outcome},
-    render::{self, Labels, graph, style::Style},
+    render::{self, Labels, clock::Clock, graph, style::Style, why::Context},
     sse, uplink,
     watch::{Read, read, read_with},
 };
@@ -29,18 +29,18 @@ use crate::{
 pub(crate) struct Tree {
     /// The track
     pub(crate) track: TrackName,
-    /// Show who forwards how much instead
+    /// Instead of the tree, show how much each node forwards
     #[arg(long)]
     pub(crate) offload: bool,
-    /// List how far each member is behind instead
+    /// Instead of the tree, list how far each member lags behind
     #[arg(long, conflicts_with = "offload")]
     pub(crate) lag: bool,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
-    /// How to print
+    /// The output format
     #[arg(long, default_value = "table")]
     pub(crate) format: TreeFormat,
-    /// Look again every second: redraw on a terminal, else print what has changed
+    /// Refresh every second: redraw on a terminal, otherwise print when something changes
     #[arg(long)]
     pub(crate) watch: bool,
 }
@@ -48,11 +48,11 @@ pub(crate) struct Tree {
 /// [`Format`], and graphs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum TreeFormat {
-    /// For people
+    /// Human-readable text
     Table,
-    /// One document
+    /// One JSON document
     Json,
-    /// One item a line
+    /// One JSON object per line
     Jsonl,
     /// For Graphviz
     Dot,
@@ -77,7 +77,7 @@ impl TreeFormat {
 pub(crate) struct Events {
     #[command(flatten)]
     pub(crate) show: Show,
-    /// Start in the past: after the event with this number, this long ago, or with all that are kept
+    /// Start with past events: after this sequence number, from this long ago, or all stored events
     #[arg(long, value_name = "SEQ|30s|10m|2h|all", value_parser = query::parse_since)]
     pub(crate) since: Option<Since>,
     /// Exit after the past events instead of waiting for more
@@ -118,9 +118,17 @@ pub(super) async fn sites(client: &Client, track: Option<&str>) -> Outcome<Sites
 
 /// The labels of a node and of its peers.
 pub(super) async fn labels(client: &Client) -> Outcome<Labels> {
-    let (own, others): (Status, Peers) = (client.view("/v1/status").await?, client.view("/v1/peers").await?);
-    let all = others.peers.into_iter().map(|peer| (peer.peer_id, peer.label)).chain([(own.peer_id, own.label)]);
-    Ok(Labels(all.filter_map(|(id, label)| Some((id, label?))).collect()))
+    Ok(context(client).await?.labels)
+}
+
+/// The labels and slots of a node's peers, and its clock.
+pub(super) async fn context(client: &Client) -> Outcome<Context> {
+    let own: Status = client.view("/v1/status").await?;
+    let clock = Clock::of_node(own.uptime_s);
+    let Peers { peers, .. } = client.view("/v1/peers").await?;
+    let labels = Labels::of(peers.iter().map(|peer| (&peer.peer_id, &peer.label)).chain([(&own.peer_id, &own.label)]));
+    let slots = peers.into_iter().map(|peer| (peer.peer_id, render::slots(peer.slots_free, peer.capacity))).collect();
+    Ok(Context { labels, slots, clock })
 }
 
 pub(crate) async fn tracks(args: Read) -> Outcome {
@@ -134,7 +142,7 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
     let Some(plain) = format.plain() else {
         if offload || lag || watch {
             let hint = "leave out --offload, --lag and --watch";
-            return Err(Failure::usage("a graph shows who feeds whom at one moment", hint));
+            return Err(Failure::usage("a graph shows only a snapshot of the tree", hint));
         }
         let tree: TreeView = Client::new(at.path())?.view(&path).await?;
         return print(&if format == TreeFormat::Dot { graph::dot(&tree) } else { graph::mermaid(&tree) });
@@ -166,17 +174,17 @@ pub(crate) async fn events(args: Events) -> Outcome {
     let client = client(&args.show)?;
     let mut events = sse::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
     let style = Style::of_stdout();
-    let mut names = if args.show.format == Format::Table { labels(&client).await? } else { Labels::default() };
+    let mut text = if args.show.format == Format::Table { Some(context(&client).await?) } else { None };
     while let Some(event) = events.next().await? {
-        match args.show.format {
-            Format::Table => {
+        match &mut text {
+            Some(Context { labels, clock, .. }) => {
                 if let Event::PeerJoined { peer_id, label: Some(label) } = &event.event {
-                    names.add(peer_id, label);
+                    labels.add(peer_id, label);
                 }
-                let line = render::events::event(&event, &names);
+                let line = render::events::event(&event, labels, clock);
                 print(&format!("{}\n", style.line(&[(render::style::Paint::Plain, line)])))?;
             }
-            Format::Json | Format::Jsonl => print(&(json(&event.enveloped()) + "\n"))?,
+            None => print(&(json(&event.enveloped()) + "\n"))?,
         }
     }
     Ok(())

@@ -43,7 +43,7 @@ impl Source {
                 let parsed = all.as_deref().unwrap_or(address).parse();
                 parsed.map(Self::Udp).map_err(|_| {
                     Failure::usage(
-                        format!("{address:?} is no address"),
+                        format!("{address:?} is not an address"),
                         "write udp://127.0.0.1:5000 or udp://239.0.0.1:5000",
                     )
                 })
@@ -53,7 +53,7 @@ impl Source {
                 address.map(Self::Rtsp).map_err(|error| Failure::usage(error.to_string(), "put quotes around it"))
             }
             Some((scheme, _)) => {
-                let message = format!("{scheme}:// cannot be read by itself");
+                let message = format!("{scheme}:// cannot be read directly");
                 let hint = "let a program read it: banyan publish TRACK -- ffmpeg -i URL -c copy -f mpegts -";
                 Err(Failure::usage(message, hint))
             }
@@ -135,7 +135,7 @@ pub(super) fn cannot_read(what: &str, error: &io::Error) -> Failure {
     Failure::new(
         exit,
         format!("cannot read {what}: {error}"),
-        "name a file, udp://IP:PORT, or a program behind --; `banyan put TOPIC VALUE` writes one message",
+        "give a file, udp://IP:PORT, or a program after --; `banyan put TOPIC VALUE` writes one message",
     )
 }
 

@@ -29,42 +29,45 @@ use crate::From;
 #[derive(Debug, Args)]
 #[command(after_help = SUBSCRIBE_EXAMPLES)]
 pub(crate) struct Subscribe {
-    /// The track, which need not be published yet; with a last slash, all tracks below it
+    /// The track, which need not be published yet; a trailing slash selects all tracks with that prefix
     pub(crate) track: Wanted,
-    /// Send it as MPEG-TS to this address instead of standard output: udp://IP:PORT, also multicast; add ?ttl=N to
-    /// cross N networks [default: 1]
+    /// Send the track as MPEG-TS to this unicast or multicast address instead of standard output: udp://IP:PORT; add
+    /// ?ttl=N to set the TTL [default: 1]
     #[cfg(feature = "video")]
     #[arg(value_name = "TO", conflicts_with_all = ["from", "framing", "follow", "position", "output", "name", "program"], value_parser = super::cast::Target::new)]
     pub(crate) to: Option<super::cast::Target>,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
-    /// Where to start: the next object (for video, the newest key frame), the newest object at once, the oldest still
-    /// held, or an object id [default: latest; oldest with --output or a prefix]
+    /// Where to start: latest (the next object; for video, the newest key frame), newest (the most recent object),
+    /// oldest (the oldest retained object), or an object id [default: latest; oldest with --output or a prefix]
     #[arg(long, value_name = "latest|newest|oldest|ID", value_parser = query::parse_from)]
     pub(crate) from: Option<From>,
-    /// How to write objects: payloads, lines, or 8-byte id + 4-byte length + payload [default: bytes; lines with --output, a
-    /// prefix or a program]
+    /// How to write objects: payloads only (bytes), one per line (lines), or 8-byte id + 4-byte length + payload
+    /// (length) [default: bytes; lines with --output, a prefix or a program]
     #[arg(long, value_name = "bytes|lines|length")]
     pub(crate) framing: Option<Framing>,
-    /// End after this long without an object: 10s, 500ms, 2m [default: wait for ever]
+    /// Exit if no object arrives for this long: 10s, 500ms, 2m [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     pub(crate) timeout: Option<Duration>,
-    /// Go on with the next object after the node's restart, and after the publisher's absence or end
+    /// Keep following the track when the node restarts, or when the publisher disconnects or ends
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Follow, and note in this file how far the output has come; the next run goes on from there, whatever --from says
+    /// Follow the track, and save the offset in this checkpoint file; the next run resumes from it and ignores --from
     #[arg(long, value_name = "FILE")]
     pub(crate) position: Option<PathBuf>,
-    /// Follow into this file, each line once through any crash; for a prefix, into this folder. SIGHUP reopens it
+    /// Follow the track and append to this file, writing each line once even across crashes; for a prefix, write into
+    /// this folder. SIGHUP reopens the file
     #[arg(long, value_name = "PATH")]
     pub(crate) output: Option<PathBuf>,
-    /// Follow under this name, which the publisher's node remembers and misses [default with --output: the node's label]
+    /// Follow as a durable subscriber with this name; the publisher's node remembers it and reports when it is absent
+    /// [default with --output: the node's label]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<Label>,
-    /// Exit with 9 also if objects only may be missing
+    /// Also exit with code 9 if objects might be missing
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Follow into a program, which writes a line for each object that it is done with; only those advance --position
+    /// Follow the track and pipe it to a program, which acknowledges each object by writing a line; only acknowledged
+    /// objects advance --position
     #[arg(last = true, value_name = "PROGRAM", conflicts_with = "output")]
     pub(crate) program: Vec<OsString>,
 }
@@ -137,8 +140,8 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     if let Some(target) = &args.to {
         let Wanted::One(track) = &args.track else {
             return Err(super::exit::Failure::usage(
-                "an address takes one track",
-                "name the track, without a last slash",
+                "only one track can be sent to an address",
+                "give one track, without a trailing slash",
             ));
         };
         return super::cast::cast(&args.at, track, args.timeout, target).await;

@@ -108,7 +108,7 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
         }
     };
     if let Some(lacking) = lacking {
-        let hint = format!("they wait in {} for the next run", path.display());
+        let hint = format!("they remain in {} for the next run", path.display());
         if args.strict {
             return Err(Failure::new(Exit::Partial, lacking, hint));
         }
@@ -123,7 +123,7 @@ async fn farewell(client: &Client, args: &Publish, tail: &SharedTail, stop: &Sto
     let Some(epoch) = lock(tail).publication().map(|publication| publication.epoch) else {
         return if args.standby { None } else { Some(format!("the lines of {track} have not reached the node")) };
     };
-    let mut lacking = Some(format!("the node cannot say whether the last lines of {track} have reached a follower"));
+    let mut lacking = Some(format!("the node cannot say whether the last lines of {track} have reached a subscriber"));
     let asking = async {
         loop {
             let is_drained = stop.drained.is_cancelled();
@@ -150,7 +150,7 @@ fn undelivered(lag: &Lag, is_drained: bool) -> Option<String> {
     let behind: Vec<_> = lag.followers.iter().filter(|follower| follower.behind_objects > 0).collect();
     let Some(most) = behind.iter().map(|follower| follower.behind_objects).max() else {
         let has_all = is_drained && !lag.publisher_waits;
-        return if has_all { None } else { Some(format!("the last lines of {track} have reached no follower")) };
+        return if has_all { None } else { Some(format!("the last lines of {track} have reached no subscriber")) };
     };
     let names: Vec<&str> = behind.iter().map(|follower| follower.name.as_str()).collect();
     let lines = match (most, is_drained) {
@@ -166,7 +166,7 @@ async fn open(args: &Publish, path: &Path, troubles: &Troubles) -> Outcome<Tail<
     let unusable = |error: io::Error| cannot_use(path, "a log", &error);
     let (folder, name) = DiskFolder::of(path).map_err(unusable)?;
     if folder.open(&name).map_err(unusable)?.is_none() {
-        troubles.missing(&args.track, &format!("waiting for {}, which is not there yet", path.display()));
+        troubles.missing(&args.track, &format!("waiting for {}, which does not exist yet", path.display()));
     }
     let position = match &args.position {
         Some(position) => position.clone(),
@@ -178,7 +178,7 @@ async fn open(args: &Publish, path: &Path, troubles: &Troubles) -> Outcome<Tail<
         match DiskFile::lock(&position) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let message = format!("another publisher is following {}", path.display());
-                let failure = Failure::new(Exit::Conflict, message, "stop it, or wait for its end with --standby");
+                let failure = Failure::new(Exit::Conflict, message, "stop it, or wait for it to end with --standby");
                 if !args.standby {
                     return Err(failure);
                 }
@@ -231,8 +231,8 @@ impl Log<'_> {
                 (_, Exit::Unreachable | Exit::Timeout) => self.absence.begin(&failure),
                 ("taken_over", _) => {
                     let text = format!(
-                        "the publication of {} has forked: its machine was restored from a snapshot, or the track has had \
-                         another publisher. The log goes on as a new publication, and lines may come twice",
+                        "the publication of {} has forked: its machine was restored from a snapshot, or the track \
+                         had another publisher. The log continues as a new publication, and lines may be duplicated",
                         self.path.display()
                     );
                     self.troubles.mishap(&self.args.track, &text);
@@ -278,7 +278,7 @@ impl Log<'_> {
         let (epoch, stream) = tokio::select! {
             biased;
             Ok(Err(error)) = replay => {
-                let text = format!("the history of {} cannot be read again: {error}", self.path.display());
+                let text = format!("the earlier lines of {} cannot be read again: {error}", self.path.display());
                 self.troubles.mishap(&self.args.track, &text);
                 lock(&self.tail).forget_history();
                 return Ok(());
@@ -288,7 +288,8 @@ impl Log<'_> {
         if publication.is_none() {
             self.with_tail(move |tail| tail.begin(Publication { epoch, began_ms: now_ms() })).await?;
             if self.standby.is_waiting() {
-                let text = "the standby does not share the former publisher's --position; if it has the same log, lines come twice";
+                let text = "the standby does not share the former publisher's --position; if it has the same log, lines \
+                     will be duplicated";
                 self.troubles.mishap(&self.args.track, text);
             }
         }
@@ -322,7 +323,7 @@ impl Log<'_> {
     ) -> Outcome<T> {
         let tail = Arc::clone(&self.tail);
         let result = spawn_blocking(move || act(&mut lock(&tail))).await.unwrap_or_else(|error| Err(error.into()));
-        result.map_err(|error| cannot_use(self.path, "a log, or note its position", &error))
+        result.map_err(|error| cannot_use(self.path, "a log, or save its position", &error))
     }
 }
 
@@ -367,7 +368,7 @@ impl Reader {
                 Ok(lines) => lines.unwrap_or_default(),
                 Err(error) => {
                     let text =
-                        format!("cannot read {}, or note its position: {error}; trying again", self.path.display());
+                        format!("cannot read {}, or save its position: {error}; trying again", self.path.display());
                     self.troubles.stuck(&self.track, &text, "check the permissions and the disks of both files");
                     may_be_troubled = true;
                     park_timeout(FAILURE_PAUSE);

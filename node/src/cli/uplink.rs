@@ -10,7 +10,7 @@ use super::{
     exit::{Outcome, one_line},
     library::percent_encode,
     reconnect::Absence,
-    render::{events::sentence, mbit, sites::narrow, style::Style, table::table},
+    render::{bit_rate, events::sentence, sites::narrow, style::Style, table::table},
     show::{labels, sites},
     sse::Events,
 };
@@ -49,14 +49,14 @@ pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<
         let moved = shed_children.iter().filter(|(of, child)| of == track && !here.children.contains(child));
         vec![
             track.clone(),
-            if is_unpaced(here) { "all there is".to_owned() } else { mbit(here.needs_bytes_per_s) },
+            if is_unpaced(here) { "unlimited".to_owned() } else { bit_rate(here.needs_bytes_per_s) },
             here.children.len().to_string(),
             here.children_max.map_or("-".to_owned(), |most| most.to_string()),
             names(moved.map(|(_, child)| labels.name(child)).collect()),
         ]
     };
     let rows: Vec<_> = heavy.into_iter().take(TRACKS_MAX).map(row).collect();
-    let head = ["TRACK", "A CHILD NEEDS", "FED HERE", "FIT", "SENT TO OTHERS"];
+    let head = ["TRACK", "RATE PER CHILD", "CHILDREN", "MAX CHILDREN", "REDIRECTED"];
     Ok(format!("\n{}", table(Style::of_stdout(), &head, &rows)))
 }
 
@@ -127,7 +127,7 @@ fn unplaced_leaves(nodes: &[TreeNode]) -> Option<String> {
         return None;
     }
     let names = names(leaves);
-    Some(format!("no place for {names}: at this rate each node must pass the track on, and their capacity is 0"))
+    Some(format!("no place for {names}: at this rate every node must relay the track, but their capacity is 0"))
 }
 
 #[cfg(test)]

@@ -19,11 +19,11 @@ use crate::views::checkup::Waited;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The node is listening; N other peers are alive; a track is published and has not ended, and arrives here if it
-    /// is followed here; N nodes have a subscriber of a track
+    /// What to wait for. ready: the node is listening. peers=N: N other nodes are alive. track=T: the track is being
+    /// published, and arrives here if this node subscribes to it. receivers=N@T: N nodes have a subscriber to the track
     #[arg(value_name = "ready|peers=N|track=T|receivers=N@T", value_parser = check)]
     condition: String,
-    /// Give up after this time: 10s, 500ms, 2m [default: wait for ever]
+    /// Give up after this time: 10s, 500ms, 2m [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -36,7 +36,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan wait track=cam/front --timeout 10 && banyan subscribe cam/front | ffplay -
 
 EXIT CODES:
-  0 it is so, 6 it was not so in time";
+  0 the condition is met, 6 it was not met in time";
 
 /// The timeout of one long-poll request.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -72,8 +72,13 @@ async fn poll(client: &Client, condition: &str, deadline: Option<Instant>) -> Ou
         match client.view::<Waited>(&path).await {
             Ok(waited) if waited.met => return Ok(()),
             Ok(waited) if deadline.is_some_and(|at| at <= Instant::now()) => {
-                let missing = waited.missing.unwrap_or_else(|| format!("{} is not so", waited.condition));
-                return Err(Failure::new(Exit::Timeout, missing, "wait longer, or ask why: banyan doctor"));
+                let missing =
+                    waited.missing.unwrap_or_else(|| format!("the condition {} was not met", waited.condition));
+                return Err(Failure::new(
+                    Exit::Timeout,
+                    missing,
+                    "wait longer, or run `banyan doctor` to find the cause",
+                ));
             }
             Ok(_) => {}
             // A frozen node may thaw before the deadline.

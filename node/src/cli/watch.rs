@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Read {
     #[command(flatten)]
     pub(crate) show: Show,
-    /// Look again every second: redraw on a terminal, else print what has changed
+    /// Refresh every second: redraw on a terminal, otherwise print when something changes
     #[arg(long)]
     pub(crate) watch: bool,
 }

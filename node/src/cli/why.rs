@@ -6,7 +6,7 @@ use super::{
     lag,
     library::percent_encode,
     render,
-    show::{items, labels, sites},
+    show::{context, items, sites},
     watch::{Read, read_with},
 };
 use crate::views::{View, why::Why};
@@ -14,7 +14,8 @@ use crate::views::{View, why::Why};
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// A track, or a peer by label, id, or the beginning or end of an id; peer:NAME or track:NAME if both are there
+    /// A track, or a peer's label, its id, or the beginning or end of its id; write peer:NAME or track:NAME if the name
+    /// is ambiguous
     #[arg(value_name = "PEER|TRACK")]
     what: String,
     #[command(flatten)]
@@ -22,21 +23,21 @@ pub(crate) struct Args {
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan why cam/front                            why this parent, who else could feed this node
-  banyan why kitchen                              what is known of a peer, and why it is linked or not
+  banyan why cam/front                            why this parent was chosen, and the alternatives
+  banyan why kitchen                              a peer's details, and why it is linked or not
   banyan why peer:cam
   banyan why cam/front --format json | jq '.data.candidates[] | select(.verdict == \"refused\")'
 VERDICTS:
-  parent, open (may be asked), doubtful (its own feed is), refused, unreachable, lost, unusable,
-  unwilling, silent, full, too_deep, not_attached, other_publication, below (this node feeds it)";
+  parent, open (may be asked), doubtful (its parent may be lost), refused, unreachable, lost, unusable,
+  unwilling, silent, full, too_deep, not_attached, other_publication, below (a descendant)";
 
 pub(crate) async fn why(args: Args) -> Outcome {
     let lines = |why: &Why| items(Why::SCHEMA, std::slice::from_ref(why));
     let path = format!("/v1/why/{}", percent_encode(&args.what));
     let more = async |client: &Client| {
-        Ok((labels(client).await?, sites(client, None).await?, lag::explanation(client, &path).await?))
+        Ok((context(client).await?, sites(client, None).await?, lag::explanation(client, &path).await?))
     };
     let table =
-        |style, why: &Why, (labels, sites, lag): &(_, _, String)| render::why::why(style, why, labels, sites) + lag;
+        |style, why: &Why, (context, sites, lag): &(_, _, String)| render::why::why(style, why, context, sites) + lag;
     read_with(&args.read, &path, more, table, lines).await
 }

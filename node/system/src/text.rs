@@ -32,6 +32,17 @@ pub fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -> Strin
     }
 }
 
+/// Formats bytes per second as a bit rate, in the largest unit that gives at least 1: `240 bit/s`, `6.0 Mbit/s`.
+pub fn bit_rate(bytes_per_s: u64) -> String {
+    const UNITS: [&str; 5] = ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"];
+    let (mut rate, mut unit) = (bytes_per_s as f64 * 8.0, 0);
+    while rate >= 999.5 && unit + 1 < UNITS.len() {
+        (rate, unit) = (rate / 1000.0, unit + 1);
+    }
+    let decimals = usize::from(unit > 0 && rate < 9.95);
+    format!("{rate:.decimals$} {}", UNITS[unit])
+}
+
 /// The `known` word closest to the misspelt `word`, if any is close enough. Up to a third of the known word's letters may
 /// differ. Two swapped letters count as one difference.
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -167,6 +178,22 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn bit_rates_have_a_unit_that_fits() {
+        let rates = [0, 30, 125, 25_000, 124_950, 750_000, 12_500_000, 312_500_000].map(bit_rate);
+        let expected = [
+            "0 bit/s",
+            "240 bit/s",
+            "1.0 kbit/s",
+            "200 kbit/s",
+            "1.0 Mbit/s",
+            "6.0 Mbit/s",
+            "100 Mbit/s",
+            "2.5 Gbit/s",
+        ];
+        assert_eq!(rates, expected);
+    }
 
     #[test]
     fn text_is_read_as_windows_saves_it() {

@@ -214,6 +214,8 @@ fn help_is_no_error_and_has_examples() {
         assert!(output.status.success());
         assert!(String::from_utf8_lossy(&output.stdout).contains("EXAMPLES"), "{line}");
     }
+    let lines = |line: &str| String::from_utf8_lossy(&banyan(line).stdout).lines().count();
+    assert!((10..=24).contains(&lines("run -h")) && lines("run --help") > 100);
     assert!(banyan("--version").status.success());
     assert_eq!(banyan("").status.code(), Some(2));
 }

@@ -36,6 +36,31 @@ fn everybody_sees_tags_and_capacity() {
 }
 
 #[test]
+fn views_show_used_slots_labels_and_local_times() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (a, b) = pair(folder.path());
+    let text = |node: &Process, words: &[&str], zone: &str| {
+        let output = banyan(words).arg("--socket").arg(&node.socket).env("TZ", zone).output().expect("it runs");
+        assert!(output.status.success(), "{words:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert_eq!(text(&a, &["capacity", "3"], "UTC0"), "0/3 slots used\n");
+    until("b sees the slots", || text(&b, &["peers"], "UTC0").contains(" 0/3 "));
+    for view in [text(&a, &["status"], "UTC0"), text(&b, &["why", "a"], "UTC0")] {
+        assert!(view.contains(" 0/3 used") && !view.contains("incarnation"), "{view}");
+    }
+    // The minute of the day at which the peer joined. The line has a date first if midnight has passed since.
+    let joined = |zone| {
+        let events = text(&a, &["events", "--since", "all", "--no-follow"], zone);
+        let time = events.lines().find_map(|line| line.strip_suffix(" peer b joined")?.rsplit(' ').next());
+        let parts: Vec<u32> = time.expect(&events).split(':').map(|part| part.parse().expect(&events)).collect();
+        parts[0] * 60 + parts[1]
+    };
+    let ahead = (joined("EAST-5") + 24 * 60 - joined("UTC0")) % (24 * 60);
+    assert!(ahead.abs_diff(5 * 60) <= 1, "{ahead}");
+}
+
+#[test]
 fn an_event_is_told_once_to_everybody() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (a, b) = pair(folder.path());

@@ -85,7 +85,7 @@ fn told(node: &Process) -> Vec<String> {
     for finding in checkup["data"]["findings"].as_array().expect("it is a list") {
         let seen = finding["seen"].as_str().expect("it is text");
         if finding["check"] == "disk" && !seen.ends_with("MiB free") {
-            let level = if seen.ends_with("the node does without it") { "warn" } else { "fail" };
+            let level = if seen.ends_with("the node runs without this file") { "warn" } else { "fail" };
             assert!(finding["level"] == level && finding["next"].is_string(), "{finding}");
             told.push(seen.to_owned());
         }

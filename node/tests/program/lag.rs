@@ -124,7 +124,7 @@ fn a_viewer_that_loses_objects_is_named_at_the_publisher() {
         }
     });
     eventually("the loss at the viewer", || {
-        text(&pupil, &["status"]).contains("feed skips at this node").then_some(())
+        text(&pupil, &["status"]).contains("feed is skipping on this node").then_some(())
     });
     let doctor = source.run(&["doctor"]);
     let said = String::from_utf8_lossy(&doctor.stdout);

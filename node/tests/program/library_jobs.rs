@@ -134,7 +134,7 @@ fn interrupted_waiting_says_that_the_job_goes_on() {
     kill_process(Pid::from_child(&child), Signal::INT).expect("it runs");
     let (code, stdout, stderr) = outcome(child.wait_with_output().expect("it ends"));
     assert_eq!((code, stdout.as_str()), (Some(9), ""), "{stderr}");
-    assert!(stderr.contains("job 7 goes on") && stderr.contains("banyan library cancel 7"), "{stderr}");
+    assert!(stderr.contains("job 7 continues") && stderr.contains("banyan library cancel 7"), "{stderr}");
 }
 
 #[test]

@@ -242,7 +242,7 @@ fn package_is_got_installed_and_removed_by_clicks() {
     shows(&mut browser, ".title .state", "Installed");
     assert!(place.join("local/film.mkv").is_file());
     click(&mut browser, "uninstall");
-    shows(&mut browser, "#ask", "What was saved");
+    shows(&mut browser, "#ask", "Files saved");
     browser.run("document.getElementById('ask-yes').click()");
     shows(&mut browser, ".title .state", "Here");
     assert!(!place.join("local").exists());

@@ -47,8 +47,10 @@ fn page_shows_the_tree_and_how_it_repairs() {
     });
     eventually("a rate", || {
         let rates = browser.run("return document.querySelector('.chart .now').textContent");
-        (rates.as_str()?.ends_with("B/s") && rates != "0 B/s").then_some(())
+        (rates.as_str()?.ends_with("bit/s") && rates != "0 bit/s").then_some(())
     });
+    let slots = browser.run("return document.querySelector('#peers tr').children[2].textContent");
+    assert!(slots.as_str().and_then(|text| text.split_once('/')).is_some(), "used/total: {slots}");
     browser.shoot("page-before");
 
     let (relay, label) = fleet.kill_relay();

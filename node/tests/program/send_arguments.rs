@@ -15,8 +15,8 @@ fn excludes_apply_to_what_is_named() {
     lab.expect(&[&named[..], &patterns, &["--adopt"]].concat(), 0, "these are excluded");
     assert_eq!(lab.names("pc.lib/term"), ["sheets"]);
     assert_eq!(lab.names("pc.lib/term/sheets"), ["1", "key"]);
-    lab.expect(&["course/marks.xlsx", "--exclude", "*"], 2, "all that is named is excluded");
-    lab.expect(&["course", "--exclude", "course"], 2, "all that is named is excluded");
+    lab.expect(&["course/marks.xlsx", "--exclude", "*"], 2, "every given path is excluded");
+    lab.expect(&["course", "--exclude", "course"], 2, "every given path is excluded");
     lab.expect(&["course/", "--exclude", "course"], 0, "4 added");
 }
 

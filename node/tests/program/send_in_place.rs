@@ -349,7 +349,7 @@ fn scripts_get_one_document_and_retire_machines() {
         [0, 1].map(|job| &report["jobs"][job]).map(|it| json!([it["changed"], it["receivers"][0]["outcome"]]));
     assert_eq!((&report["changed"], outcomes), (&json!(true), [json!([false, "done"]), json!([true, "done"])]));
     assert_eq!(ended(parallel).0, Some(0));
-    lab.expect(&["--forget", "pc1"], 3, "no node that is off");
+    lab.expect(&["--forget", "pc1"], 3, "no offline node");
     off.signal("TERM");
     off.ended();
     until("it is retired", || lab.send(&["--forget", "pc2"]).0 == Some(0));

@@ -47,10 +47,10 @@ fn corrected_part_is_no_damage_and_is_verified_with_its_whole() {
         assert!(output.status.success(), "{command}: {output:?}");
     }
     let listed = pc.json(&["library"]).expect("it answers").to_string();
-    assert!(listed.contains("complete") && !listed.contains("damaged") && !listed.contains("mends"), "{listed}");
+    assert!(listed.contains("complete") && !listed.contains("damaged") && !listed.contains("repairs it"), "{listed}");
     assert_eq!([lab.read("pc.lib/course/a"), lab.read("pc.lib/course/week/x")], ["corrected"; 2]);
 
-    for (path, named) in [("week/x", "in its part week: changed"), ("b", "is not what it was: changed")] {
+    for (path, named) in [("week/x", "in its part week: changed"), ("b", "is changed or damaged: changed")] {
         lab.write(&format!("pc.lib/course/{path}"), "spoilt");
         let output = pc.run(&["library", "verify", "course"]);
         let text = String::from_utf8_lossy(&output.stderr);

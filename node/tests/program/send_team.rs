@@ -167,7 +167,7 @@ fn machine_that_was_off_catches_up_from_a_peer_and_never_falls_back() {
     let late = Process::start(lab.folder.path(), "pc2", &flags);
     until("it has caught up by itself", || newest_job(&late)["state"] == "done");
     for node in [&on, &late] {
-        until("it knows that it has the newest", || update(node, "course").contains("is the newest sending"));
+        until("it knows that it has the newest", || update(node, "course").contains("is the newest transfer"));
     }
     for pc in ["pc1.lib", "pc2.lib"] {
         assert_eq!(lab.names(&format!("{pc}/term/course")), ["a", "b", "c", "cache"]);

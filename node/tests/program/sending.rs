@@ -162,7 +162,7 @@ fn sending_outlives_its_terminal_its_command_and_a_restart_of_the_receiver() {
     until("more has arrived", || newest_job(&pc)["bytes"].as_u64() >= Some(4 << 20));
     assert!(child.try_wait().expect("it is ours").is_none());
     signal(child.id(), "TERM");
-    assert!(ended(child).1.contains("the sending goes on"));
+    assert!(ended(child).1.contains("the transfer continues"));
     drop(pc);
     let _pc = lab.start("pc");
     until("it has arrived", || fs::read(lab.at("pc.lib/image/image")).is_ok_and(|found| found == image));
@@ -240,7 +240,7 @@ fn receivers_program_runs_once_for_each_arrival_and_its_failure_is_told() {
     assert!(!lab.send(&["note"]).1.contains("program"));
     lab.write("note", "bad");
     let (code, text) = lab.send(&["note"]);
-    assert!(code == Some(0) && text.contains("pc: its program for arrivals has ended with"), "{code:?} {text}");
+    assert!(code == Some(0) && text.contains("pc: its --library-on-arrival program has ended with"), "{code:?} {text}");
     assert_eq!(fs::read_to_string(lab.at("arrived.log")).expect("reads"), "note good\nnote bad\n");
 }
 

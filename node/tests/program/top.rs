@@ -73,7 +73,7 @@ fn top_shows_a_repair_obeys_keys_and_leaves_the_terminal_clean() {
     terminal.press("i");
     // The pane's last line: a capture may come while the pane is drawn.
     let peer = terminal.shows("/ip4/127.0.0.1/tcp/");
-    assert!(peer.contains("round trip") && peer.contains("fed by     n0"), "{peer}");
+    assert!(peer.contains("round trip") && peer.contains("parent     n0"), "{peer}");
     terminal.press("Escape");
 
     let (_, label) = fleet.kill_relay();
@@ -83,10 +83,10 @@ fn top_shows_a_repair_obeys_keys_and_leaves_the_terminal_clean() {
     terminal.shows(&format!("peer {label} is gone"));
 
     terminal.press("?");
-    terminal.shows("the next pane, the one before");
+    terminal.shows("next pane, previous pane");
     terminal.press("q");
     // crossterm leaves a key that comes at the same instant as a new size unread until the next key.
-    eventually("the help is closed", || (!terminal.screen().contains("the next pane, the one before")).then_some(()));
+    eventually("the help is closed", || (!terminal.screen().contains("next pane, previous pane")).then_some(()));
     terminal.tmux(&["resize-window", "-x", "120", "-y", "40"]);
     eventually("the new size is used", || terminal.screen().lines().nth(39)?.contains("q quit").then_some(()));
     terminal.press("t");

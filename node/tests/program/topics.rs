@@ -223,7 +223,7 @@ fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
     }
     // Only `c` knows that `b` has values, and only `a` will speak of its own messages.
     let [a, c] = mesh(folder.path(), [("a", &[]), ("c", &[])]);
-    for (node, told) in [(&a, "are away"), (&c, "unsure of theirs: b\n")] {
+    for (node, told) in [(&a, "are offline"), (&c, "may have lost theirs: b\n")] {
         let (code, values, error) = said(node, &["listen", "mode", "--once"]);
         assert!(code == 0 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
         assert_eq!(said(node, &["listen", "mode", "--once", "--strict"]).0, 9);

@@ -85,7 +85,7 @@ async fn a_listener_misses_the_writer_that_its_node_has_remembered() {
     let heard = output(dir, "a", "listen door/# --once --strict").await;
     assert_eq!(heard.status.code(), Some(9), "{heard:?}");
     let warnings = String::from_utf8_lossy(&heard.stderr);
-    assert!(warnings.lines().any(|line| line.contains("are away") && line.ends_with(": b")), "{heard:?}");
+    assert!(warnings.lines().any(|line| line.contains("are offline") && line.ends_with(": b")), "{heard:?}");
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ pub enum TopicError {
     #[error("this node has reached its limit of {0}")]
     Full(&'static str),
     /// The request needs streams to too many nodes.
-    #[error("{nodes} nodes are meant, but topics and questions reach at most {limit}; use a track for more")]
+    #[error("{nodes} nodes match, but topics and requests reach at most {limit}; use a track for more")]
     TooManyNodes {
         /// The number of nodes that the request addresses.
         nodes: usize,
@@ -39,7 +39,7 @@ pub enum TopicError {
         limit: usize,
     },
     /// The question was answered already, or its asker no longer waits.
-    #[error("nobody waits for this answer: the question was answered, or has timed out")]
+    #[error("nobody is waiting for this reply: the request was answered, or has timed out")]
     UnknownQuestion,
     /// No known node matches the targets of a question.
     #[error("no node matches {0}")]

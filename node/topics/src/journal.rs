@@ -18,7 +18,7 @@ const CHECKSUM_BYTES: usize = 8;
 
 /// The error for a file whose header names another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not a file of last values in version 1; a newer version of Banyan may have written it")]
+#[error("it is not a file of retained messages in version 1; a newer version of Banyan may have written it")]
 pub struct UnknownFormat;
 
 /// The contents of a file of last values.

@@ -193,7 +193,7 @@ fn read_at_most(file: impl Read, bytes_max: u64) -> Result<String, String> {
     if bytes.len() as u64 > bytes_max {
         return Err(format!("it is over {} KiB", bytes_max / 1024));
     }
-    text::decode(&bytes).ok_or_else(|| "it is no text".to_owned())
+    text::decode(&bytes).ok_or_else(|| "it is not text".to_owned())
 }
 
 #[cfg(test)]

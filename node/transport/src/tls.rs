@@ -142,7 +142,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| failed(path, error))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(failed(path, "it has more than 1 MiB"));
+        return Err(failed(path, "it is larger than 1 MiB"));
     }
     // Editors on Windows begin a file with a byte order mark, and joined files have several.
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())

@@ -139,7 +139,7 @@ pub(in super::super) fn refusal(headers: &HeaderMap) -> Response {
     if header_contains(headers, header::ACCEPT, "text/html") {
         return (StatusCode::FORBIDDEN, Html(CLOSED_PAGE)).into_response();
     }
-    let message = "this invitation opens nothing: its lesson is over, or it is mistyped";
+    let message = "this invitation is not valid: its lesson is over, or it is mistyped";
     ApiError::new(StatusCode::FORBIDDEN, "denied", message, "each lesson has an address of its own").into_response()
 }
 

@@ -192,23 +192,23 @@ impl From<PlayError> for ApiError {
         match error {
             PlayError::Node(error) => error.into(),
             PlayError::Unplayable(track, error) => {
-                let message = format!("track {track} cannot be played so: {error}");
+                let message = format!("track {track} cannot be played in this format: {error}");
                 let hint = "publish H.264 or H.265 with AAC or Opus, in MPEG-TS, fragmented MP4 or FLV; \
                     a film with `banyan publish TRACK FILE --play`";
                 Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unplayable", message, hint)
             }
             PlayError::NothingToPlay(track) => {
-                let message = format!("nothing comes on track {track}");
-                let hint = "see what there is with `banyan tracks`, or at /watch";
+                let message = format!("no data is arriving on track {track}");
+                let hint = "list the tracks with `banyan tracks`, or at /watch";
                 Self::new(StatusCode::NOT_FOUND, "unknown_track", message, hint)
             }
             PlayError::TooManyPlaylists => {
-                let message = "this node cuts as many tracks for HLS as it may";
+                let message = "this node has reached its limit of HLS tracks";
                 let hint = "ask another node, or for .mp4 or .ts instead of .m3u8";
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
             }
             PlayError::SegmentGone(track) => {
-                let message = format!("this part of track {track} is gone");
+                let message = format!("this segment of track {track} has expired");
                 Self::new(StatusCode::NOT_FOUND, "not_found", message, "ask for the playlist again")
             }
         }

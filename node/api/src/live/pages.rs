@@ -53,7 +53,10 @@ async fn page(uri: Uri, extensions: Extensions) -> Response {
 async fn qr_code(uri: Uri) -> Result<Response, ApiError> {
     let text = uri.query().and_then(percent_decode).filter(|text| text.len() <= QR_BYTES_MAX);
     let code = text.and_then(|text| QrCode::encode_text(&text, QrCodeEcc::Medium).ok()).ok_or_else(|| {
-        ApiError::bad_argument("a QR code needs a text of at most 512 bytes", "put it behind the ?, percent-encoded")
+        ApiError::bad_argument(
+            "a QR code needs a text of at most 512 bytes",
+            "put the text after the ?, percent-encoded",
+        )
     })?;
     let (size, mut path) = (code.size() + 2 * QR_BORDER, String::new());
     for (x, y) in (0..size).flat_map(|y| (0..size).map(move |x| (x, y))) {

@@ -47,7 +47,7 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     let meters = node.meters();
     let mut now = Registry::with_prefix("banyan");
     let version = [("version", env!("CARGO_PKG_VERSION"))];
-    now.register("build", "Version of the program", Info::new(version));
+    now.register("build", "Version of Banyan", Info::new(version));
     let problems = node.problems().list();
     register_mesh(&mut now, &node.figures().await?, &problems);
     register_problems(&mut now, &problems);
@@ -84,42 +84,54 @@ fn register_mesh(registry: &mut Registry, figures: &Figures, problems: &[Problem
         "Slots for children offered over all tracks",
         ConstGauge::new(i64::from(offered)),
     );
-    registry.register("slots_used", "Slots taken by children, or kept for one", ConstGauge::new(i64::from(used)));
+    registry.register("slots_used", "Slots used by children, or reserved for one", ConstGauge::new(i64::from(used)));
     if let Some(carries) = status.uplink_bytes_per_s {
-        let help = "Bytes per second that the uplink carries; left out until it was measured";
+        let help = "Uplink bandwidth in bytes per second; absent until it is measured";
         registry.register("uplink_bytes_per_second", help, ConstGauge::new(i64::try_from(carries).unwrap_or(i64::MAX)));
     }
-    registry.register("tracks", "Tracks that this node publishes or follows", ConstGauge::new(integer(tracks.len())));
+    registry.register(
+        "tracks",
+        "Tracks that this node publishes or subscribes to",
+        ConstGauge::new(integer(tracks.len())),
+    );
 
     let mut gauges = Tracks { registry, tracks };
-    gauges.gauges("attached", "Whether objects can come: 1 or 0", None, |TrackFigures { track, .. }| {
-        if track.here.as_ref()?.depth.is_some() {
-            return Some(1.0);
-        }
-        // People alert on a zero. A node that waits for a publication has nothing to be attached to.
-        let is_due = track.state == "live" || problems.iter().any(|problem| problem.subject == track.track);
-        is_due.then_some(0.0)
-    });
+    gauges.gauges(
+        "attached",
+        "Whether the track can deliver objects to this node: 1 or 0",
+        None,
+        |TrackFigures { track, .. }| {
+            if track.here.as_ref()?.depth.is_some() {
+                return Some(1.0);
+            }
+            // People alert on a zero. A node that waits for a publication has nothing to be attached to.
+            let is_due = track.state == "live" || problems.iter().any(|problem| problem.subject == track.track);
+            is_due.then_some(0.0)
+        },
+    );
     gauges.gauge("depth", "Distance from the origin", None, |here| here.depth.map(f64::from));
-    gauges.gauge("children", "Peers that this node feeds", None, |here| Some(here.children.len() as f64));
-    gauges.gauge("needs_bytes_per_second", "Bytes per second that each child is sent", None, |here| {
+    gauges.gauge("children", "Children that this node relays to", None, |here| Some(here.children.len() as f64));
+    gauges.gauge("needs_bytes_per_second", "Bytes per second sent to each child", None, |here| {
         Some(here.needs_bytes_per_s as f64).filter(|needs| *needs > 0.0)
     });
-    gauges.gauge("children_fitting", "Most children that the uplink carries, if that limits them", None, |here| {
-        here.children_max.map(f64::from)
-    });
+    gauges.gauge(
+        "children_fitting",
+        "Maximum number of children that the uplink allows, if it is the limit",
+        None,
+        |here| here.children_max.map(f64::from),
+    );
     gauges.gauge("subscribers", "Local subscribers", None, |here| Some(here.subscribers as f64));
-    gauges.gauge("ring", "Bytes kept to feed from, headers included", Some(Unit::Bytes), |here| {
+    gauges.gauge("ring", "Bytes in the track's ring buffer, including headers", Some(Unit::Bytes), |here| {
         Some(here.ring_bytes as f64)
     });
-    gauges.share("offload_intended", "Share of all children that peers other than this origin are to feed", 0);
+    gauges.share("offload_intended", "Share of all children that are assigned to peers other than this origin", 0);
     gauges.share("offload_measured", "Share of all forwarded bytes that peers other than this origin forwarded", 1);
     gauges.lag();
     gauges.counter("received_objects", "Objects received or published", None, |here| here.objects);
     gauges.counter("received", "Payload bytes received or published", Some(Unit::Bytes), |here| here.bytes);
     gauges.counter("sent_objects", "Objects sent, each counted for every child", None, |here| here.sent_objects);
     gauges.counter("sent", "Payload bytes sent, counted for every child", Some(Unit::Bytes), |here| here.sent_bytes);
-    gauges.counter("duplicate_objects", "Objects that came again", None, |here| here.duplicates);
+    gauges.counter("duplicate_objects", "Duplicate objects received", None, |here| here.duplicates);
     gauges.counter("missing_objects", "Objects that this node or one of its subscribers has missed", None, |here| {
         here.missing
     });
@@ -196,7 +208,7 @@ async fn register_library(registry: &mut Registry, node: &Node) {
     let packages = view.roots.iter().map(|root| root.packages).sum();
     registry.register(
         "library_packages",
-        "Complete packages in the folders shared",
+        "Complete packages in the shared folders",
         ConstGauge::new(integer(packages)),
     );
     let (states, rate) = (Family::<Label, Gauge>::default(), jobs.jobs.iter().map(|job| job.rate).sum::<f64>());
@@ -205,8 +217,8 @@ async fn register_library(registry: &mut Registry, node: &Node) {
         let state = known.into_iter().find(|state| *state == job.state).unwrap_or("other");
         states.get_or_create(&[("state", state)]).inc();
     }
-    registry.register("library_jobs", "Jobs that run and the last that ended, by state", states);
-    let help = "Bytes per second that jobs get through at present";
+    registry.register("library_jobs", "Running and recently finished jobs, by state", states);
+    let help = "Current throughput of jobs in bytes per second";
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
 }
 
@@ -215,30 +227,30 @@ fn register_topics(registry: &mut Registry, node: &Node) {
     let (stats, view) = (node.hub().with(|topics, _| topics.stats()), super::topics::view(node));
     for (name, help, count) in [
         ("topic_written_messages", "Messages written on this node", stats.written),
-        ("topic_written_bytes", "Their payload bytes", stats.written_bytes),
+        ("topic_written_bytes", "Payload bytes of the messages written on this node", stats.written_bytes),
         ("topic_received_messages", "Messages received from other nodes", stats.received),
-        ("topic_received_bytes", "Their payload bytes", stats.received_bytes),
-        ("topic_recovered_messages", "Messages received from another node than their writer", stats.recovered),
-        ("topic_sent_bytes", "Bytes of all frames of topics and questions sent to other nodes", stats.sent_bytes),
-        ("topic_gaps", "Gaps that listeners were told", stats.gaps),
+        ("topic_received_bytes", "Payload bytes of the messages written on this node", stats.received_bytes),
+        ("topic_recovered_messages", "Messages received from a node other than their writer", stats.recovered),
+        ("topic_sent_bytes", "Bytes of all frames of topics and requests sent to other nodes", stats.sent_bytes),
+        ("topic_gaps", "Gaps reported to listeners", stats.gaps),
         ("topic_missed_messages", "Messages in the gaps with a known count", stats.missed),
         ("topic_refused_streams", "Streams refused because of too many readers", stats.refused_streams),
         ("topic_broken_streams", "Streams closed because the peer broke the protocol", stats.broken_streams),
-        ("questions_asked", "Questions asked on this node", stats.asked),
-        ("questions_answered", "Questions answered on this node", stats.answered),
+        ("questions_asked", "Requests sent from this node", stats.asked),
+        ("questions_answered", "Requests answered on this node", stats.answered),
     ] {
         registry.register(name, help, ConstCounter::new(count));
     }
     for (name, help, value) in [
-        ("topic_listeners", "Listeners, including sessions of MQTT", view.listeners),
+        ("topic_listeners", "Listeners, including MQTT sessions", view.listeners),
         ("topic_readers", "Other nodes that subscribe here", view.readers),
         ("topic_writers", "Other nodes at which this one subscribes", view.writers),
-        ("topic_queued_bytes", "Memory of what waits for listeners", view.queued_bytes),
-        ("topic_log_bytes", "Memory of the log of own messages", view.log_bytes),
+        ("topic_queued_bytes", "Memory used by messages queued for listeners", view.queued_bytes),
+        ("topic_log_bytes", "Memory used by the log of this node's own messages", view.log_bytes),
         ("topic_copies_bytes", "Memory of the copies of other writers' messages", view.copies_bytes),
-        ("topic_stored_values", "Last values of topics written on this node", view.stored_values),
-        ("topic_cached_values", "Last values of other topics", view.cached_values),
-        ("question_responders", "Programs that answer questions", view.responders),
+        ("topic_stored_values", "Retained messages of topics written on this node", view.stored_values),
+        ("topic_cached_values", "Retained messages of other topics", view.cached_values),
+        ("question_responders", "Programs that reply to requests", view.responders),
         ("mqtt_clients", "Connected MQTT clients", view.mqtt_clients),
     ] {
         registry.register(name, help, ConstGauge::new(integer(value)));
@@ -248,7 +260,11 @@ fn register_topics(registry: &mut Registry, node: &Node) {
 /// Registers the standard process metrics, leaving out those that the system does not provide.
 fn register_process(registry: &mut Registry, started: SystemTime) {
     let since = started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-    registry.register("start_time_seconds", "When it started, since 1970", ConstGauge::new(since));
+    registry.register(
+        "start_time_seconds",
+        "Start time of the process in seconds since the Unix epoch",
+        ConstGauge::new(since),
+    );
     let cpu = platform::process::cpu_seconds();
     registry.register_with_unit("cpu", "Processor time used", Unit::Seconds, ConstCounter::new(cpu));
     if let Some(bytes) = platform::process::memory_bytes().and_then(|bytes| i64::try_from(bytes).ok()) {
@@ -259,7 +275,7 @@ fn register_process(registry: &mut Registry, started: SystemTime) {
     }
     if let Some(limit) = platform::process::open_files_max() {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        registry.register("max_fds", "Most files that may be open", ConstGauge::new(limit));
+        registry.register("max_fds", "Maximum number of open files", ConstGauge::new(limit));
     }
 }
 

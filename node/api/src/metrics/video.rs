@@ -16,7 +16,7 @@ pub(super) fn register(registry: &mut Registry, video: &VideoStatus) {
     for (track, count) in video.viewers().into_iter().take(LABELS_MAX) {
         viewers.get_or_create(&[("track", track)]).set(integer(count));
     }
-    registry.register("viewers", "Pages and players that watch at this node", viewers);
+    registry.register("viewers", "Browsers and players that are watching on this node", viewers);
 
     let [active, failing, buffered, left_out] = [(); 4].map(|()| Family::<TrackLabel, Gauge>::default());
     let [written, gaps, missing] = [(); 3].map(|()| Family::<TrackLabel, Counter>::default());
@@ -32,9 +32,9 @@ pub(super) fn register(registry: &mut Registry, video: &VideoStatus) {
     }
     registry.register("recording_active", "Whether the track is being recorded: 1 or 0", active);
     registry.register("recording_failing", "Whether the track cannot be recorded: 1 or 0", failing);
-    registry.register("recording_buffered_bytes", "Bytes that wait for the disk", buffered);
+    registry.register("recording_buffered_bytes", "Bytes queued for writing to disk", buffered);
     registry.register("recording_left_out_streams", "Streams of the track that the recording lacks", left_out);
     registry.register("recording_written_bytes", "Bytes written to recordings", written);
-    registry.register("recording_gaps", "Stretches of the track that are in no recording", gaps);
+    registry.register("recording_gaps", "Intervals of the track that were not recorded", gaps);
     registry.register("recording_missing_seconds", "Their length", missing);
 }

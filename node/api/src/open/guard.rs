@@ -85,7 +85,7 @@ fn comes_from_page(headers: &HeaderMap, host: &str, is_read: bool) -> bool {
 
 /// The error for a request without a valid ticket or token.
 pub(super) fn unauthorized() -> ApiError {
-    let message = "this page is no longer open here, or its address was used before";
+    let message = "this page has expired, or its address was already used";
     ApiError::new(StatusCode::UNAUTHORIZED, "denied", message, "run `banyan open` again")
 }
 
@@ -106,7 +106,7 @@ fn not_json() -> ApiError {
 }
 
 fn socket_only() -> ApiError {
-    let message = "the page of the library is not for this";
+    let message = "the library's web UI cannot use this route";
     let hint = "use the unix socket: `banyan …` or `curl --unix-socket`";
     ApiError::new(StatusCode::FORBIDDEN, "socket_only", message, hint)
 }

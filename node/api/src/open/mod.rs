@@ -300,7 +300,7 @@ async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiErro
         let file = StateFile::new(file, KEPT_BYTES_MAX);
         let written = banyan_system::spawn_blocking(move || file.write(&serde_json::to_vec(&kept)?)).await;
         if let Ok(Err(error)) = written {
-            logging::warn!(%error, "the page will not outlive a restart of the node");
+            logging::warn!(%error, "the page will not survive a restart of the node");
         }
     }
     let home = env::home_dir().filter(|home| home.is_absolute()).map(|home| home.display().to_string());

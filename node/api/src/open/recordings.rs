@@ -107,7 +107,7 @@ async fn read<T: Send + 'static>(
 /// Opens a regular file, and follows no link that a package may hold.
 fn open(path: &Path) -> io::Result<File> {
     if !fs::symlink_metadata(path)?.is_file() {
-        return Err(io::Error::other("it is no regular file"));
+        return Err(io::Error::other("it is not a regular file"));
     }
     open_plain(path)
 }

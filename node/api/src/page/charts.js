@@ -1,6 +1,6 @@
 // Small charts of the last two minutes.
 
-import { element, rate } from './node.js';
+import { element, bitRate } from './node.js';
 
 const POINTS = 120;
 const EVERY_MS = 900;
@@ -47,8 +47,8 @@ export class Rates {
   constructor(place) {
     const objects = (value) => `${value >= 10 ? Math.round(value) : value.toFixed(1)}/s`;
     this.charts = {
-      bytes: new Chart('received', rate),
-      sent_bytes: new Chart('sent', rate),
+      bytes: new Chart('received', bitRate),
+      sent_bytes: new Chart('sent', bitRate),
       objects: new Chart('objects in', objects),
       sent_objects: new Chart('objects out', objects),
     };

@@ -43,7 +43,7 @@ export class Lags {
     if (!troubled.length && known.length) {
       const last = known.find((member) => member.behind_objects);
       const all = known.length === members.length ? 'All members are' : `${known.length} of ${members.length} members report their lag, and are`;
-      lines.push(element('li', {}, last ? `Last is ${last.label ?? shortId(last.peer_id)}: ${distance(last)}` : `${all} up to date.`));
+      lines.push(element('li', {}, last ? `The slowest member is ${last.label ?? shortId(last.peer_id)}: ${distance(last)}` : `${all} up to date.`));
     }
     this.list.replaceChildren(...lines);
   }

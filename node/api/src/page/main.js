@@ -51,8 +51,8 @@ function sum(found, offload) {
   const depth = Math.max(0, ...found.nodes.map((node) => node.depth ?? 0));
   const parts = [`${attached} of ${found.nodes.length} attached`, `depth ${depth}`];
   const percent = (value) => `${value.toFixed(0)} %`;
-  if (offload.measured_percent !== null) parts.push(`${percent(offload.measured_percent)} of the bytes forwarded by others`);
-  else if (offload.intended_percent !== null) parts.push(`${percent(offload.intended_percent)} fed by others`);
+  if (offload.measured_percent !== null) parts.push(`${percent(offload.measured_percent)} of the bytes forwarded by relays`);
+  else if (offload.intended_percent !== null) parts.push(`${percent(offload.intended_percent)} served by relays`);
   return parts.join(' · ');
 }
 
@@ -73,7 +73,7 @@ async function readTree(self) {
       [found, sites, told] = [shown, placed, sum(shown, offload)];
     } catch (error) {
       if (error.code !== 'unknown_track') throw error;
-      told = 'nobody publishes or follows it any more';
+      told = 'it no longer has a publisher or subscriber';
     }
   }
   if (track !== chosen) return;

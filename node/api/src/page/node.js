@@ -47,8 +47,13 @@ export function bytes(count) {
 
 export const rate = (count) => `${bytes(count)}/s`;
 
-/** Bytes a second in the unit that links are known by. */
-export const mbit = (count) => `${(count / 125000).toFixed(count < 1243750 ? 1 : 0)} Mbit/s`;
+/** Formats bytes per second as a bit rate, as the command line does. */
+export function bitRate(count) {
+  const units = ['bit/s', 'kbit/s', 'Mbit/s', 'Gbit/s', 'Tbit/s'];
+  let [bits, unit] = [count * 8, 0];
+  for (; bits >= 999.5 && unit < units.length - 1; unit += 1) bits /= 1000;
+  return `${bits.toFixed(unit > 0 && bits < 9.95 ? 1 : 0)} ${units[unit]}`;
+}
 
 export function duration(seconds) {
   if (seconds < 60) return `${Math.round(seconds)} s`;

@@ -1,6 +1,6 @@
 // Tables and the feed of events.
 
-import { bytes, duration, element, mbit, rate, shortId } from './node.js';
+import { bytes, duration, element, bitRate, rate, shortId } from './node.js';
 import { siteMap, trunks } from './sites.js';
 
 const EVENTS_MAX = 300;
@@ -56,17 +56,17 @@ export class Panes {
     };
     this.tracksTable = new Table(at('tracks'), (track) => track.track,
       ({ track, state, members, here, rates }) => [
-        [button(track)], this.away.has(track) ? ['away', 'dim'] : [state, STATES[state] ?? ''], [`${members}`, 'n'],
+        [button(track)], this.away.has(track) ? ['offline', 'dim'] : [state, STATES[state] ?? ''], [`${members}`, 'n'],
         [here ? place(here) : '–', here ? '' : 'dim'],
-        [rates ? rate(rates.bytes) : '', 'n'], [rates ? rate(rates.sent_bytes) : '', 'n'],
-        [here?.needs_bytes_per_s ? mbit(here.needs_bytes_per_s) : '', 'n'],
+        [rates ? bitRate(rates.bytes) : '', 'n'], [rates ? bitRate(rates.sent_bytes) : '', 'n'],
+        [here?.needs_bytes_per_s ? bitRate(here.needs_bytes_per_s) : '', 'n'],
         [here ? `${here.missing}` : '', here?.missing ? 'n' : 'n dim'],
         [`${this.viewers[track] ?? ''}`, 'n of-video'],
       ]);
     this.peersTable = new Table(at('peers'), (peer) => peer.peer_id,
       (peer) => [
-        [peer.label ?? shortId(peer.peer_id), peer.label ? '' : 'mono'], [peer.state, STATES[peer.state] ?? ''],
-        [['dead', 'left'].includes(peer.state) ? '' : `${peer.capacity - peer.slots_free} of ${peer.capacity}`, 'n'],
+        [this.nameOf(peer.peer_id), peer.label ? '' : 'mono'], [peer.state, STATES[peer.state] ?? ''],
+        [['dead', 'left'].includes(peer.state) ? '' : `${peer.capacity - peer.slots_free}/${peer.capacity}`, 'n'],
         [peer.rtt_ms === null ? '' : `${peer.rtt_ms.toFixed(1)} ms`, 'n'],
         [peer.addresses[0] ?? '', 'mono dim'], [this.siteOf.get(peer.peer_id) ?? '', 'of-sites'],
       ]);
@@ -74,20 +74,20 @@ export class Panes {
       (site) => [[site.name, site.name === this.here ? 'good' : ''], [site.source, 'dim'], [`${site.members.length}`, 'n']]);
     this.trunksTable = new Table(at('trunks'), (trunk) => trunk.key,
       ({ from, to, copies, load, narrow }) => [
-        [`${from} → ${to}`], [`${copies}`, 'n'], narrow ? ['too narrow', 'n bad'] : [load ? mbit(load) : '', 'n'],
+        [`${from} → ${to}`], [`${copies}`, 'n'], narrow ? ['too slow', 'n bad'] : [load ? bitRate(load) : '', 'n'],
       ]);
     this.camerasTable = new Table(at('cameras'), ([track]) => track,
-      ([track, sends]) => [[button(track)], sends ? ['sends', 'n good'] : ['away', 'n dim']]);
+      ([track, sends]) => [[button(track)], sends ? ['sending', 'n good'] : ['offline', 'n dim']]);
     this.recordersTable = new Table(at('recorders'), (recorder) => recorder.track,
       ({ track, file, trouble, written_bytes: written }) => [
-        [track], file && !trouble ? ['recording', 'good'] : [trouble ? 'stands still' : 'waits for the track', 'dim'], [bytes(written), 'n'],
+        [track], file && !trouble ? ['recording', 'good'] : [trouble ? 'stalled' : 'waiting for the track', 'dim'], [bytes(written), 'n'],
       ]);
     this.viewers = {};
     this.away = new Set();
     this.siteOf = new Map();
     this.topicsTable = new Table(at('topics'), ([name]) => name, ([name, value, kind = '']) => [[name, 'dim'], [value, `n ${kind}`]]);
     this.clientsTable = new Table(at('clients'), (client) => client.id, (client) =>
-      [[client.id], [client.user ?? '', 'dim'], [client.address ?? 'away', client.connected ? 'mono' : 'dim'], [`${client.queued}`, 'n']]);
+      [[client.id], [client.user ?? '', 'dim'], [client.address ?? 'offline', client.connected ? 'mono' : 'dim'], [`${client.queued}`, 'n']]);
     this.titlesTable = new Table(at('titles'), (title) => `${title.name} ${title.version}`,
       (title) => [[title.name], [title.version], [bytes(title.bytes), 'n'], [`${title.peers}`, 'n'], [title.here ?? '', 'good']]);
     this.filter = at('peers-filter');
@@ -106,10 +106,10 @@ export class Panes {
     this.at('name').textContent = label;
     document.title = `${status.problems.length ? `(${status.problems.length}) ` : ''}${label} – Banyan`;
     const facts = { mesh: status.mesh, peers: status.peers, links: status.links,
-      slots: `${status.capacity - status.slots_free} of ${status.capacity} used`, up: duration(status.uptime_s),
+      slots: `${status.capacity - status.slots_free}/${status.capacity} used`, up: duration(status.uptime_s),
       version: status.version };
     if (this.here) facts.site = this.here;
-    if (status.uplink_bytes_per_s) facts.uplink = mbit(status.uplink_bytes_per_s);
+    if (status.uplink_bytes_per_s) facts.uplink = bitRate(status.uplink_bytes_per_s);
     this.viewers = Object.assign(Object.create(null), status.viewers);
     const viewers = Object.values(this.viewers).reduce((sum, some) => sum + some, 0);
     if (viewers) facts.viewers = viewers;
@@ -122,7 +122,7 @@ export class Panes {
 
   cameras(cameras) {
     document.querySelector('.cameras').hidden = cameras.length === 0;
-    this.at('cameras-sum').textContent = `${cameras.filter(([, sends]) => sends).length} of ${cameras.length} send`;
+    this.at('cameras-sum').textContent = `${cameras.filter(([, sends]) => sends).length} of ${cameras.length} sending`;
     this.camerasTable.show(cameras);
     this.away = new Set(cameras.filter(([, sends]) => !sends).map(([track]) => track));
   }
@@ -154,10 +154,14 @@ export class Panes {
 
   peers(peers) {
     this.peersView = peers;
-    for (const peer of peers) this.names.set(peer.peer_id, peer.label ?? shortId(peer.peer_id));
+    const counts = new Map([[this.at('name').textContent, 1]]);
+    for (const { label } of peers) counts.set(label, (counts.get(label) ?? 0) + 1);
+    for (const { peer_id: id, label } of peers) {
+      this.names.set(id, label && counts.get(label) > 1 ? `${label} (${shortId(id)})` : label ?? shortId(id));
+    }
     const states = new Map();
     for (const { state } of peers) states.set(state, (states.get(state) ?? 0) + 1);
-    this.at('peers-sum').textContent = [...states].map(([state, number]) => `${number} ${state}`).join(' · ') || 'alone so far';
+    this.at('peers-sum').textContent = [...states].map(([state, number]) => `${number} ${state}`).join(' · ') || 'none yet';
     const wanted = this.filter.value.trim().toLowerCase();
     const site = (peer) => this.siteOf.get(peer.peer_id) ?? '';
     const text = (peer) => [peer.label, peer.peer_id, peer.state, site(peer), ...peer.addresses].join(' ').toLowerCase();
@@ -180,8 +184,8 @@ export class Panes {
       ['Listeners', `${view.listeners}, ${bytes(view.queued_bytes)} waiting`],
       ['MQTT clients', `${view.mqtt_clients}`],
       ['Other nodes', `${count(view.writers, 'writer', 'writers')}, ${count(view.readers, 'reader', 'readers')}`],
-      ['Last values', `${view.stored_values} stored, ${view.cached_values} cached`],
-      ['Questions', `${view.asked} asked, ${view.answered} answered`],
+      ['Retained messages', `${view.stored_values} stored, ${view.cached_values} cached`],
+      ['Requests', `${view.asked} sent, ${view.answered} answered`],
     ]);
   }
 
@@ -223,24 +227,24 @@ export class Panes {
     const ms = (value) => `${value >= 10 ? Math.round(value) : value.toFixed(1)} ms`;
     const told = {
       peer_joined: () => [`${facts.label ?? peer} joined`, 'good'],
-      peer_suspected: () => [`${peer} is suspected of being gone`, 'warn'],
-      peer_refuted: () => [`${peer} is there after all`, ''],
+      peer_suspected: () => [`${peer} is not responding`, 'warn'],
+      peer_refuted: () => [`${peer} is responding again`, ''],
       peer_lost: () => [`${peer} is gone`, 'bad'],
       peer_left: () => [`${peer} left`, ''],
-      misbehaved: () => [`${peer} misbehaves: ${facts.reason}`, 'bad'],
+      misbehaved: () => [`${peer} violated the protocol: ${facts.reason}`, 'bad'],
       link_up: () => [`link to ${peer} is up`, ''],
       link_down: () => [`link to ${peer} is down: ${facts.reason}`, ''],
-      parent_changed: () => [`${facts.track}: fed by ${this.nameOf(facts.to)} at depth ${facts.depth} (${facts.reason})`, 'good'],
-      parent_lost: () => [`${facts.track}: parent ${peer} is lost: ${facts.reason}`, ''],
-      peer_lied: () => [`${facts.track}: ${peer} passes on what the origin has not signed, and is left`, 'bad'],
+      parent_changed: () => [`${facts.track}: parent changed to ${this.nameOf(facts.to)} at depth ${facts.depth} (${facts.reason})`, 'good'],
+      parent_lost: () => [`${facts.track}: lost parent ${peer}: ${facts.reason}`, ''],
+      peer_lied: () => [`${facts.track}: dropped parent ${peer}, which forwarded objects that the origin did not sign`, 'bad'],
       repaired: () => [`${facts.track}: repaired, objects flow again after ${ms(facts.gap_ms)} (${facts.reason})`, 'good'],
       stuck: () => [`${facts.track}: no parent: ${facts.reason}`, ''],
-      child_shed: () => [`${facts.track}: ${peer} is sent to ${facts.to.map((to) => this.nameOf(to)).join(' or ') || 'others'}: ${facts.reason}`, ''],
-      uplink_full: () => [`the uplink is full at ${mbit(facts.bytes_per_s)}: ${facts.moved} children were sent to others`, ''],
-      slow_child: () => [`${facts.track}: the link of ${peer} is too slow to feed others`, 'bad'],
-      too_much: () => [`${facts.track}: ${mbit(facts.bytes_per_s)} do not reach everybody, ${mbit(facts.fits_bytes_per_s)} would`, 'bad'],
-      child_joined: () => [`${facts.track}: feeds ${peer}`, ''],
-      child_left: () => [`${facts.track}: feeds ${peer} no more: ${facts.reason}`, ''],
+      child_shed: () => [`${facts.track}: child ${peer} was redirected to ${facts.to.map((to) => this.nameOf(to)).join(' or ') || 'others'}: ${facts.reason}`, ''],
+      uplink_full: () => [`the uplink is full at ${bitRate(facts.bytes_per_s)}: ${facts.moved} children were redirected to other parents`, ''],
+      slow_child: () => [`${facts.track}: the link of ${peer} is too slow to relay to others`, 'bad'],
+      too_much: () => [`${facts.track}: the mesh cannot deliver ${bitRate(facts.bytes_per_s)} to every subscriber; it could deliver ${bitRate(facts.fits_bytes_per_s)}`, 'bad'],
+      child_joined: () => [`${facts.track}: child ${peer} joined`, ''],
+      child_left: () => [`${facts.track}: child ${peer} is gone: ${facts.reason}`, ''],
       origin_changed: () => [`${facts.track}: published by ${this.nameOf(facts.origin)}`, ''],
       gap: () => [`${facts.track}: ${facts.to - facts.from} objects are missing, from ${facts.from}`, 'bad'],
       bootstrap_failed: () => [`cannot reach ${facts.address}: ${facts.reason}`, ''],

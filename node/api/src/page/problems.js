@@ -30,7 +30,7 @@ export class Problems {
       this.list.replaceChildren(...items);
     }
     shown.forEach(({ kind, severity, since_s: since }, index) => {
-      this.ages[index].textContent = `${severity} · ${kind} · ${duration(since)}`;
+      this.ages[index].textContent = `${severity === 'harm' ? 'error' : 'warning'} · ${kind} · ${duration(since)}`;
     });
   }
 

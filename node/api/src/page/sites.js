@@ -1,12 +1,12 @@
 // Sites and the links between them. With a single site the page shows none of this.
 
-import { mbit } from './node.js';
+import { bitRate } from './node.js';
 
 /** The site of each peer; empty unless there are several sites. */
 export const siteMap = ({ sites }) =>
   new Map(sites.length > 1 ? sites.flatMap(({ name, members }) => members.map(({ peer_id: id }) => [id, name])) : []);
 
-/** The links between sites, each summed over its tracks, with the report if it is too narrow. */
+/** The links between sites, each summed over its tracks, with the report if it is too slow. */
 export function trunks({ links, narrow }) {
   const all = new Map();
   const between = (from, to) => {
@@ -22,12 +22,12 @@ export function trunks({ links, narrow }) {
   return [...all.values()];
 }
 
-/** What enters a site, in words, and whether a link to it is too narrow. */
+/** What enters a site, in words, and whether a link to it is too slow. */
 export function entering(sites, name) {
   const into = trunks(sites).filter(({ to }) => to === name);
   const narrow = into.find((trunk) => trunk.narrow)?.narrow;
-  if (narrow) return { text: `too narrow: ${mbit(narrow.carries_bytes_per_s)} of ${mbit(narrow.needs_bytes_per_s)}`, narrow: true };
+  if (narrow) return { text: `too slow: ${bitRate(narrow.carries_bytes_per_s)} of ${bitRate(narrow.needs_bytes_per_s)}`, narrow: true };
   const [copies, load] = ['copies', 'load'].map((what) => into.reduce((sum, trunk) => sum + trunk[what], 0));
-  const text = `${copies === 1 ? '1 copy enters' : `${copies} copies enter`}${load ? ` · ${mbit(load)}` : ''}`;
+  const text = `${copies === 1 ? '1 copy enters' : `${copies} copies enter`}${load ? ` · ${bitRate(load)}` : ''}`;
   return { text: copies ? text : '', narrow: false };
 }

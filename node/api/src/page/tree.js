@@ -1,7 +1,7 @@
 // Draws a tree by level; nodes glide to their new places when it changes.
 
 import { summary } from './lag.js';
-import { element, mbit, shortId } from './node.js';
+import { element, bitRate, shortId } from './node.js';
 import { entering, siteMap } from './sites.js';
 
 const GLIDE_MS = 160; // time constant
@@ -380,15 +380,15 @@ export class Tree {
   describe() {
     const item = this.items.get(this.chosen);
     if (!item) {
-      this.details.textContent = this.view ? 'Choose a peer by mouse or arrow keys to see its path.' : '';
+      this.details.textContent = this.view ? 'Select a node with the mouse or the arrow keys to see its path.' : '';
       return;
     }
     const { node } = item;
     const path = [...this.path].reverse().map((id) => nameOf(this.items.get(id).node));
     const depth = node.attached ? `depth ${node.depth}` : 'not attached';
-    const uplink = node.uplink_bytes_per_s ? ` · uplink ${mbit(node.uplink_bytes_per_s)}` : '';
+    const uplink = node.uplink_bytes_per_s ? ` · uplink ${bitRate(node.uplink_bytes_per_s)}` : '';
     const site = this.siteOf.has(node.peer_id) ? ` · in ${this.siteOf.get(node.peer_id)}` : '';
-    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth}${site} · feeds ${node.children}, offers ${node.capacity} slots${uplink}${this.lagOf(node)} · `;
+    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth}${site} · ${node.children}/${node.capacity} slots used by this track${uplink}${this.lagOf(node)} · `;
     this.details.replaceChildren(element('b', {}, nameOf(node)), told, element('span', {}, path.join(' → ')), ' · ',
       element('code', {}, node.peer_id));
   }

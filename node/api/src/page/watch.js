@@ -191,7 +191,7 @@ export class Watch {
     if (this.hasEnded || this.player?.isCleared) words = ['the track has ended'];
     else if (this.player?.blackouts) words = [this.kind, 'this browser shows no picture; trying again'];
     else if (!this.lastData) words = [this.kind || 'waiting for the first object'];
-    else if (this.isQuietFor(QUIET_MS)) words = [this.kind, 'nothing comes at the moment; it goes on by itself'];
+    else if (this.isQuietFor(QUIET_MS)) words = [this.kind, 'no data is arriving; playback resumes automatically'];
     this.sum.textContent = words.filter(Boolean).join(' · ');
   }
 

@@ -191,8 +191,8 @@ async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) ->
     } else {
         let (session, number) = (number(&uri, "session")?, number(&uri, "number")?);
         let too_large = || {
-            let message = "the body of the request has more than 8 MiB";
-            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send fewer pictures at once")
+            let message = "the body of the request is larger than 8 MiB";
+            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send fewer frames at once")
         };
         let tags = collect(body, BODY_BYTES_MAX, too_large).await?;
         if number == 0 {
@@ -207,11 +207,11 @@ async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) ->
 fn lesson_of(uri: &Uri) -> Result<Lesson, ApiError> {
     let code = match query_value(uri, "invitation") {
         Some(text) => Code::parse(&text).ok_or_else(|| {
-            ApiError::bad_argument("this is no invitation", "send the one that the node has given, or none")
+            ApiError::bad_argument("this is not an invitation", "send the one that the node has given, or none")
         })?,
         None => Code::draw().map_err(|error| {
             let message = format!("no invitation can be made: {error}");
-            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message, "look at the node's log")
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message, "check the node's log")
         })?,
     };
     Ok(Lesson { title: query_value(uri, "title").unwrap_or_default(), code })
@@ -222,7 +222,7 @@ impl From<ShareError> for ApiError {
         match error {
             ShareError::Node(error) => error.into(),
             ShareError::TooManySessions => {
-                let message = "this node takes as many shares as it may";
+                let message = "this node has reached its limit of screen shares";
                 let hint = "end one, or share at another node";
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
             }

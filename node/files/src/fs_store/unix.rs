@@ -284,7 +284,7 @@ impl Store for FsStore {
             }
             Err(Errno::WOULDBLOCK) => Err(StoreError::Held),
             Err(error) => {
-                let reason = format!("the disk has no locks: {error}");
+                let reason = format!("the file system does not support locks: {error}");
                 Err(StoreError::from_io(path, io::Error::new(io::ErrorKind::Unsupported, reason)))
             }
         }

@@ -179,7 +179,7 @@ impl Store for FsStore {
             }
             Err(fs::TryLockError::WouldBlock) => Err(StoreError::Held),
             Err(fs::TryLockError::Error(error)) => {
-                let reason = format!("the disk has no locks: {error}");
+                let reason = format!("the file system does not support locks: {error}");
                 Err(StoreError::from_io(path, io::Error::new(io::ErrorKind::Unsupported, reason)))
             }
         }

@@ -142,7 +142,9 @@ impl Shared {
         let in_place = root.package_in(&debt.folder).filter(|package| *package != debt.package);
         debts.retain(|other| other.folder != debt.folder || Some(other.package) == in_place);
         if debts.len() >= DEBTS_MAX {
-            return Err(LibraryError::Busy(format!("its program for arrivals has failed for {DEBTS_MAX} folders")));
+            return Err(LibraryError::Busy(format!(
+                "its --library-on-arrival program has failed for {DEBTS_MAX} folders"
+            )));
         }
         debts.push(debt);
         root.save_debts(&debts)
@@ -174,7 +176,7 @@ impl Shared {
             Some(Ok(Err(reason))) => reason,
             Some(Err(_)) | None => "is still running".to_owned(),
         };
-        job.add_remark(format!("its program for arrivals {reason}"));
+        job.add_remark(format!("its --library-on-arrival program {reason}"));
         if let Some(outcome) = &mut *lock(&job.outcome) {
             outcome.program_failure = Some(reason);
         }
@@ -202,7 +204,7 @@ impl Shared {
                 // A failure is logged.
                 Ok(Some(file)) => drop(self.pay(Arc::clone(&root), folder, file).await),
                 Ok(None) => {}
-                Err(error) => logging::warn!(folder, %error, "cannot run the program for arrivals"),
+                Err(error) => logging::warn!(folder, %error, "cannot run the --library-on-arrival program"),
             }
         }
     }
@@ -246,11 +248,11 @@ impl Shared {
             None => Err("was stopped with the node".to_owned()),
         };
         if let Err(reason) = ran {
-            logging::warn!(name = debt.name, program = %program.display(), reason, "the program for arrivals has failed");
+            logging::warn!(name = debt.name, program = %program.display(), reason, "the --library-on-arrival program has failed");
             return Err(reason);
         }
         if let Err(error) = self.blocking(move || root.strike_debt(&debt.folder, debt.package)).await {
-            logging::warn!(%error, "the program for arrivals will run once more");
+            logging::warn!(%error, "the --library-on-arrival program will run again");
         }
         Ok(())
     }

@@ -178,7 +178,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     }
     let is_authors = in_package.is_some() && matches!(local.content, Content::Made(..));
     let clauses: Vec<String> = [in_package, in_local, edited].into_iter().flatten().collect();
-    let text = format!("{} is not what it was: {}", root.path.join(folder).display(), clauses.join("; "));
+    let text = format!("{} is changed or damaged: {}", root.path.join(folder).display(), clauses.join("; "));
     Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })
 }
 

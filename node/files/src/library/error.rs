@@ -11,7 +11,7 @@ pub enum LibraryError {
     #[error("{0}")]
     NotFound(String),
     /// The selector matches several packages.
-    #[error("{selector:?} means several packages: {}", .choices.join(", "))]
+    #[error("{selector:?} matches several packages: {}", .choices.join(", "))]
     Ambiguous {
         /// The name that was asked for.
         selector: String,
@@ -52,7 +52,7 @@ pub enum LibraryError {
     #[error("cancelled")]
     Cancelled,
     /// A pushed package was waiting for the other targets, and the pushing peer has gone. The fetched pieces are kept.
-    #[error("{0} is all here, but who pushed it is gone")]
+    #[error("{0} is complete here, but the node that pushed it is gone")]
     PusherGone(String),
     /// Too few targets of a push have received the package.
     #[error("{0}")]
@@ -120,29 +120,29 @@ impl LibraryError {
     #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self {
-            Self::NotFound(_) => "banyan library list shows what there is",
+            Self::NotFound(_) => "list the packages with `banyan library list`",
             Self::Ambiguous { .. } => "give NAME@VERSION, or the package's id",
             Self::Busy(_) => "wait for it, or cancel it: banyan library jobs",
-            Self::NoSource(_) => "start a node that has it unchanged, or have it sent again",
-            Self::Changed(_) => "get it again: files that are the same stay",
-            Self::DiskFull(_) => "make room and ask for the package again: what was fetched stays",
+            Self::NoSource(_) => "start a node that has an unchanged copy, or have it sent again",
+            Self::Changed(_) => "get it again; unchanged files are not downloaded twice",
+            Self::DiskFull(_) => "free some disk space and get the package again; the download resumes",
             Self::NotOwned(_) => "move it away and try again",
             Self::NotInstalled(_) => "install it first: banyan library install",
-            Self::BadPackage(_) => "whoever made the package has to mend it",
-            Self::Damaged(_) => "banyan library get mends it, and keeps your files",
-            Self::BadRoot(_) => "name a folder that is there and yours to write",
-            Self::Io(_) => "look at the disk, and at the node's log",
-            Self::Cancelled => "ask for it again",
+            Self::BadPackage(_) => "the package's author has to fix it",
+            Self::Damaged(_) => "`banyan library get` repairs it, and keeps your files",
+            Self::BadRoot(_) => "choose an existing folder that you can write to",
+            Self::Io(_) => "check the disk and the node's log",
+            Self::Cancelled => "try again",
             Self::PusherGone(_) => "banyan library install puts it in place without waiting",
-            Self::PushFailed(_) => "banyan library jobs ID says what each of them said",
-            Self::BadSource(_) => "change that, and send it again",
-            Self::NoTarget(_) => "banyan peers shows who is there; --keep-offering waits for others",
+            Self::PushFailed(_) => "`banyan library jobs ID` shows each node's result",
+            Self::BadSource(_) => "fix that, and send it again",
+            Self::NoTarget(_) => "`banyan peers` lists the nodes; --keep-offering waits for others",
             Self::NoLinks => "send it with --copy-links",
             Self::Removal(_) => "if the source is right, send it with --delete or --no-delete",
-            Self::TimedOut(_) => "send it again: what has arrived stays",
+            Self::TimedOut(_) => "send it again; the transfer resumes from what has arrived",
             Self::LeftOut(_) => "the rest is sent; --exclude leaves such paths out without an error",
             Self::ReceiversForgotten(_) => {
-                "see that no machine is missing above; `banyan doctor` says what to do with the file"
+                "check that no machine is missing above; `banyan doctor` says what to do with the file"
             }
             Self::Unavailable => "start the node again with `banyan run`",
         }

@@ -267,7 +267,7 @@ impl Shared {
             };
             root.save_purpose(&folder, None)?;
             if let Err(error) = root.save_sources(&folder, job.package, sources) {
-                logging::warn!(name = job.name, %error, "will not know later where a package has come from");
+                logging::warn!(name = job.name, %error, "cannot record where a package came from");
             }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
             root.record_arrival(&folder, job.package)?;

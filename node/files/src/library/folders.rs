@@ -158,7 +158,7 @@ impl Shared {
             self.add(path, true).await.map_err(|error| (path.clone(), error))?;
         }
         if let Err(error) = self.save_lists(&mut memory, lists).await {
-            logging::warn!(%error, "cannot note which folders are shared");
+            logging::warn!(%error, "cannot save the list of shared folders");
         }
         Ok(())
     }

@@ -130,7 +130,7 @@ impl Phase {
             Self::Holding => "holding",
             Self::Unpacking => "unpacking",
             Self::Committing => "committing",
-            Self::Program => "running its program",
+            Self::Program => "running its --library-on-arrival program",
             Self::Removing => "removing",
             Self::Pushing => "pushing",
         }
@@ -438,19 +438,19 @@ impl Job {
                     Why::Paused => ("paused", None),
                     Why::NoSource => ("no_source", Some("start a node that has all of the package")),
                     Why::PeersBusy => ("peers_busy", Some("it goes faster once more peers have the package")),
-                    Why::PeersStalled => ("peers_slow", Some("look at the network between here and the sources")),
+                    Why::PeersStalled => ("peers_slow", Some("check the network between this node and the sources")),
                     Why::Disk => ("disk", Some("a faster disk would help")),
                     Why::Window => ("window", None),
                     Why::Sources => ("peers_slow", None),
                 };
                 (word, status.why.to_string(), hint)
             }
-            (None, None, Phase::Holding) => ("peers_slow", "all is here; it waits for the others".to_owned(), None),
-            (None, None, Phase::Pushing) => {
-                ("peers_slow", "those it is pushed to have not fetched it yet".to_owned(), None)
+            (None, None, Phase::Holding) => {
+                ("peers_slow", "the download is complete; it waits for the other targets".to_owned(), None)
             }
+            (None, None, Phase::Pushing) => ("peers_slow", "the targets have not downloaded it yet".to_owned(), None),
             (None, None, phase) => {
-                ("disk", format!("it is {}, which takes as long as the disk needs", phase.word()), None)
+                ("disk", format!("it is {}, which is limited by the speed of the disk", phase.word()), None)
             }
         };
         ExplainView { id: self.id, why: why.to_owned(), text, hint: hint.map(Into::into) }

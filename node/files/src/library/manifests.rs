@@ -104,7 +104,7 @@ impl Shared {
                 (_, Ok(Some(manifest))) => return Some(manifest),
                 (_, Ok(None)) => {}
                 (peer, Err(reason)) => {
-                    logging::warn!(%peer, reason, "a source lied about a manifest");
+                    logging::warn!(%peer, reason, "a source sent an invalid manifest");
                     #[cfg(feature = "liars")]
                     self.liar.has_caught_another();
                     liars.insert(peer);

@@ -152,7 +152,7 @@ impl Shared {
 
     /// Turns `path`, a folder directly within a shared folder, into a package.
     pub(super) async fn make_package(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
-        let unknown = || LibraryError::NotFound(format!("{} is in no folder that is shared", path.display()));
+        let unknown = || LibraryError::NotFound(format!("{} is not in a shared folder", path.display()));
         let (above, folder) = path.parent().zip(path.file_name()).ok_or_else(unknown)?;
         self.check_folders(true).await;
         let above = canonical(above).unwrap_or_else(|_| above.to_owned());

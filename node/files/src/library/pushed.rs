@@ -54,7 +54,7 @@ impl Shared {
     pub(super) fn accept_push(self: &Arc<Self>, peer: PeerId, offer: Offer) -> IncomingPush {
         let job = self.begin_pushed(peer, &offer);
         if let Err(reason) = &job {
-            logging::info!(%peer, name = offer.name, reason, "did not take a package that was pushed");
+            logging::info!(%peer, name = offer.name, reason, "rejected a pushed package");
         }
         IncomingPush { offer, job, state: None, announced: PieceSet::empty(0) }
     }
@@ -65,7 +65,7 @@ impl Shared {
             return Err(NO_LIBRARY.to_owned());
         }
         if !self.accept.permits(&peer) {
-            return Err("it takes no pushed packages; start it with --library-accept".to_owned());
+            return Err("it does not accept pushed packages; start it with --library-accept".to_owned());
         }
         Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
         let subject = Subject::of_title(&offer.name, &offer.version);

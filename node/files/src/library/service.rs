@@ -317,7 +317,7 @@ impl Shared {
         let (reading, name) = (Arc::clone(root), folder.clone());
         let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.saved_purpose(&name, package))).await;
         let Ok(Some(purpose)) = wanted else {
-            logging::warn!(root = %root.path.display(), %package, "it is not known what a download was for");
+            logging::warn!(root = %root.path.display(), %package, "the purpose of a download is not known");
             return;
         };
         let Purpose { name, version, install, held_by, withdrawn_s, .. } = purpose;
@@ -327,8 +327,8 @@ impl Shared {
         let kind = if install { Kind::Install } else { Kind::Get };
         let pushed = held_by.map(|by| Pushed::new(by, Vec::new(), true));
         match self.begin_fetch(kind, package, Subject::of_title(&name, &version), install, pushed) {
-            Ok(job) => logging::info!(job = job.id, name, "goes on with a download"),
-            Err(error) => logging::warn!(name, %error, "cannot go on with a download"),
+            Ok(job) => logging::info!(job = job.id, name, "resuming a download"),
+            Err(error) => logging::warn!(name, %error, "cannot resume a download"),
         }
     }
 }

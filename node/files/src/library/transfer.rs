@@ -245,7 +245,7 @@ impl Transfer {
                     self.shared.buffers.give(bytes.unwrap_or_default());
                 }
                 Output::Quarantine { source, fault } => {
-                    logging::warn!(job = self.job.id, peer = %source, %fault, "left out a source");
+                    logging::warn!(job = self.job.id, peer = %source, %fault, "dropped a source");
                     self.left_out.insert(source);
                     self.detach(&source, Command::LeaveOut(self.job.id));
                 }

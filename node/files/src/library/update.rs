@@ -127,17 +127,18 @@ impl Shared {
         let Some(newest) = accepted.first().map(|(version, _)| version.version.clone()) else {
             let refused = others.iter().find(|other| !other.peers.is_empty());
             let refused = refused.map(|other| self.why_not_taken(name, other, order(other)));
-            let damage = local.damage().map(|damage| format!("{damage}; `banyan library get` mends it"));
+            let damage = local.damage().map(|damage| format!("{damage}; `banyan library get` repairs it"));
             let subject = Subject::of_title(name, &here.version);
             let job = lock(&self.state).jobs.begin(Kind::Update, here.package, subject, &self.port, None)?;
             job.set_bytes(here.bytes, here.bytes);
             let finding = if !is_sent {
                 format!("{name} {} is here already", here.version)
             } else if is_confirmed {
-                format!("{name} is the newest sending that the peers in reach have")
+                format!("{name} is the newest transfer that the reachable peers have")
             } else {
                 format!(
-                    "cannot tell whether {name} is the newest: no peer in reach has this or a later sending for this node"
+                    "cannot tell whether {name} is the newest: no reachable peer has this or a later transfer for \
+                     this node"
                 )
             };
             job.note([finding].into_iter().chain(refused).chain(damage));

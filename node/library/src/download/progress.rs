@@ -67,22 +67,22 @@ pub enum Why {
     #[error("it is paused")]
     Paused,
     /// No source has any of the missing pieces.
-    #[error("no source has what is missing")]
+    #[error("no source has the missing pieces")]
     NoSource,
     /// All sources that have missing pieces are busy.
-    #[error("every source that has what is missing is busy")]
+    #[error("every source that has the missing pieces is busy")]
     PeersBusy,
     /// All sources that have missing pieces have stalled.
-    #[error("every source that has what is missing has stopped sending")]
+    #[error("every source that has the missing pieces has stopped sending")]
     PeersStalled,
     /// Over half of the window is waiting for the disk.
     #[error("the disk is slower than the sources")]
     Disk,
     /// The window is full, although the sources could deliver more.
-    #[error("the window is full: the sources could bring more than may be on its way")]
+    #[error("the window is full: the limit on data in flight keeps the sources from sending faster")]
     Window,
     /// The bottleneck is the sources, or the network path to them.
-    #[error("the sources bring no more")]
+    #[error("the sources are sending as fast as they can")]
     Sources,
 }
 

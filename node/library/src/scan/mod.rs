@@ -32,7 +32,7 @@ pub enum ScanError {
     #[error("{0}: neither a file nor a folder")]
     Kind(String),
     /// A link that does not lead to a file or folder of the package: (path, reason).
-    #[error("{0}: a link that {1}; put in its place what it leads to")]
+    #[error("{0}: a link that {1}; replace it with its target")]
     Link(String, &'static str),
     /// A limit is exceeded: (path, limit, unit).
     #[error("{0}: more than {1} {2}")]

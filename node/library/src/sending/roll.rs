@@ -177,7 +177,9 @@ impl Roll {
         let (with_us, done) = (self.count(Recipient::can_succeed), self.count(Recipient::is_done));
         if self.activate_when.is_some() && !self.is_barrier_open {
             if with_us < needed {
-                return Some(Err(format!("only {with_us} of {all} can have it, {needed} must: nobody installs it")));
+                return Some(Err(format!(
+                    "only {with_us} of {all} nodes can receive it, but {needed} are required, so none installs it"
+                )));
             }
             if self.count(Recipient::is_ready) >= needed {
                 self.is_barrier_open = true;
@@ -230,19 +232,16 @@ impl Roll {
                 self.count(Recipient::needs_delete) > 0,
                 "if the source is right, --delete removes those files and --no-delete keeps them",
             ),
-            (self.count(has_failed) > 0, "where it has failed, mend the cause and send it again"),
-            (
-                self.count(Recipient::is_superseded) > 0,
-                "sending it again would replace what the newer sending has brought",
-            ),
+            (self.count(has_failed) > 0, "fix the cause on the nodes that failed, and send it again"),
+            (self.count(Recipient::is_superseded) > 0, "sending it again would overwrite the newer transfer"),
             (
                 self.count(Recipient::has_refused) > 0,
-                "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out",
+                "a node accepts transfers if it runs with --library DIR --library-accept all; use --to to select nodes",
             ),
             (!self.unknown.is_empty(), "`banyan peers` shows the names, and --to @FILE reads a list"),
             (
                 are_too_few || !self.unknown.is_empty() || self.count(|target| target.state == State::Lost) > 0,
-                "--keep-offering 8h waits for nodes that are off, and `banyan send --forget NAME` retires one",
+                "--keep-offering 8h waits for offline nodes, and `banyan send --forget NAME` retires one",
             ),
         ];
         let remedies: Vec<&str> = remedies.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect();

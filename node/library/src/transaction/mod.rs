@@ -99,7 +99,7 @@ pub enum TransactionError {
     #[error("{0:?} cannot be the name of a package's folder")]
     Name(String),
     /// Nothing in the library can be changed.
-    #[error("this folder can only be read: {0}")]
+    #[error("this folder is read-only: {0}")]
     ReadOnly(String),
     /// Another operation on the package runs.
     #[error("{name}: {operation} is running")]

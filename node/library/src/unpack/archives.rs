@@ -177,7 +177,10 @@ struct Capped<R> {
 impl<R: Read> Read for Capped<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
-        self.room = self.room.checked_sub(read as u64).ok_or_else(|| io::Error::other("it unpacks to too much"))?;
+        self.room = self
+            .room
+            .checked_sub(read as u64)
+            .ok_or_else(|| io::Error::other("its unpacked size is over the limit"))?;
         Ok(read)
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
             return Err(bad("a header is damaged"));
         }
         let kind = header[156];
-        let own_size = number(&header[124..136]).ok_or_else(|| bad("a size is no number"))?;
+        let own_size = number(&header[124..136]).ok_or_else(|| bad("a size is not a number"))?;
         match kind {
             b'L' | b'K' | b'x' | b'g' => {
                 if own_size > ATTRIBUTES_BYTES_MAX {

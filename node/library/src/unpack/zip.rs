@@ -139,7 +139,7 @@ impl Directory {
         input.seek(SeekFrom::Start(tail_at))?;
         let mut tail = Vec::new();
         input.take(len - tail_at).read_to_end(&mut tail)?;
-        let last = tail.len().checked_sub(END_BYTES as usize).ok_or_else(|| invalid("it is no zip archive"))?;
+        let last = tail.len().checked_sub(END_BYTES as usize).ok_or_else(|| invalid("it is not a zip archive"))?;
         let mut ends = (0..=last).rev().filter(|at| u32_at(&tail, *at) == END);
         let is_last = |at: &usize| usize::from(u16_at(&tail, at + 20)) == last - at;
         // Bytes may follow the archive. Its offsets must then be exact, or this may be an archive within one that was cut.
@@ -149,7 +149,7 @@ impl Directory {
             has_locator || u64::from(u32_at(&tail, at + 12)) + u64::from(u32_at(&tail, at + 16)) == end
         };
         let end = ends.clone().find(is_last).or_else(|| ends.find(is_exact));
-        let end = end.ok_or_else(|| invalid("it is no zip archive"))?;
+        let end = end.ok_or_else(|| invalid("it is not a zip archive"))?;
         let (end_at, end) = (tail_at + end as u64, &tail[end..]);
         if !matches!(u16_at(end, 4), 0 | u16::MAX) {
             return Err(invalid("it is one part of a split archive: join the parts first"));

@@ -43,7 +43,7 @@ pub enum FlvError {
     #[error("the video is neither H.264 nor H.265")]
     Video,
     /// The audio is not AAC, Opus or MP3.
-    #[error("the sound is no AAC, Opus or MP3")]
+    #[error("the sound is not AAC, Opus or MP3")]
     Sound,
     /// The tag is too short, or its configuration is invalid.
     #[error("a part of the stream is broken")]

@@ -17,7 +17,7 @@ pub use session::{Ask, Refusal, Session};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RtmpError {
     /// The connection does not begin with an RTMP handshake.
-    #[error("this is no RTMP")]
+    #[error("this is not RTMP")]
     Handshake,
     /// A message exceeds its size limit, or too many messages are incomplete at once.
     #[error("a message is too large")]

@@ -212,7 +212,9 @@ impl Session {
             }
             "deleteStream" | "closeStream" | "FCUnpublish" => self.requests.push_back(Ask::End),
             // This server does not support playback.
-            "play" => self.send_status("error", "NetStream.Play.StreamNotFound", "this node takes streams alone"),
+            "play" => {
+                self.send_status("error", "NetStream.Play.StreamNotFound", "this node only accepts published streams")
+            }
             _ if call > 0.0 => self.respond("_result", call, &[Value::Null, Value::Null]),
             _ => {}
         }

@@ -22,7 +22,7 @@ const BEGINNINGS: [&str; 12] = [
 
 /// The peer does not speak RTSP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no RTSP, or a message has more than 64 KiB")]
+#[error("this is not RTSP, or a message is larger than 64 KiB")]
 pub struct Malformed;
 
 /// A message on a connection.

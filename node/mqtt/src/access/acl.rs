@@ -146,7 +146,7 @@ fn entry(text: &str) -> Result<(Grant, Filter), &'static str> {
         ("deny", filter) => (Grant::Deny, filter),
         _ => return Err("the access is read, write, readwrite or deny"),
     };
-    Ok((grant, Filter::new(filter).map_err(|_| "the topic is no valid filter")?))
+    Ok((grant, Filter::new(filter).map_err(|_| "the topic is not a valid filter")?))
 }
 
 /// Fills in a pattern. Returns `None` if a name that it needs has a `barred` character.

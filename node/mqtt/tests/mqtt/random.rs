@@ -146,7 +146,7 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
 /// The others then cannot know that the message needs a correction.
 fn is_known_only_to_absent(mesh: &Mesh, device: &Device, topic: &str) -> bool {
     let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
-    let adoption = format!("the session of client {:?} goes on from its copy", device.hello.client_id);
+    let adoption = format!("the session of client {:?} resumes from its replica", device.hello.client_id);
     device.arrivals[last].1.is_some_and(|node| !mesh.serves(node))
         && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
 }

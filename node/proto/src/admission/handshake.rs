@@ -31,7 +31,7 @@ pub struct Binding {
 
 /// The remote belongs to another mesh, has another key, or holds an invalid invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the remote is of another mesh, or has another mesh key")]
+#[error("the remote node belongs to another mesh, or has another mesh key")]
 pub struct NotAdmitted;
 
 /// The role in which a dialer is admitted.

@@ -79,7 +79,7 @@ impl Terms {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// The subscriber skips ahead and is told which objects it missed.
+    /// The subscriber skips ahead and is notified which objects it missed.
     #[default]
     Live,
     /// Nothing is lost: the publisher waits for the subscriber once the buffer of recent objects is full.

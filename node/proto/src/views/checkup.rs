@@ -16,7 +16,7 @@ pub struct Ping {
     pub rtt_ms: f64,
     /// How far the peer's clock is ahead of this machine's, in milliseconds, give or take half the round trip.
     pub clock_ahead_ms: f64,
-    /// Version of the peer's program.
+    /// Version of the peer's binary.
     pub version: String,
 }
 

@@ -11,7 +11,7 @@ use super::View;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CapacityRequest {
-    /// The number of slots to offer over all tracks. A slot is room to feed one peer. With 0, the node never relays.
+    /// The number of slots to offer over all tracks. A slot is capacity to relay to one peer. With 0, the node never relays.
     pub capacity: u16,
 }
 
@@ -142,7 +142,7 @@ pub struct Setting {
 /// `banyan version`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Version {
-    /// Version of the program.
+    /// Version of Banyan.
     pub version: String,
     /// Version of the protocol that nodes speak with each other.
     pub protocol: u16,

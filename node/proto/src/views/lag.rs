@@ -22,18 +22,18 @@ pub struct Lag {
     pub publisher_is_gone: bool,
     /// All nodes in the tree, sorted by label. Includes the origin.
     pub members: Vec<MemberLag>,
-    /// The followers that have a name, also those that are away. Only the publisher's node knows them.
+    /// The durable subscribers, including those that are offline. Only the publisher's node knows them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followers: Vec<FollowerLag>,
 }
 
-/// The lag of a follower that has a name.
+/// The lag of a durable subscriber.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct FollowerLag {
-    /// The follower's name.
+    /// The durable subscriber's name.
     pub name: String,
-    /// The published objects that the follower lacked at its last report.
+    /// The published objects that the durable subscriber was missing at its last report.
     pub behind_objects: u64,
     /// For how many seconds it has made no progress, if it is away or has stalled.
     pub away_s: Option<u64>,
@@ -83,13 +83,13 @@ pub struct MemberLag {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum LagState {
-    /// The node has no lasting trouble.
+    /// The node has no persistent problem.
     Current,
     /// A subscriber reads more slowly than objects are published.
     Slow,
     /// A subscriber has consumed nothing for 3 s, although objects wait.
     Stalled,
-    /// A subscriber has stalled for so long that it was cut off.
+    /// A subscriber has stalled for so long that it was disconnected.
     CutOff,
     /// Objects arrive at the node 3 s or more after they were published.
     Late,

@@ -74,7 +74,7 @@ pub struct Status {
     pub tags: BTreeMap<String, String>,
     /// The name of the node's mesh.
     pub mesh: String,
-    /// Version of the program.
+    /// Version of Banyan.
     pub version: String,
     /// Listener addresses that others can dial.
     pub addresses: Vec<String>,
@@ -146,7 +146,7 @@ pub struct Peer {
     pub state: String,
     /// The addresses on which the peer listens.
     pub addresses: Vec<String>,
-    /// The number of slots that the peer offers. A slot is room to feed one other node.
+    /// The number of slots that the peer offers. A slot is capacity to relay to one other node.
     pub capacity: u16,
     /// Slots still free.
     pub slots_free: u16,
@@ -201,11 +201,11 @@ pub struct TrackHere {
     pub mode: Option<String>,
     /// `signed` if no relay can change the objects unnoticed, else `none`; unknown until something was received.
     pub integrity: Option<String>,
-    /// Oldest object id in the ring.
+    /// Oldest object id in the ring buffer.
     pub ring_oldest: u64,
-    /// The id of the next object that the ring expects.
+    /// The id of the next object that the ring buffer expects.
     pub ring_next: u64,
-    /// Bytes in the ring, including chunk headers.
+    /// Bytes in the ring buffer, including chunk headers.
     pub ring_bytes: u64,
     /// Objects received or published since the start.
     pub objects: u64,

@@ -8,7 +8,7 @@ use super::View;
 /// `GET /v1/problems`: what is wrong. `DELETE /v1/problems`: what was dismissed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemList {
-    /// Harm before doubt, and then the oldest first.
+    /// Errors (`harm`) before warnings (`doubt`), and then the oldest first.
     pub problems: Vec<Problem>,
 }
 
@@ -47,7 +47,7 @@ impl Problem {
 pub enum Severity {
     /// Something is missing, or something that should run does not.
     Harm,
-    /// Harm is possible, but there is no evidence of it.
+    /// A warning: something may be wrong, but there is no evidence of it.
     Doubt,
 }
 

@@ -144,7 +144,7 @@ pub struct Subscribe {
     pub track: String,
     /// Payload bytes received.
     pub bytes: u64,
-    /// Objects whose timestamp lies in the future, because the two clocks differ.
+    /// Objects whose timestamp is in the future, because the two clocks differ.
     pub early: u64,
     /// The delivery figures.
     #[serde(flatten)]

@@ -15,7 +15,7 @@ pub struct JobReport {
     #[serde(flatten)]
     pub job: JobView,
     /// Whether `banyan send` has changed anything at any receiver so far. Missing for other jobs, and if only a
-    /// receiver that has not told its changes may have any.
+    /// receiver that has not reported its changes may have any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed: Option<bool>,
     /// The nodes that `banyan send` is meant for, in the order of `sources`.
@@ -32,7 +32,7 @@ pub struct JobReport {
     pub verdict: Option<VerdictView>,
 }
 
-/// The node's judgement of a sending that has ended.
+/// The node's judgement of a transfer that has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VerdictView {
     /// `complete` if every node that was meant has everything, `timeout`, or else `partial`.
@@ -57,7 +57,7 @@ impl View for JobReports {
     const SCHEMA: &'static str = JobsView::SCHEMA;
 }
 
-/// A path that a sending has left out.
+/// A path that a transfer has left out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SkippedView {
     /// The path from the folder that is sent.
@@ -69,7 +69,7 @@ pub struct SkippedView {
 /// A change that a dry run has found.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeView {
-    /// `add`, `change`, `remove`, or `restore` for a file that no sending has made as it is.
+    /// `add`, `change`, `remove`, or `restore` for a file that no transfer has made as it is.
     pub change: String,
     /// The path from the folder at the receiver. That of a folder ends with a slash.
     pub path: String,
@@ -79,7 +79,7 @@ impl View for JobReport {
     const SCHEMA: &'static str = JobView::SCHEMA;
 }
 
-/// A node that a sending is meant for.
+/// A node that a transfer is meant for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReceiverView {
     /// The node's id; empty for a name that no node has.
@@ -92,12 +92,12 @@ pub struct ReceiverView {
     pub reason: Option<String>,
     /// The path of the file or folder at the node.
     pub path: Option<String>,
-    /// Whether a file or folder was added, changed or removed there. Null if the node has the sending but has not told
+    /// Whether a file or folder was added, changed or removed there. Null if the node has the transfer but has not reported
     /// its changes, as version 0.2.0 does not.
     pub changed: Option<bool>,
-    /// The counts, once the node has told them.
+    /// The counts, once the node has reported them.
     pub files: Option<FileCounts>,
-    /// Whether the sending was refused there because of what it would remove.
+    /// Whether the transfer was refused there because of what it would remove.
     pub needs_delete: bool,
     /// How the node's program for arrivals has failed. It runs again at each repeat until it succeeds.
     pub program_failure: Option<String>,
@@ -106,7 +106,7 @@ pub struct ReceiverView {
     pub would: Vec<ChangeView>,
 }
 
-/// The numbers of files that a sending has touched at one receiver. A link counts as a file.
+/// The numbers of files that a transfer has touched at one receiver. A link counts as a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct FileCounts {
     /// Files that the receiver lacked.
@@ -115,7 +115,8 @@ pub struct FileCounts {
     pub changed: u32,
     /// Files that were removed.
     pub removed: u32,
-    /// Files of earlier sendings that the source lacks, and that stay because of `--no-delete`, or because only others have sent them.
+    /// Files of earlier transfers that the source lacks, and that stay because of `--no-delete`, or because only others
+    /// have sent them.
     pub kept: u32,
 }
 

@@ -38,7 +38,7 @@ impl Sites {
     }
 }
 
-/// A group of nodes with no narrow link between them.
+/// A group of nodes with no slow link between them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Site {

@@ -20,7 +20,7 @@ pub struct StatusReport {
     /// The number of peers that were declared dead within the last day, and have not come back.
     #[serde(default)]
     pub peers_lost: usize,
-    /// The texts of the problems that are harm.
+    /// The texts of the problems that are errors (`harm`).
     #[serde(default)]
     pub problems: Vec<String>,
     /// All problems, as `GET /v1/problems` lists them.
@@ -114,7 +114,7 @@ pub struct ListedPeer {
     /// Seconds since this node saw the peer join, die or leave. Missing if the peer was gone when this node learned of it.
     #[serde(default)]
     pub since_s: Option<u64>,
-    /// The version of the peer's program. Missing if the peer is gone, or is too old to tell its version.
+    /// The version of the peer's binary. Missing if the peer is gone, or is too old to report its version.
     #[serde(default)]
     pub version: Option<String>,
 }

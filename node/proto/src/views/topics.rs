@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{View, peers::PeerName};
 
-/// The content of a message, question or answer. Exactly one of the two fields is present.
+/// The content of a message, request or answer. Exactly one of the two fields is present.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Payload {
     /// The content, if it is UTF-8.
@@ -45,7 +45,7 @@ pub struct NewMessage {
     pub payload: Option<String>,
     /// The content in Base64, instead.
     pub payload_base64: Option<String>,
-    /// Whether the message becomes the topic's last value. An empty one removes that value.
+    /// Whether the message becomes the topic's retained message. An empty one removes that value.
     #[serde(default)]
     pub retain: bool,
 }
@@ -71,7 +71,7 @@ pub struct ObjectView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Heard {
-    /// A message, or the last value of a topic.
+    /// A message, or the retained message of a topic.
     Message {
         /// The topic.
         topic: String,
@@ -80,7 +80,8 @@ pub enum Heard {
         /// The content.
         #[serde(flatten)]
         content: Payload,
-        /// Whether the writer stored the message as the topic's last value. A retained empty message removes that value.
+        /// Whether the writer stored the message as the topic's retained message. A retained empty message removes that
+        /// value.
         retained: bool,
         /// Whether the message is delivered as the topic's current value, outside the order in which it was written.
         /// Such a message may be a duplicate.
@@ -88,12 +89,12 @@ pub enum Heard {
         /// The time at which the message was written, by the writer's clock, in milliseconds since 1970.
         unix_ms: u64,
     },
-    /// All last values and all requested past messages have been delivered.
+    /// All retained messages and all requested past messages have been delivered.
     Synced {
         /// Unreachable nodes, which may have further messages, and nodes that have lost values by a damaged file.
         unreached: Vec<PeerName>,
     },
-    /// Messages or last values of a writer are lost, or may be.
+    /// Messages or retained messages of a writer are lost, or may be.
     Gap {
         /// The node that wrote the lost messages.
         writer: PeerName,
@@ -101,7 +102,7 @@ pub enum Heard {
         count: Option<u64>,
         /// `expired`, `slow`, `writer_lost`, `full` or `damaged`.
         reason: String,
-        /// Whether the gap is only a doubt: nothing is known to be lost.
+        /// Whether the gap is only possible: nothing is known to be lost.
         #[serde(default)]
         doubt: bool,
     },
@@ -128,7 +129,7 @@ pub struct AnswerView {
     /// The reason for the failure, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Time since the question was asked.
+    /// Time since the request was asked.
     pub elapsed_ms: f64,
     /// The number of result lines that are still to come.
     pub remaining: usize,
@@ -137,21 +138,21 @@ pub struct AnswerView {
 /// A line of `GET /v1/questions/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuestionView {
-    /// The question's id, to be used in `POST /v1/answers/{id}`.
+    /// The request's id, to be used in `POST /v1/answers/{id}`.
     pub id: u64,
     /// The id of the node that asks.
     pub from: String,
     /// The content.
     #[serde(flatten)]
     pub content: Payload,
-    /// Milliseconds left until the question times out.
+    /// Milliseconds left until the request times out.
     pub timeout_ms: u64,
 }
 
 /// The answer to `POST /v1/answers/{id}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Replied {
-    /// The question.
+    /// The request.
     pub id: u64,
 }
 
@@ -164,7 +165,7 @@ pub struct TopicsView {
     pub received: u64,
     /// Received messages that were supplied by a node other than their writer.
     pub recovered: u64,
-    /// Gaps that were reported to listeners, without those that are only a doubt.
+    /// Gaps that were reported to listeners, without those that are only possible.
     pub gaps: u64,
     /// Lost messages, summed over the gaps whose size is known.
     pub missed: u64,
@@ -184,15 +185,15 @@ pub struct TopicsView {
     pub log_bytes: usize,
     /// Memory of the copies of other writers' messages.
     pub copies_bytes: usize,
-    /// Last values of topics that were written here, including removals.
+    /// Retained messages of topics that were written here, including removals.
     pub stored_values: usize,
-    /// Cached last values of topics that were written only on other nodes.
+    /// Cached retained messages of topics that were written only on other nodes.
     pub cached_values: usize,
-    /// Questions asked here.
+    /// Requests sent from here.
     pub asked: u64,
-    /// Questions answered here.
+    /// Requests answered here.
     pub answered: u64,
-    /// Programs that answer questions.
+    /// Programs that answer requests.
     pub responders: usize,
     /// Connected MQTT clients.
     pub mqtt_clients: usize,

@@ -139,7 +139,7 @@ pub struct PeerDetail {
     pub addresses: Vec<String>,
     /// The peer's tags.
     pub tags: std::collections::BTreeMap<String, String>,
-    /// The number of slots that the peer offers. A slot is room to feed one other node.
+    /// The number of slots that the peer offers. A slot is capacity to relay to one other node.
     pub capacity: u16,
     /// Slots still free.
     pub slots_free: u16,

@@ -1,6 +1,6 @@
-"""Tracks, topics and questions of a Banyan mesh, through the node of this machine.
+"""A client for the tracks, topics and requests of a Banyan mesh, through the node on this machine.
 
-`Node` is for plain code and `AsyncNode` for `asyncio`. Both wait for a node that is away, and go on where they were.
+`Node` is for synchronous code and `AsyncNode` for `asyncio`. Both reconnect if the node restarts, and resume where they were.
 """
 
 from ._async import AsyncNode, AsyncPublisher, AsyncStream

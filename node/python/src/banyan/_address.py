@@ -62,7 +62,7 @@ class Address:
         """What to do if no node answers."""
         if self.is_url:
             return "start one with `banyan run --http IP:PORT --http-token-file FILE`"
-        return "start one with `banyan run`; that of another user needs --socket-group, or BANYAN_URL and a token"
+        return "start one with `banyan run`; another user's node needs --socket-group, or BANYAN_URL and a token"
 
     def token(self) -> str | None:
         """The token to send now. Its file is read each time, and may be empty or gone while it is replaced."""

@@ -170,7 +170,7 @@ class AsyncNode:
         return await ask(self._client.connection, name, payload, to, timeout)
 
     async def answer(self, name: str, handler: Handler) -> None:
-        """As `Node.answer`, until it is cancelled. Each question has a task of its own."""
+        """As `Node.answer`, until it is cancelled. Each request runs in its own task."""
         responder = self._client.keep(Responder(self._client.connection, name))
         running: set[asyncio.Task[None]] = set()
         try:

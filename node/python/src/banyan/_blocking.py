@@ -1,4 +1,4 @@
-"""The client for plain code. Its connections are served by an event loop on a thread of its own."""
+"""The synchronous client. Its connections are served by an event loop on a thread of its own."""
 
 import inspect
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ T = TypeVar("T")
 class Stream(Generic[T]):
     """Objects or messages, for one thread's `for` loop.
 
-    Each `Gap` goes to `on_gap`. Without that, a known loss is raised, and a mere doubt is logged as a warning.
+    Each `Gap` goes to `on_gap`. Without that, a known loss is raised, and a possible loss is logged as a warning.
 
     An item counts as handled when the loop asks for the next, or leaves a `with` block without an exception. `with` also
     connects at once; otherwise the first item that is asked for does.
@@ -68,7 +68,7 @@ class Stream(Generic[T]):
 
 
 class Publisher:
-    """One publication. Leaving its `with` block ends it; an exception there tells followers that it has broken off."""
+    """One publication. Leaving its `with` block ends it; if the block raises, subscribers learn that it was aborted."""
 
     def __init__(self, loop: Background, publication: _publish.Publication) -> None:
         self._loop = loop
@@ -99,7 +99,7 @@ class Node:
 
     `address` is the path of a socket, or the URL or HOST:PORT of an HTTP port, which needs a `token`. By default they come from
     BANYAN_URL, BANYAN_SOCKET, BANYAN_TOKEN and BANYAN_TOKEN_FILE; without these it is the node of this machine.
-    Calls wait for a node that is away, for ever or for `patience`. Refusals raise `Error`.
+    While the node is down, calls wait indefinitely, or for `patience`. A rejected call raises `Error`.
     All times are seconds, a timedelta, or text such as "10m".
     """
 
@@ -127,11 +127,12 @@ class Node:
         receivers: int = 0,
         timeout: Duration = 30,
     ) -> Publisher:
-        """Begins a publication, which goes on through restarts of the node.
+        """Starts a publication, which survives restarts of the node.
 
-        A slow follower skips in the `mode` "live", the default, and makes `send` wait in "reliable". `keep` is how much
-        the nodes keep for followers that come back, such as "10m" or "100MB". With `receivers` it waits up to `timeout`
-        for so many following nodes, is reliable, fails unless they get everything, and ends with its node.
+        In the default `mode`, "live", a slow subscriber skips ahead. In "reliable", backpressure makes `send` wait.
+        `keep` is the retention for subscribers that reconnect, such as "10m" or "100MB". With `receivers`, the publication
+        waits up to `timeout` for that many subscribing nodes, is reliable, fails unless they receive everything, and
+        does not survive a restart of its node.
         """
         refuse_message(_)
         return Publisher(self._loop, self._loop.run(self._client.publish(track, mode, keep, receivers, timeout)))
@@ -145,10 +146,10 @@ class Node:
         position_file: File | None = None,
         on_gap: OnGap = None,
     ) -> Stream[Object]:
-        """The objects of a track, each once and in order, through all its publications.
+        """Subscribes to a track: its objects arrive in order and without duplicates, across all its publications.
 
-        It begins at the position in `position_file`, which it keeps current; else after the object that had `position`;
-        else at `start`.
+        The stream starts at the checkpoint in `position_file`, which it keeps up to date. Without one, it starts after
+        the object whose offset was `position`, or else at `start`.
         """
         follower = Follower(self._client.connection, track, start, position, position_file, on_gap)
         return Stream(self._loop, self._client.keep(follower))
@@ -156,9 +157,9 @@ class Node:
     def put(
         self, topic: str, payload: Payload, *, retain: bool = False, wait: int | None = None, timeout: Duration = 10
     ) -> None:
-        """Writes a message of up to 1 MiB. `retain` makes it the topic's last value; an empty one removes that.
+        """Writes a message of up to 1 MiB. `retain` makes it the topic's retained message; an empty one clears that.
 
-        Once the node has taken a first message, `put` only queues, and a refusal is raised by a later `put`, `flush` or
+        Once the node has accepted a first message, `put` only queues, and an error is raised by a later `put`, `flush` or
         `close`. With `wait=0` it returns when the node has the message, and with `wait=N` when N other nodes have confirmed
         it within `timeout`. Only nodes with a matching listener confirm.
         """
@@ -184,7 +185,7 @@ class Node:
         position_file: File | None = None,
         on_gap: OnGap = None,
     ) -> Stream[Message]:
-        """The last values of the topics that match, the messages of the time `since`, and then all new ones.
+        """Subscribes to topics: first their retained messages, then the messages of the last `since`, then new ones.
 
         In a filter `+` stands for one level between slashes, and a last `#` for all the rest.
         With `once` it ends before the new ones. Positions are as for `follow`, and hold for the same filters.
@@ -195,13 +196,13 @@ class Node:
     def ask(
         self, name: str, payload: Payload = b"", *, to: str | Sequence[str] = (), timeout: Duration = 5
     ) -> list[Answer]:
-        """Asks all nodes, or the labels and tags in `to`. Each has an entry in the result, also if it has not answered."""
+        """Sends a request to all nodes, or to the labels and tags in `to`. The result lists each, even without a reply."""
         return self._loop.run(ask(self._client.connection, name, payload, to, timeout))
 
     def answer(self, name: str, handler: Callable[[Question], Payload | None]) -> None:
-        """Answers each question of this name with what `handler` returns, until `close`. An exception fails the question.
+        """Replies to each request of this name with what `handler` returns, until `close`. An exception fails the request.
 
-        It takes one question at a time. Several threads or programs that answer one name take turns.
+        It handles one request at a time. Several threads or programs that answer one name take turns.
         """
         if inspect.iscoroutinefunction(handler):
             raise TypeError("a handler with `async` needs AsyncNode")
@@ -216,5 +217,5 @@ class Node:
                 self._loop.run(responder.reply(question, result))
 
     def close(self) -> None:
-        """Sends the queued messages, ends all streams, and breaks off open publications. The program's end does so too."""
+        """Sends the queued messages, ends all streams, and aborts open publications. This also runs at exit."""
         self._loop.close()

@@ -150,7 +150,7 @@ class Connection:
         return list((await self.call("GET", "/v1/tracks", headers={"Cache-Control": "only-if-cached"}))["tracks"])
 
     async def retry(self, attempt: Callable[[], Awaitable[T]], on: type[Unreachable] = Unreachable) -> T:
-        """Repeats `attempt` while the node is away."""
+        """Retries `attempt` while the node is down."""
         since: float | None = None
         while True:
             try:

@@ -28,7 +28,7 @@ def to_seconds(time: Duration) -> float:
     elif time.strip() and not PART.sub("", time).strip():
         seconds = sum(float(number) * UNITS[unit] for number, unit in PART.findall(time))
     if not seconds >= 0:
-        raise ValueError(f"{time!r} is no duration: give seconds, a timedelta, or text such as '500ms' and '10m'")
+        raise ValueError(f"{time!r} is not a duration: give seconds, a timedelta, or text such as '500ms' and '10m'")
     return seconds
 
 

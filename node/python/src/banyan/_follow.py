@@ -24,7 +24,7 @@ class Follower(Reader[Object]):
     """The objects of a track, through all its publications.
 
     A node lets a slow reader of a live track skip, but cannot see what waits in the buffers of TCP and of this process. So a
-    follower that wants no past skips by itself when it stays behind.
+    subscriber that wants no replay skips ahead by itself when it lags.
     """
 
     def __init__(
@@ -138,7 +138,7 @@ class Follower(Reader[Object]):
         return False
 
     def _end_skip(self, skipping: tuple[int, int], number: int) -> bool:
-        """Tells what a skip has left out, and returns whether the object `number` is new."""
+        """Reports what a skip has left out, and returns whether the object `number` is new."""
         epoch, first = skipping
         if epoch == self._epoch and number < first:
             return False

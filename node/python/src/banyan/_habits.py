@@ -8,10 +8,10 @@ from ._connection import Connection, log, losses
 METHODS = {
     "subscribe": "listen(FILTER) reads topics, and follow(TRACK) one track",
     "request": "ask(NAME, PAYLOAD) asks, and answer(NAME, HANDLER) answers",
-    "connect": "a node is connected to when it is used",
+    "connect": "the client connects on first use",
     "drain": "close() sends what is queued",
     "disconnect": "close() ends the client",
-    "jetstream": 'publish(TRACK, keep="10m") keeps a track, and follow(TRACK, position_file=FILE) goes on where it was',
+    "jetstream": 'publish(TRACK, keep="10m") keeps a track, and follow(TRACK, position_file=FILE) resumes from a checkpoint',
 }
 
 

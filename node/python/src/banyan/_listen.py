@@ -16,7 +16,7 @@ decode_at = json.JSONDecoder().raw_decode
 
 
 class Listener(Reader[Message]):
-    """The last values and messages of topics."""
+    """The retained and new messages of topics."""
 
     def __init__(
         self,
@@ -66,9 +66,13 @@ class Listener(Reader[Message]):
                 gap = Gap(name_of(heard["writer"]), heard["count"], heard["reason"], position, doubt)
                 self._queue.append((gap, position))
             case "refused":
-                log.warning("%s is not read for now: a topic has too many readers or writers", name_of(heard["writer"]))
+                log.warning(
+                    "not receiving from %s for now: a topic has too many readers or writers", name_of(heard["writer"])
+                )
             case "synced":
                 self._is_complete = self._once
                 if heard["unreached"]:
                     names = ", ".join(map(name_of, heard["unreached"]))
-                    log.warning("last values may be missing or old, since these nodes were not reached: %s", names)
+                    log.warning(
+                        "retained messages may be missing or stale, since these nodes were not reached: %s", names
+                    )

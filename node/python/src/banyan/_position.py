@@ -1,4 +1,4 @@
-"""The file in which a reader notes how far it has come."""
+"""The checkpoint file, in which a reader saves its offset."""
 
 import fcntl
 import os
@@ -24,14 +24,16 @@ class PositionFile:
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise Error("conflict", f"another reader is using {path}", "give each a file of its own") from None
+            raise Error("conflict", f"another reader is using {path}", "give each reader its own file") from None
         content = self._file.read(BYTES_MAX)
         self._length = len(content)
         words = content.decode(errors="replace").strip().partition("\n")[0].split()
         if not words:
             return None
         if len(words) < 2 or words[0] != self._name:
-            raise Error("usage", f"{path} has no position of {self._name}", "it is left as it is; name another file")
+            raise Error(
+                "usage", f"{path} has no position of {self._name}", "it was left unchanged; choose another file"
+            )
         return words[1]
 
     def save(self, position: str) -> None:

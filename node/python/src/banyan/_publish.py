@@ -1,7 +1,7 @@
 """Publishing a track: one long request, which is continued on the node's next run.
 
-A request ends with its token. So when the program is given a new token, the publication is paused in order, and another one
-begins with that token. Followers go from one to the next without a gap.
+A request ends with its token. So when the program is given a new token, the publication is paused gracefully, and another one
+begins with that token. Subscribers go from one to the next without a gap.
 """
 
 import asyncio
@@ -135,14 +135,16 @@ class Publication:
         self.outbox.close()
         answer = await self.task
         if self._has_broken_off:
-            hint = "a proxy or the network has cut it, or its token was removed before the program had the new one"
-            raise Error("partial", "the connection broke once while the node ran on, and objects may be missing", hint)
+            hint = "a proxy or the network closed the connection, or its token was removed before the program had the new one"
+            raise Error(
+                "partial", "the connection broke once while the node kept running, and objects may be missing", hint
+            )
         return Published(
             self.outbox.offered, [(name_of(node), node["state"]) for node in answer.get("receivers") or []]
         )
 
     async def abort(self) -> None:
-        """Breaks the publication off after what is queued, so that followers do not take it for complete."""
+        """Aborts the publication after what is queued, so that subscribers do not mistake it for complete."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ABORT_PATIENCE_S):
                 while self.outbox and not self.task.done():

@@ -1,4 +1,4 @@
-"""Asking other nodes, and answering them."""
+"""Request and reply between nodes."""
 
 import json
 from collections.abc import Sequence
@@ -36,7 +36,7 @@ def to_answer(result: Payload | None) -> bytes:
 
 
 class Responder(Reader[Question]):
-    """The questions of one name."""
+    """The requests of one name."""
 
     def __init__(self, connection: Connection, name: str) -> None:
         super().__init__(connection)
@@ -56,7 +56,7 @@ class Responder(Reader[Question]):
         """Sends the answer, or why there is none. The asker learns by itself of one that cannot be sent."""
         query = []
         if isinstance(result, Exception):
-            log.error("the question %s has failed", self._name, exc_info=result)
+            log.error("the request %s has failed", self._name, exc_info=result)
             query, result = [("failed", "true")], f"{type(result).__name__}: {result}".encode(errors="replace")
         try:
             # The next node numbers its questions anew.

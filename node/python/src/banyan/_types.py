@@ -17,12 +17,12 @@ REASONS = {
     "gap": "no node has these objects any more",
     "broken_off": "its publisher has stopped without ending the publication",
     "forgotten": "no node knows the position any more",
-    "passed_over": "a publication was out of reach",
+    "passed_over": "a publication was unreachable",
     "slow": "this reader was too slow",
     "expired": "no node has these messages any more",
     "writer_lost": "that node has stopped, and no other is known to have its last messages",
-    "full": "the node has no room for more last values",
-    "damaged": "that node's file of last values was damaged",
+    "full": "the node has no room for more retained messages",
+    "damaged": "that node's file of retained messages was damaged",
 }
 
 
@@ -41,14 +41,14 @@ class Error(Exception):
 
 
 class Unreachable(Error):
-    """The node is away, and the call cannot wait for it, or has waited for `patience`."""
+    """The node is down, and the call cannot wait for it, or has waited for `patience`."""
 
 
 class Gap(Exception):
-    """Something is missing from a stream at this place, or with `doubt` may be. The stream can be read on.
+    """Items are missing from a stream at this point, or might be if `doubt` is set. Reading can continue.
 
     `count` is the number of missing objects or messages, or None if that is unknown. `source` is the track, or the node
-    that wrote the messages. `position` is the place after the gap.
+    that wrote the messages. `position` is the offset after the gap.
     """
 
     def __init__(self, source: str, count: int | None, reason: str, position: str | None, doubt: bool = False) -> None:
@@ -79,7 +79,7 @@ class _Content:
 
 @dataclass(slots=True)
 class Object(_Content):
-    """An object of a track. `id` counts from 0 in each publication, and `position` is the place after it."""
+    """An object of a track. `id` counts from 0 in each publication, and `position` is the offset after it."""
 
     id: int
     position: str
@@ -87,7 +87,7 @@ class Object(_Content):
 
 @dataclass(slots=True)
 class Message(_Content):
-    """A message of a topic. With `last_value` it is the topic's current value, which may have come before."""
+    """A message of a topic. With `last_value` it is the topic's retained message, which may be a repeat."""
 
     topic: str
     id: str
@@ -99,7 +99,7 @@ class Message(_Content):
 
 @dataclass(slots=True)
 class Question(_Content):
-    """A question from the node with the peer id `asker`, which waits `timeout` seconds."""
+    """A request from the node with the peer id `asker`, which waits `timeout` seconds."""
 
     id: int
     asker: str
@@ -108,7 +108,7 @@ class Question(_Content):
 
 @dataclass(slots=True)
 class Answer(_Content):
-    """The result of a question at one `node`, which is named by its label. Unless `ok`, the payload is empty."""
+    """The result of a request at one `node`, which is named by its label. Unless `ok`, the payload is empty."""
 
     node: str
     outcome: Literal["answered", "no_responder", "failed", "unreachable", "timeout"]

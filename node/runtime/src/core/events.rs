@@ -39,7 +39,12 @@ impl Core {
                 self.emit(Event::SlowChild { track: track.to_string(), peer_id: peer.to_string() });
             }
             mesh::Event::TooMuch(track, bytes_per_s, fits_bytes_per_s) => {
-                self.note_overload(&track, "the uplinks do not carry it to everybody", bytes_per_s, fits_bytes_per_s);
+                self.note_overload(
+                    &track,
+                    "the uplinks are too slow to deliver it to every subscriber",
+                    bytes_per_s,
+                    fits_bytes_per_s,
+                );
                 self.emit(Event::TooMuch { track: track.to_string(), bytes_per_s, fits_bytes_per_s });
             }
             mesh::Event::LinkUp(peer) => {
@@ -171,18 +176,26 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
                 peer = peer_id,
                 label,
                 address,
-                "the peer passes on what the origin has not signed; it is left"
+                "dropped a parent that forwarded objects which the origin did not sign"
             );
         }
         Event::Repaired { track, reason, gap_ms, attach_ms } => {
             logging::info!(track, reason, gap_ms, attach_ms, "repaired");
         }
-        Event::Stuck { track, reason } => logging::info!(track, reason, "no parent yet; trying on"),
+        Event::Stuck { track, reason } => logging::info!(track, reason, "no parent yet; retrying"),
         Event::ChildShed { track, peer_id, to, reason } => {
-            logging::debug!(track, child = peer_id, label, address, ?to, reason, "the child is sent elsewhere");
+            logging::debug!(
+                track,
+                child = peer_id,
+                label,
+                address,
+                ?to,
+                reason,
+                "the child was redirected to another parent"
+            );
         }
         Event::UplinkFull { bytes_per_s, moved } => {
-            logging::info!(bytes_per_s, moved, "the uplink is full; children were sent to others");
+            logging::info!(bytes_per_s, moved, "the uplink is full; children were redirected to other parents");
         }
         Event::SlowChild { track, peer_id } => {
             logging::info!(
@@ -190,7 +203,7 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
                 child = peer_id,
                 label,
                 address,
-                "the child's link is too slow for the track; it feeds nobody for a while"
+                "the child's link is too slow for the track; it will not relay for a while"
             );
         }
         Event::TooMuch { track, bytes_per_s, fits_bytes_per_s } => {
@@ -198,7 +211,7 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
                 track,
                 bytes_per_s,
                 fits_bytes_per_s,
-                "the mesh does not carry the track to everybody; publish less"
+                "the mesh cannot deliver the track to every subscriber; lower its bit rate"
             );
         }
         Event::ChildJoined { track, peer_id } => {

@@ -65,11 +65,15 @@ impl Core {
         let unwanted = self.tracks_handed(Handed::ToNobody);
         if !unwanted.is_empty() {
             let tracks = some_of(&unwanted, NAMES_MAX, ", ");
-            logging::info!(tracks, "no peer takes the kept objects; they are gone unless another member has them");
+            logging::info!(
+                tracks,
+                "no peer took over the retained objects; they are lost unless another member has them"
+            );
         }
         let failed = self.tracks_handed(Handed::Failed);
         if !failed.is_empty() {
-            let error = NodeError::NotHandedOver(format!("the kept objects of {}", some_of(&failed, NAMES_MAX, ", ")));
+            let error =
+                NodeError::NotHandedOver(format!("the retained objects of {}", some_of(&failed, NAMES_MAX, ", ")));
             logging::warn!("{error}");
             self.undelivered.get_or_init(|| error);
         }

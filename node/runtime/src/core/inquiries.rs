@@ -132,7 +132,10 @@ impl Core {
         let now = Instant::now();
         let statements = &answers.statements;
         if statements.len() >= banyan_proto::mesh::unstable::RECEIVERS_MAX {
-            logging::warn!(answers = statements.len(), "an inquiry has reached its limit: further nodes are not heard");
+            logging::warn!(
+                answers = statements.len(),
+                "a query to the mesh reached its limit: replies from further nodes are ignored"
+            );
         }
         match self.inquiries.remove(&id) {
             // Ignore a round whose caller has gone: its answers may be older than those already recorded.

@@ -659,7 +659,7 @@ impl Core {
             && let Err(error) = dir.store_incarnation(incarnation)
         {
             // Not fatal: the next start uses the greater of the stored incarnation and the clock.
-            logging::warn!(%error, "cannot store the incarnation; is the disk full?");
+            logging::warn!(%error, "cannot store the node's restart counter (the file `incarnation`); is the disk full?");
         }
     }
 

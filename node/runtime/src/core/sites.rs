@@ -65,7 +65,7 @@ impl Core {
         match notice {
             Notice::SiteLearned(site) => logging::info!(site, "learned this node's site from round-trip times"),
             Notice::NarrowLink { track, from, to, carries, needs } => {
-                self.note_overload(&track, &format!("the link from {from} to {to} is too narrow"), needs, carries);
+                self.note_overload(&track, &format!("the link from {from} to {to} is too slow"), needs, carries);
                 let track = track.to_string();
                 self.site.note(Instant::now(), NarrowLink::new(track.clone(), (from, to), carries, needs));
                 self.emit(Event::TooMuch { track, bytes_per_s: needs, fits_bytes_per_s: carries });
@@ -105,7 +105,7 @@ impl Core {
 /// from round-trip times.
 pub fn check_site(name: &str) -> Result<(), NodeError> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
-        Err(NodeError::InvalidSite("the name of a site has 1 to 48 bytes"))
+        Err(NodeError::InvalidSite("the name of a site must have 1 to 48 bytes"))
     } else if name.contains(['/', '~']) || name.contains(char::is_control) || name.trim() != name {
         Err(NodeError::InvalidSite(
             "the name of a site has no / or ~, no control characters, and no spaces at its ends",

@@ -38,7 +38,7 @@ impl Standing {
         if self.is_leaving {
             Some("the node is leaving the mesh")
         } else if self.status.addresses.is_empty() {
-            Some("the node does not listen anywhere yet")
+            Some("the node is not listening yet")
         } else {
             None
         }
@@ -65,12 +65,14 @@ pub(crate) enum TrackFault {
 impl fmt::Display for TrackFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unpublished => f.write_str("nobody publishes it"),
+            Self::Unpublished => f.write_str("it has no publisher"),
             Self::Ended => f.write_str("its publication has ended"),
             Self::OriginGone => f.write_str("its publisher is gone"),
-            Self::Seeking => f.write_str("this node is not fed: seeking"),
-            Self::AwaitsHolder => f.write_str("a subscriber waits for earlier objects, whose holder is out of reach"),
-            Self::NotFed(state) => write!(f, "this node is not fed: {state}"),
+            Self::Seeking => f.write_str("this node is not receiving it: looking for a parent"),
+            Self::AwaitsHolder => {
+                f.write_str("a subscriber is waiting for earlier objects, which are on an unreachable node")
+            }
+            Self::NotFed(state) => write!(f, "this node is not receiving it: {state}"),
         }
     }
 }

@@ -55,7 +55,7 @@ impl Core {
             %peer,
             %found,
             addresses = listed,
-            "an unknown node has taken a peer's address; it is joined only as a bootstrap node, or by `banyan join`"
+            "an unknown node now uses a peer's address; to connect to it, use --bootstrap or `banyan join`"
         );
         // This starts a new round of the bootstrap addresses.
         self.bootstraps.send_modify(|_| {});

@@ -43,9 +43,9 @@ pub(crate) enum DataError {
     Feed(#[from] NotAnAck),
     #[error(transparent)]
     Pull(#[from] PullError),
-    #[error("the parent is not of this publication: it says another mode than the origin")]
+    #[error("the parent belongs to another publication: its mode differs from the origin's")]
     OtherTerms,
-    #[error("this node follows another epoch meanwhile")]
+    #[error("this node has switched to another publication")]
     OtherEpoch,
     #[error("the child was cut off: it held up a reliable track for too long")]
     ChildCutOff,

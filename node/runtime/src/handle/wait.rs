@@ -97,7 +97,7 @@ impl Node {
                     _ if alive >= *wanted => None,
                     0 => Some(format!("{alive} of {wanted} peers are known")),
                     _ => {
-                        Some(format!("{alive} of {wanted} peers are alive; {doubtful} more are lost or do not answer"))
+                        Some(format!("{alive} of {wanted} peers are alive; {doubtful} more are lost or not responding"))
                     }
                 }
             }
@@ -109,7 +109,7 @@ impl Node {
                 self.look_for(name).await?;
                 let tracks = self.track_standings().await?;
                 match tracks.into_iter().find(|track| track.track == name.as_str()).map(|track| track.fault) {
-                    None => Some(format!("nobody publishes or follows {name}")),
+                    None => Some(format!("{name} has no publisher or subscriber")),
                     Some(Some(TrackFault::Unpublished)) => Some(format!("nobody publishes {name}")),
                     Some(Some(fault)) => Some(format!("{name}: {fault}")),
                     Some(None) => None,

@@ -20,7 +20,7 @@ impl DiskFolder {
     /// The folder of the file at `path`, and the file's name.
     pub fn of(path: &Path) -> io::Result<(Self, String)> {
         let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path ends with no name in UTF-8"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path does not end in a UTF-8 file name"));
         };
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         Ok((Self(folder.to_owned()), name.to_owned()))
@@ -195,7 +195,7 @@ fn regular(file: fs::File) -> io::Result<fs::File> {
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file"))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file"))
     }
 }
 

@@ -38,7 +38,10 @@ impl<F: File> Notes<F> {
     pub(super) fn open<T: DeserializeOwned>(mut file: F, track: &TrackName) -> io::Result<(Self, Found<T>)> {
         let bytes = file.read_at(0, 2 * SLOT_BYTES + 1)?;
         if bytes.len() > 2 * SLOT_BYTES {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no position file, and is left as it is"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "it is not a position file, and was left unchanged",
+            ));
         }
         if let Some(of) = track_of_position(&bytes)
             && of != *track

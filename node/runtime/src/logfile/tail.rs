@@ -117,12 +117,13 @@ impl<D: Folder> Tail<D> {
         let mut warnings = Vec::new();
         if let Found::Damage(copy) = &found {
             warnings.push(format!(
-                "the position is damaged, and kept as {copy}; {name} is published from its first line, so lines may come twice"
+                "the position file is damaged and was saved as {copy}; {name} is published from its first line, so \
+                 lines may be duplicated"
             ));
         }
         let journal = match found {
             Found::Note(journal) => journal,
-            Found::Plain(_) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a subscriber's")),
+            Found::Plain(_) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it belongs to a subscriber")),
             Found::Nothing | Found::Damage(_) => {
                 let modified_ns = rotated::list(&folder, name)?.iter().map(|file| file.about.modified_ns).max();
                 let inode = folder.about(name)?.map_or(0, |about| about.inode);
@@ -423,7 +424,8 @@ impl<D: Folder> Tail<D> {
         journal.stretches.push_back(Stretch { lines: lines.count, inode, head, start, end: lines.end, joins });
         self.note(now, &mut file, journal, &lines)?;
         if is_dropped {
-            self.warnings.push(format!("a rotated file of {} ends with half a line, which is left out", self.name));
+            self.warnings
+                .push(format!("a rotated file of {} ends with an incomplete line, which is skipped", self.name));
         }
         self.file = Some(file);
         self.has_told_loss = false;
@@ -451,7 +453,7 @@ impl<D: Folder> Tail<D> {
         self.save(journal)?;
         self.scanned = 0;
         if lines.is_cut {
-            self.warnings.push(format!("a line of {} is longer than 16 MiB, and is cut", self.name));
+            self.warnings.push(format!("a line of {} is longer than 16 MiB, and is truncated", self.name));
         }
         Ok(())
     }

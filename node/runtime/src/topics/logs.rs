@@ -34,13 +34,13 @@ pub(super) fn pack(topics: &Topics, now: Now) -> Option<Vec<u8>> {
 
 pub(super) fn save(data_dir: &Path, body: &[u8]) {
     if let Err(error) = FILE.save(data_dir, body) {
-        logging::warn!(%error, "the last messages of topics are not saved; a reader that lacks them gets a gap");
+        logging::warn!(%error, "recent topic messages were not saved; a listener that has not received them will see a gap");
     }
 }
 
 pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
     FILE.read(data_dir).unwrap_or_else(|error| {
-        logging::warn!(%error, "the saved messages of topics cannot be read; a reader that lacks them gets a gap");
+        logging::warn!(%error, "the saved topic messages cannot be read; a listener that has not received them will see a gap");
         None
     })
 }

@@ -195,7 +195,8 @@ impl Hub {
         };
         if has_lost_values && !state.topics.has_lost_values() {
             logging::info!(
-                "this node may have lost last values, or its notes on writers; listeners are told so for a day"
+                "this node may have lost retained messages, or its list of writers; listeners are warned of this \
+                 for a day"
             );
         }
         // A rewrite of `values` ends the evidence of a loss, and changes the length that the notes have.
@@ -381,7 +382,8 @@ impl Hub {
         };
         if timeout(HANDOVER, confirmed).await.is_err() {
             logging::warn!(
-                "a reader of topics has not confirmed the last messages; it gets them from other readers, or a gap"
+                "a listener's node has not confirmed the last messages; it will get them from other nodes, or see a \
+                 gap"
             );
         }
     }

@@ -77,28 +77,40 @@ pub(super) async fn keep_listed(hub: Arc<Hub>) {
 fn absent(name: &str) -> Report {
     Report::new(
         name,
-        format!("{name} has written topics or answered questions, and is out of reach; it may have newer values"),
-        format!("start or reconnect it; if it is gone for good, `banyan dismiss writer_absent {name}`"),
+        format!(
+            "{name} has published to topics or replied to requests, and is unreachable; it may have newer retained \
+             messages"
+        ),
+        format!("start or reconnect that node; if it is gone permanently, run `banyan dismiss writer_absent {name}`"),
     )
 }
 
 /// What is dismissed. It may also be a writer that has stopped in order, or a former peer of a node that is alone.
 fn missed(name: &str) -> Report {
-    Report::new(name, format!("{name} is out of reach, and is not missed until it returns"), "start or reconnect it")
+    Report::new(
+        name,
+        format!("{name} is unreachable, and is not reported as absent until it has returned"),
+        "start or reconnect that node",
+    )
 }
 
 fn lost_values() -> Report {
-    let text = "last values are missing from the file `values`, so listeners may get old ones or none";
-    Report::new("", text, "write them again")
+    let text = "retained messages are missing from the file `values`, so listeners may get old ones or none";
+    Report::new("", text, "publish them again")
 }
 
 /// The problem for a `gap` in the messages of the writer `name`.
 fn missing(name: &str, gap: &Gap) -> (Kind, Report) {
     let (why, remedy) = match gap.reason {
-        GapReason::Expired => ("they had left its log", "a log holds 10 minutes within 32 MiB"),
+        GapReason::Expired => {
+            ("they had expired from its message log", "a node's message log keeps 10 minutes, up to 32 MiB")
+        }
         GapReason::Slow => ("a listener was too slow", "read faster, or raise `topics-queue`"),
-        GapReason::Full => ("this node has no room for more last values", "listen to fewer topics"),
-        _ => ("it has crashed, or stopped out of reach", "with `banyan put --wait 1` a message outlives its writer"),
+        GapReason::Full => ("this node has no room for more retained messages", "listen to fewer topics"),
+        _ => (
+            "it crashed, or stopped while it was unreachable",
+            "use `banyan put --wait 1`, so that a message survives the failure of its writer",
+        ),
     };
     let (kind, verb) = if gap.is_certain { (MESSAGES_MISSING, "are") } else { (MESSAGES_IN_DOUBT, "may be") };
     (kind, Report::new(name, format!("messages of {name} {verb} missing here: {why}"), remedy))

@@ -85,12 +85,12 @@ impl Store {
         };
         let metadata = file.metadata()?;
         if !metadata.is_file() {
-            return Err(io::Error::other("it is no file"));
+            return Err(io::Error::other("it is not a file"));
         }
         let state_file = StateFile::new(path.to_owned(), FILE_BYTES_MAX);
         if metadata.len() > FILE_BYTES_MAX {
             drop(file);
-            state_file.set_aside(&"it has more than 8 GiB");
+            state_file.set_aside(&"it is larger than 8 GiB");
             return Ok((Vec::new(), Found::Damaged));
         }
         // A worn card may fail in the middle. What was read until then is used.
@@ -98,7 +98,8 @@ impl Store {
         let is_whole = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).is_ok();
         let (loaded, is_truncated) = journal::load_with_end(&bytes).map_err(io::Error::other)?;
         if loaded.damaged || !is_whole {
-            state_file.set_copy_aside(&format!("only {} last values can be read, and are used", loaded.values.len()));
+            state_file
+                .set_copy_aside(&format!("only {} retained messages can be read, and are used", loaded.values.len()));
         } else if is_truncated {
             return Ok((loaded.values, Found::Cut));
         } else {
@@ -194,9 +195,11 @@ impl Store {
             }
             let error = result.err().map(|error| format!("{}: {error}", self.path.display()));
             match &error {
-                Some(error) if is_last => drop(hub.lost_at_stop.set(format!("last values are not stored: {error}"))),
+                Some(error) if is_last => {
+                    drop(hub.lost_at_stop.set(format!("retained messages are not stored: {error}")))
+                }
                 Some(error) if !has_failed => {
-                    logging::warn!(error, "cannot store last values; they are kept in memory, and it is tried again");
+                    logging::warn!(error, "cannot store retained messages; keeping them in memory and retrying");
                 }
                 _ => {}
             }

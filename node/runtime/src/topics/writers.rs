@@ -80,14 +80,15 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
                 syncs.join_next().await;
             }
             if let (Err(error), false) = (&saved, has_failed) {
-                logging::warn!(%error, "cannot store the writers of topics; it is tried again");
+                logging::warn!(%error, "cannot store the list of topic writers; retrying");
             }
             has_failed = saved.is_err();
             match saved {
                 Ok(_) => saved_mark = mark,
                 Err(error) if is_last && saved_mark < mark => {
-                    hub.lost_at_stop
-                        .get_or_init(|| format!("listeners may miss messages without a gap: {}: {error}", FILE.name));
+                    hub.lost_at_stop.get_or_init(|| {
+                        format!("listeners may miss messages without being notified: {}: {error}", FILE.name)
+                    });
                 }
                 Err(_) => {}
             }

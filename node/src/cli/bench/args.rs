@@ -28,7 +28,7 @@ const TIME_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum Bench {
-    /// Start nodes within this process, publish at one and receive at all others.
+    /// Start nodes inside this process, publish on one and receive on all others.
     #[command(after_help = FANOUT_EXAMPLES)]
     Fanout(Fanout),
     /// Publish numbered objects through the node of this machine.
@@ -45,13 +45,14 @@ pub(super) struct Load {
     /// Size of an object: 24 to 16777216 bytes, or 1KiB, 64KiB, 1MiB
     #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = parse_size)]
     pub(super) size: usize,
-    /// Objects a second [default: as fast as the track takes them]
+    /// Objects per second [default: as fast as possible]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
     /// How long to publish
     #[arg(long, value_name = "S", default_value = "10", value_parser = parse_seconds)]
     pub(super) seconds: Duration,
-    /// What happens to subscribers that cannot keep up: they skip, or the publisher waits
+    /// What happens when a subscriber is too slow: it skips ahead (live), or backpressure makes the publisher wait
+    /// (reliable)
     #[arg(long, value_name = "live|reliable", default_value = "reliable", value_parser = query::parse_mode)]
     pub(super) mode: Mode,
 }
@@ -61,7 +62,7 @@ pub(crate) struct Fanout {
     /// How many nodes to start: one publishes, the others receive
     #[arg(long, value_name = "N", default_value_t = 9, value_parser = value_parser!(u16).range(2..=NODES_MAX))]
     pub(super) nodes: u16,
-    /// How many others each feeds at most
+    /// The maximum number of children per node
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     pub(super) capacity: u16,
     /// Whether the objects are signed
@@ -69,20 +70,20 @@ pub(crate) struct Fanout {
     pub(super) integrity: Integrity,
     #[command(flatten)]
     pub(super) load: Load,
-    /// How to report
+    /// The output format
     #[arg(long, default_value = "table")]
     pub(super) format: ReportFormat,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Publish {
-    /// The track, which nobody publishes yet
+    /// The track, which must not have a publisher yet
     pub(super) track: TrackName,
     #[command(flatten)]
     pub(super) at: NodeSelector,
     #[command(flatten)]
     pub(super) load: Load,
-    /// How to report
+    /// The output format
     #[arg(long, default_value = "table")]
     pub(super) format: ReportFormat,
 }
@@ -96,25 +97,25 @@ pub(crate) struct Subscribe {
     /// How long to receive, from the first object on
     #[arg(long, value_name = "S", default_value = "10", value_parser = parse_seconds)]
     pub(super) seconds: Duration,
-    /// End after this many seconds without an object
+    /// Exit after this many seconds without an object
     #[arg(long, value_name = "S", default_value = "30", value_parser = query::parse_timeout)]
     pub(super) timeout: Duration,
-    /// How to report
+    /// The output format
     #[arg(long, default_value = "table")]
     pub(super) format: ReportFormat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ReportFormat {
-    /// For people
+    /// Human-readable text
     Table,
-    /// One document
+    /// One JSON document
     Json,
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan bench fanout                  what this machine can do, by itself
-  banyan bench subscribe bench/1       in a mesh that runs: receive, on any machines,
+  banyan bench fanout                  benchmark this machine alone
+  banyan bench subscribe bench/1       in a running mesh: receive on any machines,
   banyan bench publish bench/1         then publish, on one";
 
 const FANOUT_EXAMPLES: &str = "EXAMPLES:
@@ -129,34 +130,34 @@ how long they are. Rates are over the time from the first object sent to the las
 10^6 bytes. Memory is the peak of the whole process. Ctrl-C ends it early, with the results so far.
 
 EXIT CODES:
-  0 every receiver got every object once, 9 something was lost or doubled";
+  0 every receiver got every object once, 9 objects were lost or duplicated";
 
 const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan bench publish bench/1 --size 64KiB --seconds 10
   banyan bench publish bench/1 --size 1KiB --rate 200 --mode live
   banyan bench publish bench/1 --format json | jq .data.mb_per_s
 
-The rate is what the node of this machine took; what arrives is said by `banyan bench subscribe`, which
+The rate is what the node of this machine took; what arrives is reported by `banyan bench subscribe`, which
 is best started first. Ctrl-C ends the track early, with the results so far.";
 
 const SUBSCRIBE_EXAMPLES: &str = "EXAMPLES:
   banyan bench subscribe bench/1 --seconds 10
   banyan bench subscribe bench/1 --timeout 5 --format json | jq .data.latency_ms
 
-Between machines latency is only as good as their clocks agree: compare it where they are kept in step,
+Between machines latency is only as good as their clocks agree: compare it where they are synchronised,
 or run both ends on one machine. It ends with the track, after --seconds, or by Ctrl-C with the results
 so far.
 
 EXIT CODES:
-  0 everything arrived once, 6 no object came within --timeout, 9 objects were lost or doubled, or the
+  0 everything arrived once, 6 no object came within --timeout, 9 objects were lost or duplicated, or the
   origin vanished";
 
 impl Load {
     /// Validates the combination of arguments.
     pub(super) fn check(&self) -> Outcome {
         if self.mode == Mode::Live && self.rate.is_none() {
-            let message = "a live track takes everything at once, and subscribers skip what they cannot follow";
-            return Err(Failure::usage(message, "name a --rate, or use --mode reliable"));
+            let message = "a live track has no backpressure, so subscribers would skip most objects";
+            return Err(Failure::usage(message, "set a --rate, or use --mode reliable"));
         }
         Ok(())
     }
@@ -177,13 +178,13 @@ impl Fanout {
 fn parse_size(text: &str) -> Result<usize, String> {
     let size = text::bytes(text).and_then(|size| usize::try_from(size).ok());
     size.filter(|size| (STAMP_BYTES..=OBJECT_BYTES_MAX).contains(size))
-        .ok_or_else(|| format!("it is {STAMP_BYTES} to {OBJECT_BYTES_MAX} bytes, written as 4096, 64KiB or 1MiB"))
+        .ok_or_else(|| format!("expected {STAMP_BYTES} to {OBJECT_BYTES_MAX} bytes, such as 4096, 64KiB or 1MiB"))
 }
 
 /// Parses a positive duration of at most [`TIME_MAX`].
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIME_MAX);
-    time.ok_or_else(|| "it is a time of more than 0 and at most an hour, as in 10 or 10s, 500ms, 2m".to_owned())
+    time.ok_or_else(|| "expected a duration above 0 and up to an hour, such as 10, 10s, 500ms or 2m".to_owned())
 }
 
 #[cfg(test)]

@@ -222,9 +222,9 @@ async fn wait_for_address(node: &Node, deadline: Instant) -> Outcome<String> {
 
 fn timed_out(what: &str) -> Failure {
     let message = format!("the nodes {what} within {} s", ATTACH_TIMEOUT.as_secs());
-    Failure::new(Exit::Timeout, message, "use less --nodes or more --capacity")
+    Failure::new(Exit::Timeout, message, "use fewer --nodes or a higher --capacity")
 }
 
 fn node_failure(error: NodeError) -> Failure {
-    Failure::internal(format!("a node failed: {error}"), "use less --nodes")
+    Failure::internal(format!("a node failed: {error}"), "use fewer --nodes")
 }

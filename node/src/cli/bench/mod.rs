@@ -44,6 +44,6 @@ fn check_delivery(lost: u64, doubled: u64) -> Outcome {
     if lost == 0 && doubled == 0 {
         return Ok(());
     }
-    let message = format!("{lost} objects were lost, {doubled} came again or late");
+    let message = format!("{lost} objects were lost, and {doubled} were duplicated or late");
     Err(Failure::new(Exit::Partial, message, "lower --rate, or use --mode reliable"))
 }

@@ -99,7 +99,10 @@ fn subscribe_lines(found: &Subscribe) -> Lines {
         ("latency", latency_text(found.delivery.latency_ms)),
     ];
     if found.early > 0 {
-        let text = format!("{} objects came before they were sent: the clocks differ, latency is wrong", found.early);
+        let text = format!(
+            "{} objects arrived before they were sent: the clocks differ, so the latency is wrong",
+            found.early
+        );
         lines.push(("clocks", text));
     }
     lines
@@ -110,7 +113,7 @@ fn delivery_text(delivery: &Delivery) -> String {
 }
 
 fn sent_text(objects: u64, size: usize, seconds: f64, mode: Mode, rate: Option<u32>) -> String {
-    let asked = rate.map(|rate| format!(", {rate} a second asked for")).unwrap_or_default();
+    let asked = rate.map(|rate| format!(", target {rate} per second")).unwrap_or_default();
     format!("{objects} objects of {} in {seconds:.1} s, {}{asked}", amount(size as u64), mode_name(mode))
 }
 
@@ -202,7 +205,7 @@ mod tests {
     fn text_says_it_all() {
         let expected = "\
 tree      2 receivers, deepest level 1, capacity 2
-sent      1500 objects of 1.0 KiB in 2.0 s, reliable, 750 a second asked for
+sent      1500 objects of 1.0 KiB in 2.0 s, reliable, target 750 per second
 each      750 objects/s, 0.8 MB/s
 all       1.5 MB/s
 latency   p50 0.20 ms, p99 12 ms, longest 12 ms
@@ -223,7 +226,7 @@ track     a
 received  3000 objects, 2 lost, 1 doubled, 2.9 MiB in 2.0 s
 rate      750 objects/s, 0.8 MB/s
 latency   p50 0.20 ms, p99 12 ms, longest 12 ms
-clocks    7 objects came before they were sent: the clocks differ, latency is wrong
+clocks    7 objects arrived before they were sent: the clocks differ, so the latency is wrong
 ";
         assert_eq!(text(&subscribe(7), Style::PLAIN), expected);
     }

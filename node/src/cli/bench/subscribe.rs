@@ -68,7 +68,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
         })? {
             if !tally.record(clock.now_ns(), &object) {
                 let message = format!("track {track} carries other objects than those of `banyan bench publish`");
-                return Err(Failure::usage(message, "choose a track of its own, or use `banyan subscribe`"));
+                return Err(Failure::usage(message, "choose a separate track, or use `banyan subscribe`"));
             }
             deadline.get_or_insert_with(|| Instant::now() + seconds);
         }
@@ -89,7 +89,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
         return Err(if interrupted {
             Failure::new(Exit::Partial, "interrupted before any object came", "let it receive")
         } else {
-            let message = "the track has ended, and nobody published it anew in time";
+            let message = "the track has ended, and was not published again in time";
             Failure::new(Exit::Timeout, message, "publish with `banyan bench publish`, or wait longer with --timeout")
         });
     }

@@ -25,7 +25,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<String>) -> Option<PathBuf> {
     let mut is_there = |path: &PathBuf| {
         path.try_exists().unwrap_or_else(|error| {
-            warnings.push(format!("the settings in {} are left out, if there are any: {error}", path.display()));
+            warnings.push(format!("ignoring any settings in {}: {error}", path.display()));
             false
         })
     };
@@ -35,7 +35,7 @@ pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<Str
     let shared = folders::settings_of_all().map(|folder| of_mesh(&folder, mesh)).filter(is_there)?;
     if folders::is_planted(&shared) {
         warnings.push(format!(
-            "the settings in {} are left out: another user owns the file, not the administrators",
+            "ignoring the settings in {}: another user owns the file, not the administrators",
             shared.display()
         ));
         return None;
@@ -66,8 +66,8 @@ pub(super) fn read(path: &Path) -> Outcome<Layer> {
         Failure::new(exit, message, "write one with `banyan config init`")
     })?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let message = format!("the configuration file {} has more than 65536 bytes", path.display());
-        return Err(Failure::usage(message, "is it one? see `banyan config init`"));
+        let message = format!("the configuration file {} is larger than 65536 bytes", path.display());
+        return Err(Failure::usage(message, "check that it is a configuration file; see `banyan config init`"));
     }
     let text = text::decode(&bytes).ok_or_else(|| {
         let message = format!("the configuration file {} is neither UTF-8 nor UTF-16", path.display());
@@ -134,10 +134,10 @@ fn unknown_key(name: &str, key: &str, settings: &[Setting]) -> Failure {
     let near = text::nearest(&key, settings.iter().map(|setting| &*setting.key));
     let hint = match (&*key, near) {
         ("key" | "join", _) => {
-            "it is a secret, and settings are shown: name the file of the keys with key-file".to_owned()
+            "it is a secret, and settings can be displayed: put the key in a file, and set key-file".to_owned()
         }
         (_, Some(near)) => format!("did you mean {near}?"),
-        (_, None) => "see what there is with `banyan config init -`".to_owned(),
+        (_, None) => "list all settings with `banyan config init -`".to_owned(),
     };
     Failure::usage(format!("{name}: unknown key {key:?}"), hint)
 }

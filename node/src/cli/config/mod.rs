@@ -30,13 +30,13 @@ pub use table::manual_table;
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum ConfigCommand {
-    /// Show the settings of the node that runs
+    /// Show the settings of the running node
     #[command(after_help = EXAMPLES)]
     Show(ShowArgs),
-    /// Say whether a file is one that `banyan run` takes
+    /// Check that a configuration file is valid
     #[command(after_help = EXAMPLES)]
     Check(Check),
-    /// Write a file that names every setting and sets none
+    /// Write a configuration file with every setting commented out
     #[command(after_help = EXAMPLES)]
     Init(Init),
     /// Print the settings that replace a mosquitto.conf, and what will differ
@@ -47,7 +47,7 @@ pub(crate) enum ConfigCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Say where each comes from: flag, environment, file or default
+    /// Show where each setting comes from: flag, environment, file or default
     #[arg(long)]
     origin: bool,
     #[command(flatten)]
@@ -56,9 +56,9 @@ pub(crate) struct ShowArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct Check {
-    /// The file
+    /// The configuration file
     file: PathBuf,
-    /// How to print
+    /// The output format
     #[arg(long, default_value = "table")]
     format: Format,
 }
@@ -67,7 +67,7 @@ pub(crate) struct Check {
 pub(crate) struct Init {
     /// The file; - for standard output [default: ~/.config/banyan/MESH.toml]
     file: Option<PathBuf>,
-    /// Replace a file that is there
+    /// Overwrite an existing file
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -128,7 +128,7 @@ fn init(args: &Init) -> Outcome {
         Some(path) if path.as_os_str() == "-" => return print(&text),
         Some(path) => path.clone(),
         None => file::user_file(&args.at.mesh)
-            .ok_or_else(|| Failure::usage("there is no home directory for the file", "name the file"))?,
+            .ok_or_else(|| Failure::usage("there is no home directory for the file", "give the file's path"))?,
     };
     let write = || {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
@@ -140,12 +140,12 @@ fn init(args: &Init) -> Outcome {
     };
     write().map_err(|error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            let message = format!("{} is there already", path.display());
+            let message = format!("{} already exists", path.display());
             Failure::new(Exit::Conflict, message, "name another file, or replace it with --force")
         }
         io::ErrorKind::PermissionDenied => {
             let message = format!("cannot write {}: {error}", path.display());
-            Failure::new(Exit::Denied, message, "name a file that is yours to write")
+            Failure::new(Exit::Denied, message, "choose a file that you can write to")
         }
         _ => Failure::usage(format!("cannot write {}: {error}", path.display()), "name another file"),
     })?;
@@ -153,8 +153,7 @@ fn init(args: &Init) -> Outcome {
 }
 
 fn template() -> String {
-    let head = "# Settings of a Banyan node. Remove the # before a setting to set it.\n\
-                # A flag of `banyan run` comes before the environment (BANYAN_MAX_LINKS), and that before this file.\n";
+    let head = "# Settings of a Banyan node. Remove the # before a setting to set it.\n# Flags of `banyan run` override environment variables (BANYAN_MAX_LINKS), which override this file.\n";
     let settings = settings::settings();
     settings.iter().fold(head.to_owned(), |text, setting| text + "\n" + &setting.template_entry())
 }
@@ -164,7 +163,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan config init - | less
   banyan config check /etc/banyan/default.toml
   banyan config from-mosquitto /etc/mosquitto/mosquitto.conf
-  banyan config show --origin                     where each setting of the node that runs comes from";
+  banyan config show --origin                     where each setting of the running node comes from";
 
 #[cfg(test)]
 mod tests {

@@ -174,7 +174,7 @@ impl Setting {
             (Kind::One, None) => quoted(&self.value_name),
             (Kind::Many, _) => format!("[{}]", quoted(&self.value_name)),
         };
-        let live = if self.is_live() { ". Read again on SIGHUP" } else { "" };
+        let live = if self.is_live() { ". Reloaded on SIGHUP" } else { "" };
         format!("# {}{live}\n#{} = {value}\n", self.help, self.key)
     }
 }
@@ -279,7 +279,7 @@ pub(super) fn unknown_variable_warnings(names: impl Iterator<Item = OsString>) -
         }
         let near = text::nearest(rest, known.iter().map(|known| &known[VARIABLE_PREFIX.len()..]));
         let hint = near.map_or_else(
-            || "see what there is with `banyan config init -`".to_owned(),
+            || "list all settings with `banyan config init -`".to_owned(),
             |near| format!("did you mean {VARIABLE_PREFIX}{near}?"),
         );
         Some(format!("the variable {} sets nothing: {hint}", name.chars().take(64).collect::<String>()))

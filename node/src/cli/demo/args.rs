@@ -20,19 +20,19 @@ pub(crate) struct Args {
     /// How many nodes to start
     #[arg(long, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u16).range(3..=NODES_MAX))]
     pub(super) nodes: u16,
-    /// How many others each feeds at most
+    /// The maximum number of children per node
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) capacity: u16,
-    /// How many relays to kill; from two on, the last is the bootstrap node
+    /// How many relays to kill; with two or more, the last one is the bootstrap node
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub(super) kill: u16,
-    /// How they fail: killed with SIGKILL, or stopped with SIGSTOP, as if their hosts were cut off
+    /// How the relays fail: killed with SIGKILL, or frozen with SIGSTOP, as in a network partition
     #[arg(long, value_name = "HOW", default_value = "kill")]
     pub(super) by: Blow,
-    /// Objects generated a second
+    /// Objects generated per second
     #[arg(long, value_name = "N", default_value_t = 100, conflicts_with = "input", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) rate: u32,
-    /// Bytes of an object
+    /// The size of each object in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 16 * 1024, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
     pub(super) size: u32,
     /// What to stream [default: generated objects]
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// How long to stream
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = parse_seconds)]
     pub(super) seconds: u32,
-    /// How to report
+    /// The output format
     #[arg(long, default_value = "text")]
     pub(super) format: ReportFormat,
     /// Keep the folder with the logs of the nodes
@@ -52,17 +52,17 @@ pub(crate) struct Args {
 /// How a relay fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Blow {
-    /// SIGKILL: the system closes its connections
+    /// SIGKILL: the operating system closes the node's connections
     Kill,
-    /// SIGSTOP: it falls silent, its connections stay
+    /// SIGSTOP: the node stops responding, but its connections stay open
     Freeze,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum ReportFormat {
-    /// For people, with drawings
+    /// Human-readable text, with trees
     Text,
-    /// One document; what happens meanwhile goes to standard error
+    /// One JSON document; progress goes to standard error
     Json,
 }
 
@@ -79,7 +79,7 @@ EXIT CODES:
 /// Parses a duration of whole seconds, from 1 s to 1 h: `10`, `10s`, `2m`.
 fn parse_seconds(text: &str) -> Result<u32, String> {
     let time = text::duration(text).filter(|time| time.subsec_nanos() == 0 && (1..=3600).contains(&time.as_secs()));
-    let time = time.ok_or("it is a time of 1 s to an hour, as in 10 or 10s, 2m")?;
+    let time = time.ok_or("expected a duration from 1 s to an hour, such as 10, 10s or 2m")?;
     Ok(u32::try_from(time.as_secs()).expect("an hour is short"))
 }
 
@@ -89,7 +89,7 @@ impl Args {
         let killable = self.nodes.saturating_sub(SURVIVORS_MIN);
         if self.kill > killable {
             let message = format!("of {} nodes at most {killable} can be killed, not {}", self.nodes, self.kill);
-            return Err(Failure::usage(message, "two must be left to receive: use more --nodes or less --kill"));
+            return Err(Failure::usage(message, "two receivers must survive: raise --nodes or lower --kill"));
         }
         if self.capacity == 1 && self.nodes > DEPTH_MAX + 1 {
             let message = format!("with --capacity 1 the tree is a chain, which has at most {} nodes", DEPTH_MAX + 1);

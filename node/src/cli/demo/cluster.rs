@@ -58,7 +58,10 @@ impl Cluster {
     /// An empty cluster in a folder of its own.
     pub(super) fn new() -> Outcome<Self> {
         let folder = tempfile::Builder::new().prefix("banyan-demo-").tempdir().map_err(|error| {
-            Failure::internal(format!("cannot make a temporary folder: {error}"), "set TMPDIR to one with room")
+            Failure::internal(
+                format!("cannot make a temporary folder: {error}"),
+                "set TMPDIR to a folder with free space",
+            )
         })?;
         Ok(Self { folder, members: Vec::new() })
     }
@@ -89,7 +92,7 @@ impl Cluster {
         let name = format!("n{}", self.members.len());
         let at = |what: &str| self.folder.path().join(format!("{name}{what}"));
         let capacity = args.capacity.to_string();
-        let failed = |error| Failure::internal(format!("cannot start node {name}: {error}"), "use less --nodes");
+        let failed = |error| Failure::internal(format!("cannot start node {name}: {error}"), "use fewer --nodes");
         let log = fs::File::create(at(".log")).map_err(failed)?;
         let mut command = Command::new(program);
         command
@@ -141,7 +144,7 @@ impl Cluster {
             }
             if Instant::now() >= deadline {
                 let message = format!("node {} was not ready within {} s", member.name, READY_TIMEOUT.as_secs());
-                return Err(Failure::new(Exit::Timeout, message, "use less --nodes on a slow machine"));
+                return Err(Failure::new(Exit::Timeout, message, "use fewer --nodes on a slow machine"));
             }
             sleep(POLL_INTERVAL).await;
         }

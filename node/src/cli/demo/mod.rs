@@ -33,7 +33,7 @@ pub(crate) async fn demo(args: Args) -> Outcome {
         () = signals.next() => Err(Failure::new(Exit::Partial, "the demo was interrupted", "let it run to its end")),
     };
     if let Some(folder) = cluster.stop(args.keep).await {
-        narrator.show(&format!("what the nodes left is kept in {}", folder.display()));
+        narrator.show(&format!("the nodes' files are kept in {}", folder.display()));
     }
     let report = result?;
     let complete = report.sha256_ok;

@@ -55,9 +55,9 @@ pub(super) fn text(report: &DemoReport, style: Style) -> String {
     let (depth, children, capacity) = (report.depth_max, report.children_max, report.capacity);
     line(&[(Paint::Plain, format!("deepest level {depth} · most children {children} of {capacity}"))]);
     line(&[if report.sha256_ok {
-        (Paint::Green, format!("SHA-256 of all {survivors} receivers that live is that of what was sent"))
+        (Paint::Green, format!("the SHA-256 of all {survivors} surviving receivers matches what was sent"))
     } else {
-        (Paint::Yellow, "SHA-256 of some receivers that live is NOT that of what was sent".to_owned())
+        (Paint::Yellow, "the SHA-256 of some surviving receivers does NOT match what was sent".to_owned())
     }]);
     text
 }
@@ -134,7 +134,7 @@ lost 0 · duplicates 0 · gaps 0
 4 repairs: p50 20 ms, p99 140 ms, longest 140 ms
 longest pause of a survivor after a failure: p50 12 ms, longest 140 ms
 deepest level 5 · most children 2 of 2
-SHA-256 of all 8 receivers that live is that of what was sent
+the SHA-256 of all 8 surviving receivers matches what was sent
 ";
         assert_eq!(text(&report(), Style::PLAIN), expected);
     }

@@ -112,7 +112,7 @@ impl<'a> Show<'a> {
             () = accepted.cancelled() => Ok((chunks, publication)),
             answer = publication.answer() => Err(answer.err().unwrap_or_else(ended_early)),
             () = sleep(ATTACH_TIMEOUT) => {
-                Err(Failure::new(Exit::Timeout, "the publishing node did not answer", "use less --nodes on a slow machine"))
+                Err(Failure::new(Exit::Timeout, "the publishing node did not answer", "use fewer --nodes on a slow machine"))
             }
         }
     }
@@ -141,7 +141,7 @@ impl<'a> Show<'a> {
             if !missing.is_empty() && start.elapsed() >= limit {
                 let message =
                     format!("{} did not find a place in the tree within {} s", missing.join(" "), limit.as_secs());
-                return Err(Failure::new(Exit::Timeout, message, "use less --nodes or more --capacity"));
+                return Err(Failure::new(Exit::Timeout, message, "use fewer --nodes or a higher --capacity"));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -197,7 +197,7 @@ impl<'a> Show<'a> {
         let fed = tree.nodes.iter().filter(|node| node.parent.as_ref() == Some(&member.peer_id)).count();
         let role = if index == BOOTSTRAP { ", the bootstrap node," } else { "" };
         let doing = if self.args.by == Blow::Kill { "killing" } else { "freezing" };
-        let text = format!("{doing} {}{role} which feeds {fed}", member.name);
+        let text = format!("{doing} {}{role} which relays to {fed}", member.name);
         self.narrator.say(Paint::Yellow, &text);
         self.record_pauses();
         self.cluster.kill_or_freeze(index, self.args.by)?;
@@ -211,7 +211,7 @@ impl<'a> Show<'a> {
             Event::Repaired { track, reason, gap_ms, attach_ms } if track == TRACK => {
                 self.repairs.push(*gap_ms);
                 let (gap, attach) = (milliseconds(*gap_ms), milliseconds(*attach_ms));
-                let text = format!("{name} goes on after {gap} ({reason}, attached in {attach})");
+                let text = format!("{name} resumes after {gap} ({reason}, attached in {attach})");
                 self.narrator.say(Paint::Green, &text);
             }
             Event::Gap { track, from, to } if track == TRACK => {

@@ -25,21 +25,24 @@ pub(super) async fn findings() -> Vec<Finding> {
 
 fn udp_buffers() -> Finding {
     let Some((receive, send)) = network::udp_buffers_max() else {
-        let next = "on other systems than Linux, see how large a UDP buffer a program may ask for";
+        let next = "on systems other than Linux, check the maximum UDP buffer size yourself";
         return Finding::new("udp_buffers", Level::Skipped, "the limits cannot be read", next);
     };
-    let seen = format!("a program may ask for {receive} bytes to receive and {send} to send");
+    let seen = format!("the maximum UDP buffers are {receive} bytes for receiving and {send} for sending");
     if receive.min(send) >= UDP_BUFFER_BYTES {
         return Finding::ok("udp_buffers", seen);
     }
     // Linux allows less by default, and nodes use QUIC only where TCP does not connect.
     let sysctl = format!("sysctl -w net.core.rmem_max={UDP_BUFFER_BYTES} net.core.wmem_max={UDP_BUFFER_BYTES}");
-    Finding::ok("udp_buffers", format!("{seen}; only where TCP is blocked, QUIC is faster after {sysctl}"))
+    Finding::ok(
+        "udp_buffers",
+        format!("{seen}; this matters only where TCP is blocked. To speed up QUIC, run: {sysctl}"),
+    )
 }
 
 fn mtu() -> Finding {
     let Some(interfaces) = network::mtus() else {
-        let next = "QUIC needs 1,280 bytes; this system shows its own in its network settings";
+        let next = "QUIC needs an MTU of 1,280 bytes; check it in this system's network settings";
         return Finding::new("mtu", Level::Skipped, "the size of packets cannot be read", next);
     };
     let list = |interfaces: &[(String, u64)]| {
@@ -53,7 +56,7 @@ fn mtu() -> Finding {
     if small.is_empty() {
         Finding::ok("mtu", list(&interfaces))
     } else {
-        let next = format!("ip link set dev NAME mtu 1500; QUIC needs {MTU_MIN}, TCP does without");
+        let next = format!("run: ip link set dev NAME mtu 1500. QUIC needs an MTU of {MTU_MIN}; TCP works with less");
         Finding::new("mtu", Level::Warn, format!("too small for QUIC: {}", list(&small)), next)
     }
 }

@@ -18,7 +18,7 @@ use crate::views::checkup::{Checkup, Finding, Level};
 pub(crate) struct Args {
     #[command(flatten)]
     show: Show,
-    /// Exit with 10 also if there is only doubt, which is shown as a warning
+    /// Exit with code 10 on warnings too, not only on errors
     #[arg(long)]
     strict: bool,
 }
@@ -29,12 +29,12 @@ const EXAMPLES: &str = "EXAMPLES:
 
 CHECKS:
   of this machine, also without a node: multicast, udp_buffers, mtu, open_files
-  of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk, open_ports
+  of the running node: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk, open_ports
 
 EXIT CODES:
-  0 no harm is known; there may be doubt, which is shown as a warning
+  0 no errors were found; there may be warnings
   5 you may use the node, but only its owner may examine it
-  10 the node does not answer, or lists harm: something is missing, or does not run";
+  10 the node does not answer, or reports an error: data is missing, or something is down";
 
 pub(crate) async fn doctor(args: Args) -> Outcome {
     let checkup = examine(&args.show).await?;
@@ -45,10 +45,10 @@ pub(crate) async fn doctor(args: Args) -> Outcome {
         Format::Jsonl => print(&items("banyan.finding/v1", &checkup.findings))?,
     }
     if level == Level::Fail {
-        return Err(Failure::new(Exit::Degraded, "something does not work", "do what is said above"));
+        return Err(Failure::new(Exit::Degraded, "at least one check has failed", "follow the advice above"));
     }
     if level == Level::Warn && args.strict {
-        return Err(Failure::new(Exit::Degraded, "something may not work", "do what is said above"));
+        return Err(Failure::new(Exit::Degraded, "at least one check has a warning", "follow the advice above"));
     }
     Ok(())
 }
@@ -87,7 +87,7 @@ fn has_mesh(checkup: &Checkup) -> bool {
 fn excuse(findings: &mut [Finding]) {
     for finding in findings.iter_mut().filter(|finding| matches!(finding.level, Level::Warn | Level::Skipped)) {
         finding.level = Level::Skipped;
-        finding.next = Some("nothing to do: the node has its peers".to_owned());
+        finding.next = Some("no action is needed: the node has found peers".to_owned());
     }
 }
 

@@ -80,7 +80,12 @@ fn finding(name: &str, error: Option<&io::Error>, address: &Ifv4Addr, heard: &BT
         if heard.contains(&address.ip) { " and hears itself" } else { ", but does not even hear itself" }
     });
     let level = if heard.contains(&address.ip) { Level::Skipped } else { Level::Warn };
-    Finding::new("multicast", level, seen, format!("start a node on another machine and look again; else {bootstrap}"))
+    Finding::new(
+        "multicast",
+        level,
+        seen,
+        format!("start a node on another machine and check again; otherwise {bootstrap}"),
+    )
 }
 
 /// Sends the mDNS query on `interface`, and returns the socket that receives the responses.

@@ -19,47 +19,47 @@ pub(crate) struct Library {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
-    /// List what the mesh has; without a command, too
+    /// List the packages in the mesh (the default command)
     #[command(after_help = LIST_EXAMPLES)]
     List(List),
-    /// Show a package: who has it, what is here
+    /// Show a package: which nodes have it, and its state on this node
     Show(Package),
     /// Share a folder whose sub-folders are packages
     Add(Root),
-    /// No longer share a folder; nothing in it is touched
+    /// Stop sharing a folder; its files are not touched
     RemoveRoot(Root),
-    /// Make a folder in a shared one a package: write its version.ini
+    /// Turn a sub-folder of a shared folder into a package by writing its version.ini
     Make(Root),
-    /// Fetch a package from everyone who has it
+    /// Download a package from all nodes that have it
     #[command(after_help = GET_EXAMPLES)]
     Get(Get),
-    /// Unpack a package into its folder `local`; fetch it first if it is not here
+    /// Unpack a package into its folder `local`, downloading it first if necessary
     Install(Start),
-    /// Bring a package to the newest version, and what is installed of it with it
+    /// Update a package and its installed files to the newest version
     Update(Start),
-    /// Remove what was unpacked of a package; the package stays
+    /// Remove a package's installed files, but keep the package
     Uninstall(Start),
     /// Remove a package from this node's disk
     Remove(Start),
-    /// Read a package again and compare every byte with its hashes
+    /// Verify a package's files against their hashes
     Verify(Start),
     /// Push a package to other nodes, which spread it among themselves
     #[command(after_help = PUSH_EXAMPLES)]
     Push(Push),
-    /// Show what is being done, or one job
+    /// List the library's jobs, or show one job
     #[command(after_help = JOBS_EXAMPLES)]
     Jobs(Jobs),
-    /// Say why a job is not faster
+    /// Explain what limits the speed of a job
     Explain(Job),
-    /// Stop a job, and undo what it has done
+    /// Cancel a job, and undo its changes
     Cancel(Job),
-    /// Follow jobs until Ctrl-C
+    /// Show the progress of jobs until Ctrl-C
     Watch(Show),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct List {
-    /// Show the versions of titles with this in their names
+    /// Show all versions of the packages whose names contain this text
     pub(super) name: Option<String>,
     #[command(flatten)]
     pub(super) read: Read,
@@ -87,7 +87,7 @@ pub(super) struct Root {
 pub(super) struct Start {
     #[command(flatten)]
     pub(super) package: Package,
-    /// Do not wait for the end
+    /// Return at once, and let the job run in the background
     #[arg(long)]
     pub(super) detach: bool,
 }
@@ -96,7 +96,7 @@ pub(super) struct Start {
 pub(super) struct Get {
     #[command(flatten)]
     pub(super) start: Start,
-    /// Install it, too
+    /// Also install the package
     #[arg(long)]
     pub(super) install: bool,
 }
@@ -105,10 +105,10 @@ pub(super) struct Get {
 pub(super) struct Push {
     #[command(flatten)]
     pub(super) start: Start,
-    /// To whom: all, label=GLOB, or the id of a peer
+    /// The target nodes: all, label=GLOB, or a peer id
     #[arg(long, value_name = "TARGETS", default_value = "all", value_parser = checked_targets)]
     pub(super) to: String,
-    /// Install it on the targets, once this percentage of them has all of it
+    /// Install the package on the targets once this percentage of them has a complete copy
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     pub(super) activate_when: Option<u8>,
 }
@@ -119,7 +119,7 @@ pub(super) fn checked_targets(text: &str) -> Result<String, String> {
 
 fn percent(text: &str) -> Result<u8, String> {
     let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
-    number.filter(|percent| (1..=100).contains(percent)).ok_or_else(|| "it is not 1% to 100%".to_owned())
+    number.filter(|percent| (1..=100).contains(percent)).ok_or_else(|| "expected 1% to 100%".to_owned())
 }
 
 #[derive(Debug, Args)]
@@ -140,7 +140,7 @@ pub(super) struct Job {
 
 const EXAMPLES: &str = "EXAMPLES:
   banyan run --library ~/library                  share a folder, and fetch into it
-  banyan library                                  what the mesh has
+  banyan library                                  list the packages in the mesh
   banyan library get tools@1.4 --install
   banyan library update tools
   banyan library jobs";
@@ -157,9 +157,9 @@ const GET_EXAMPLES: &str = "EXAMPLES:
   banyan library get tools --format jsonl | jq .data.rate";
 
 const PUSH_EXAMPLES: &str = "EXAMPLES:
-  banyan library push tools                       to every node that shares a folder and takes it
+  banyan library push tools                       to every node that shares a folder and accepts it
   banyan library push tools --to label=web-* --activate-when 100%
-  banyan library jobs 3                           how far each of them is";
+  banyan library jobs 3                           the progress of each target";
 
 const JOBS_EXAMPLES: &str = "EXAMPLES:
   banyan library jobs

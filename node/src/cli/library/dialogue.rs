@@ -25,7 +25,7 @@ pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, Ab
     let (answers, body) = mpsc::channel(1);
     answers.try_send(frame(&[&bytes])).expect("the channel is new");
     let response = client.converse("/v1/send", body).await.map_err(|failure| match &*failure.view.code {
-        "unknown_route" => Failure::internal("the node is older than this command", "start the node again"),
+        "unknown_route" => Failure::internal("the node is older than this command", "restart the node"),
         _ => failure,
     })?;
     let (begun, job) = oneshot::channel();
@@ -43,7 +43,7 @@ pub(super) async fn retire(client: &Client, choices: Vec<String>) -> Outcome<Vec
     match Frames::new(&mut response.body).next(FRAME_BYTES_MAX).await.and_then(|bytes| decode(&bytes)) {
         Some(Said::Retired(names)) => Ok(names),
         Some(Said::Refused(error)) if error.code == "not_found" => {
-            Err(Failure::new(Exit::NotFound, error.message, "name a node that a sending lists as gone"))
+            Err(Failure::new(Exit::NotFound, error.message, "give a node that a transfer lists as gone"))
         }
         Some(Said::Refused(error)) => Err(error.into()),
         _ => Err(gone()),

@@ -20,10 +20,10 @@ const INPUT_NAMES: [&str; 3] = ["-", "/dev/stdin", "/dev/fd/0"];
 // The flags that leave paths out. A doc comment here would replace the help of the command.
 #[derive(Debug, Args)]
 struct ExcludeFlags {
-    /// Leave out what matches this pattern, as for rsync: '*.log', /build, cache/; may be repeated
+    /// Exclude paths that match this rsync-style pattern: '*.log', /build, cache/; may be repeated
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
     exclude: Vec<String>,
-    /// Read such patterns from a file, one a line; may be repeated
+    /// Read exclude patterns from a file, one per line; may be repeated
     #[arg(long, value_name = "FILE")]
     exclude_from: Vec<PathBuf>,
 }
@@ -99,7 +99,7 @@ impl Lists {
     pub(super) fn read(&mut self, file: &Path) -> Outcome<String> {
         let is_input = INPUT_NAMES.iter().any(|name| file == Path::new(name));
         if is_input && self.has_read_input {
-            return Err(Failure::usage("two lists are to come from the standard input", "put one of them into a file"));
+            return Err(Failure::usage("only one list can be read from standard input", "put one of them into a file"));
         }
         self.has_read_input |= is_input;
         read(file)
@@ -114,10 +114,10 @@ fn read(file: &Path) -> Outcome<String> {
     } else {
         File::open(file).and_then(|opened| opened.take(LIST_BYTES_MAX + 1).read_to_end(&mut bytes))
     };
-    let hint = "name a text file with one entry a line";
+    let hint = "give a text file with one entry per line";
     match read {
         Ok(read) if read as u64 <= LIST_BYTES_MAX => Ok(decode(&bytes)),
-        Ok(_) => Err(Failure::usage(format!("{} has more than {LIST_BYTES_MAX} bytes", file.display()), hint)),
+        Ok(_) => Err(Failure::usage(format!("{} is larger than {LIST_BYTES_MAX} bytes", file.display()), hint)),
         Err(error) => {
             let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
             Err(Failure::new(exit, format!("{}: {error}", file.display()), hint))

@@ -87,7 +87,7 @@ async fn package(Package { package, show }: Package) -> Outcome {
 /// Sends a request about a folder: share it, unshare it, or make it a package.
 async fn send_folder_request(method: Method, what: &str, Root { path, show }: Root) -> Outcome {
     let path = std::path::absolute(&path).map_err(|error| {
-        Failure::usage(format!("{} is no path: {error}", path.display()), "name a folder that is there")
+        Failure::usage(format!("{} is not a path: {error}", path.display()), "give an existing folder")
     })?;
     let library: LibraryView =
         client(&show)?.send(method, &format!("/v1/library/{what}"), Some(&RootRequest { path })).await?;

@@ -59,16 +59,17 @@ pub(crate) struct Send {
     /// Files or folders to send; several are sent one after the other
     #[arg(value_name = "FILE|DIR", required_unless_present = "forget")]
     paths: Vec<PathBuf>,
-    /// To whom: all, a label or a pattern like 'pc-*', a range like 'pc[01-12]', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas, or @FILE
+    /// The target nodes: all, a label or a pattern like 'pc-*', a range like 'pc[01-12]', tag:KEY, tag:KEY=VALUE,
+    /// site=NAME or a peer id. Separate several with commas, or read them from @FILE
     #[arg(long, value_name = "TARGETS", default_value = "all")]
     to: Vec<String>,
-    /// Put it into this folder at the receivers: a path from their library, or an absolute path within one
+    /// The destination folder on the receivers: a path relative to their library, or an absolute path inside a library
     #[arg(long, value_name = "PATH")]
     into: Option<String>,
-    /// Give it this name at the receivers
+    /// The name of the file or folder on the receivers
     #[arg(long = "as", value_name = "NAME", value_parser = parse_name)]
     name: Option<String>,
-    /// Update a folder of that name although it has little in common with the source
+    /// Update an existing folder of that name even if it has little in common with the source
     #[arg(long)]
     adopt: bool,
     /// List what would change at the receivers, and change nothing
@@ -76,37 +77,38 @@ pub(crate) struct Send {
     dry_run: bool,
     #[command(flatten)]
     exclusions: Exclusions,
-    /// Exit with 9 unless at least this many nodes have it
+    /// Exit with code 9 unless at least this many nodes receive the transfer
     #[arg(long, value_name = "N", conflicts_with = "detach")]
     expect: Option<usize>,
-    /// For this long, send it also to nodes that come on later: 30m, 8h
+    /// Keep the transfer open this long for nodes that come online later: 30m, 8h
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     keep_offering: Option<Duration>,
-    /// Give up after this time, and exit with 6: 90s, 10m
+    /// Give up after this time, and exit with code 6: 90s, 10m
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     timeout: Option<Duration>,
-    /// Bytes a second that may leave this node: 500K, 10M
+    /// Limit this node's upload rate, in bytes per second: 500K, 10M
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
-    /// Send links as copies of what they lead to, also outside of the folder
+    /// Follow symbolic links and send copies of their targets, even those outside the folder
     #[arg(long)]
     copy_links: bool,
-    /// Remove sent files that the source lacks, also those of other senders, and even if it is empty or has lost most of its files or bytes
+    /// Delete previously sent files that are not in the source. This includes files from other senders, and applies
+    /// even if the source is empty or has lost most of its files or bytes
     #[arg(long)]
     delete: bool,
-    /// Also remove sent files that are now excluded
+    /// Also delete previously sent files that are now excluded
     #[arg(long, conflicts_with_all = ["no_delete", "keep_offering"])]
     delete_excluded: bool,
-    /// Remove nothing at the receivers
+    /// Never delete files on the receivers
     #[arg(long, conflicts_with = "delete")]
     no_delete: bool,
-    /// Replace files that were changed or made at a receiver without keeping them as NAME.old
+    /// Overwrite files that were changed or created on a receiver, without keeping a copy as NAME.old
     #[arg(long)]
     overwrite: bool,
-    /// Send nothing, and no longer wait for these nodes, which are off for good; as for --to
+    /// Send nothing, and stop waiting for these permanently offline nodes; the syntax is that of --to
     #[arg(long, value_name = "TARGETS", conflicts_with_all = ["paths", "dry_run"])]
     forget: Vec<String>,
-    /// Do not wait for the receivers: the node goes on by itself
+    /// Do not wait for the receivers; the node continues the transfer in the background
     #[arg(long)]
     detach: bool,
     #[command(flatten)]
@@ -114,7 +116,7 @@ pub(crate) struct Send {
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan run --library ~/library --library-accept all      on the nodes that are to get it
+  banyan run --library ~/library --library-accept all      on the receivers
   banyan send disk.img                                     to every node
   banyan send slides/ notes.pdf --to pc-1,pc-2
   banyan send draft --as course --into teaching --exclude .git --to @room.txt --dry-run
@@ -122,12 +124,12 @@ const EXAMPLES: &str = "EXAMPLES:
 
 fn parse_rate(text: &str) -> Result<u64, String> {
     let rate = text::bytes(text.strip_suffix("/s").unwrap_or(text)).filter(|rate| *rate >= RATE_MIN);
-    rate.ok_or_else(|| "it is at least 64K bytes a second, as in 500K, 10M or 1.5MiB".to_owned())
+    rate.ok_or_else(|| "expected at least 64K bytes a second, such as 500K, 10M or 1.5MiB".to_owned())
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
     if Path::new(text).file_name() != Some(text.as_ref()) || text.len() > PART_BYTES_MAX {
-        return Err(format!("it is one name of at most {PART_BYTES_MAX} bytes; --into names the folders above it"));
+        return Err(format!("expected one name of at most {PART_BYTES_MAX} bytes; use --into for the parent folders"));
     }
     Ok(text.to_owned())
 }
@@ -137,7 +139,10 @@ pub(crate) async fn send(args: Send) -> Outcome {
         return Err(Failure::usage("--as names one file or folder", "send them one by one"));
     }
     if args.paths.len() > 1 && args.keep_offering.is_some() && !args.detach {
-        return Err(Failure::usage("the second path would wait until the first is no longer offered", "add --detach"));
+        return Err(Failure::usage(
+            "the second path would have to wait until the first is no longer offered",
+            "add --detach",
+        ));
     }
     let client = client(&args.show)?;
     let mut lists = Lists::default();
@@ -209,7 +214,7 @@ async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes
             (Ok(sent), _) => sent,
             (Err(Signal::Terminate), Some(id)) => {
                 let hint = format!("`banyan library jobs {id}` shows it, and `banyan library cancel {id}` stops it");
-                return Err(Failure::new(Exit::Partial, "the command was ended, and the sending goes on", hint));
+                return Err(Failure::new(Exit::Partial, "the command was stopped, but the transfer continues", hint));
             }
             (Err(_), begun) => {
                 if let Some(id) = begun {
@@ -220,8 +225,8 @@ async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes
                         output.show(report(client, job.id).await?)?;
                     }
                 }
-                let hint = "send it again: what has arrived stays";
-                return Err(Failure::new(Exit::Partial, "the sending was interrupted", hint));
+                let hint = "send it again; the transfer resumes from what has arrived";
+                return Err(Failure::new(Exit::Partial, "the transfer was interrupted", hint));
             }
         };
         failure = match (failure, sent.err()) {
@@ -269,7 +274,7 @@ fn list_all(
         listings.push((listing, within));
     }
     if listings.is_empty() {
-        let message = format!("all that is named is excluded: {}", some_of(&left_out, NAMED_MAX, ", "));
+        let message = format!("every given path is excluded: {}", some_of(&left_out, NAMED_MAX, ", "));
         return Err(Failure::usage(
             message,
             "for a single folder written as DIR/, the patterns apply only to its content",
@@ -299,7 +304,7 @@ fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
 fn list(given: &Path, new_name: Option<&str>, how: (Links, &Excludes)) -> Outcome<Listing> {
     let source = canonical(given).map_err(|error| {
         let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
-        Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
+        Failure::new(exit, format!("{}: {error}", given.display()), "give a file or folder that you can read")
     })?;
     if is_fetched_package(&source) {
         let message = format!("{} is a fetched package, and may hold your own files too", given.display());
@@ -311,7 +316,7 @@ fn list(given: &Path, new_name: Option<&str>, how: (Links, &Excludes)) -> Outcom
     Listing::of(source, name, how).map_err(|problems| {
         Failure::usage(
             format!("{} cannot be sent: {problems}", given.display()),
-            "change that, or send it as an archive",
+            "fix these paths, or send an archive instead",
         )
     })
 }
@@ -347,8 +352,8 @@ async fn send_one(
     };
     let serial = fastrand::u32(..);
     let begin = async |listing: Listing, can_copy_links| {
-        warn("symbolic links arrive as copies of what they lead to", &listing.copied_links);
-        warn("these links lead out of the folder, and --copy-links sends what they lead to", &listing.stray_links);
+        warn("symbolic links are sent as copies of their targets", &listing.copied_links);
+        warn("these links lead out of the folder; --copy-links sends their targets", &listing.stray_links);
         let (to, mut wishes) = (args.to.clone(), wishes.clone());
         if args.delete_excluded {
             // Receivers spare only what they know to be excluded. An offer would list its source by the same patterns.
@@ -385,7 +390,7 @@ async fn send_one(
         if skipped.is_empty() {
             return Ok(());
         }
-        let error = LibraryError::LeftOut(format!("the sending leaves out {}", some_of(&skipped, NAMED_MAX, "; ")));
+        let error = LibraryError::LeftOut(format!("the transfer leaves out {}", some_of(&skipped, NAMED_MAX, "; ")));
         return Err(Failure::new(Exit::Partial, error.to_string(), error.hint()));
     }
     *begun = Some(job.id);

@@ -20,7 +20,7 @@ const SEPARATORS: [char; 3] = [',', ';', '\t'];
 /// Maximum number of characters that a message quotes.
 const QUOTED_MAX: usize = 80;
 
-const NO_NAME: &str = "name nodes by all, labels, 'pc-*', 'pc[01-12]', tag:KEY=VALUE, site=NAME, peer ids or @FILE";
+const NO_NAME: &str = "select nodes with all, labels, 'pc-*', 'pc[01-12]', tag:KEY=VALUE, site=NAME, peer ids or @FILE";
 const NO_RANGE: &str = "write a range as in pc[01-12], pc[1,3,5-7], pc[01:12] or pc[a:f]";
 const TOO_MANY: &str = "there may be 256 names of 256 bytes each; use a pattern or a tag";
 
@@ -68,7 +68,7 @@ impl Targets {
         for (index, whole) in text.replace("\r\n", "\n").split(['\r', '\n']).enumerate() {
             let refuse = |hint| refusal(whole, &format!(" in line {} of {name}", index + 1), hint);
             if whole.starts_with("#include") && whole.split_whitespace().count() == 2 {
-                return Err(refuse("name each file by an @FILE of its own"));
+                return Err(refuse("give each file as a separate @FILE"));
             }
             let line = without_comment(whole);
             match section(line) {
@@ -126,12 +126,12 @@ impl Targets {
             return Ok(());
         }
         if word.starts_with(['!', '-', '^', '&', '~']) {
-            return Err("nodes cannot be taken out of a choice: name those that are meant");
+            return Err("nodes cannot be excluded from a selection: list the nodes that you want");
         }
         for name in expand(word)? {
             let host = host_of(&name);
             if name.parse::<IpAddr>().is_ok() || host.parse::<IpAddr>().is_ok() {
-                return Err("several nodes can have one address, so name the label; `banyan peers` shows them");
+                return Err("several nodes can share an address, so use the label; `banyan peers` lists them");
             }
             if !is_pattern(host) || host.starts_with(['-', '.']) || (host == "all" && word != "all") {
                 return Err(NO_NAME);

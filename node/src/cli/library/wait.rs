@@ -79,7 +79,7 @@ pub(super) fn report_result(job: JobView, format: Format) -> Outcome {
         ("cancelled", _) => Err(Failure::new(
             Exit::Partial,
             format!("job {} was cancelled", job.id),
-            "what it had done is undone; ask for it again",
+            "its changes were undone; run the command again to retry",
         )),
         (_, Some(error)) => Err(error.into()),
         (state, None) => {
@@ -90,7 +90,7 @@ pub(super) fn report_result(job: JobView, format: Format) -> Outcome {
 
 fn interrupted(id: u64) -> Failure {
     let hint = format!("see it with `banyan library jobs {id}`, or stop it with `banyan library cancel {id}`");
-    Failure::new(Exit::Partial, format!("not waiting any longer; job {id} goes on"), hint)
+    Failure::new(Exit::Partial, format!("no longer waiting; job {id} continues"), hint)
 }
 
 /// Where progress goes: a bar, lines on standard error, JSON on standard output, or nowhere.
@@ -233,7 +233,7 @@ mod tests {
     fn who_interrupts_is_told_that_the_job_goes_on() {
         let failure = interrupted(7);
         assert_eq!(failure.exit, Exit::Partial);
-        assert!(failure.view.message.contains("job 7 goes on"));
+        assert!(failure.view.message.contains("job 7 continues"));
         assert!(failure.view.hint.is_some_and(|hint| hint.contains("banyan library cancel 7")));
     }
 }

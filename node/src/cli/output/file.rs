@@ -64,7 +64,8 @@ impl FileTarget {
         } else if file.is_adrift() {
             let (path, position) = (path.display(), position.display());
             let text = format!(
-                "{path} has lines, and no position in {position}; those that it ends with are skipped, others may come twice"
+                "{path} already has lines, but there is no position in {position}; its last lines are not repeated, \
+                 but others may be duplicated"
             );
             troubles.mishap(track, &text);
             start = Some(Position::FIRST);
@@ -81,8 +82,12 @@ impl FileTarget {
             Ok(()) => Ok(true),
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge) => {
                 self.is_full = true;
-                let text = format!("cannot write {}: {error}; waiting for room", self.path.display());
-                self.troubles.stuck(&self.track, &text, "make room on that disk; the lines wait in the feed's history");
+                let text = format!("cannot write {}: {error}; waiting for disk space", self.path.display());
+                self.troubles.stuck(
+                    &self.track,
+                    &text,
+                    "free some space on that disk; the lines are retained in the feed meanwhile",
+                );
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -114,7 +119,7 @@ impl Target for FileTarget {
         }
         if !batch.bytes.is_empty() && std::mem::take(&mut self.is_full) {
             self.troubles.end(&self.track);
-            eprintln!("{} has room again", self.path.display());
+            eprintln!("{} has free space again", self.path.display());
         }
         if self.file.is_note_due() {
             self.settle()?;
@@ -139,7 +144,7 @@ impl Target for FileTarget {
     fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
         result.and_then(|()| self.file.note()).map(|()| true).map_err(|error| {
             let message = format!("cannot write {}: {error}", self.path.display());
-            Failure::internal(message, "the next run goes on where the file ends")
+            Failure::internal(message, "the next run resumes where the file ends")
         })
     }
 }

@@ -109,14 +109,14 @@ impl Target for ProgramTarget {
     }
 
     fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
-        const HINT: &str = "with --position the next run begins at the first object that was not answered";
+        const HINT: &str = "with --position, the next run begins at the first object that was not acknowledged";
         self.input = None;
         let status = self.child.wait();
         self.wait_for_fewer_than(1);
         let saved = lock(&self.answers.0).end.take().unwrap_or(Ok(()));
         match (saved.and(result), status) {
             (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => {
-                Err(Failure::internal(format!("cannot feed the program, or note its position: {error}"), HINT))
+                Err(Failure::internal(format!("cannot write to the program, or save its position: {error}"), HINT))
             }
             (_, Ok(status)) if !status.success() => {
                 Err(Failure::internal(format!("the program has failed ({status})"), HINT))

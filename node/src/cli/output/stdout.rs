@@ -83,7 +83,7 @@ impl Target for StdoutTarget {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
             Err(error) if self.position.is_some() => Err(Failure::internal(
                 format!("cannot write the output or its position: {error}"),
-                "the next run goes on at the position; with --output a full disk does not end the command",
+                "the next run resumes at the saved position; with --output, the command waits when the disk is full",
             )),
             Err(error) => Err(cannot_write(&error)),
         }

@@ -35,7 +35,7 @@ pub(super) struct Selection {
     /// Only peers with this tag; may be repeated
     #[arg(long, value_name = "KEY[=VALUE]")]
     tag: Vec<String>,
-    /// The order [default: state in a table, else id]
+    /// The column to sort by [default: state in a table, otherwise id]
     #[arg(long, value_name = "COLUMN", ignore_case = true)]
     sort: Option<Order>,
     /// Show all dead and departed peers in the table, not only the last ten

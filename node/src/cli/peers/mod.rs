@@ -12,8 +12,8 @@ use super::{
     exit::Outcome,
     library::percent_encode,
     render::{self, style::Style},
-    show::{client, items, print},
-    watch::{Read, read, read_part},
+    show::{client, context, items, print},
+    watch::{Read, read_part, read_with},
 };
 use crate::views::{View, checkup, standing::PeerList, why::PeerDetail};
 
@@ -30,11 +30,11 @@ pub(crate) struct Peers {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measure round trips to one peer, from node to node.
+    /// Measure the round-trip time from this node to a peer.
     Ping(Ping),
-    /// Show how far away the linked peers are, or one that need not be linked.
+    /// Show the round-trip times to all linked peers, or to any one peer.
     Rtt(Rtt),
-    /// Show what is known of one peer: its state, its link, its part in each track.
+    /// Show the details of one peer: its state, its link, and its role in each track.
     Show(One),
 }
 
@@ -52,7 +52,7 @@ struct One {
 struct Ping {
     /// The peer's label, its id, or the beginning or end of its id
     peer: String,
-    /// How many times, a second apart
+    /// How many pings to send, one per second
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
     #[command(flatten)]
@@ -62,7 +62,7 @@ struct Ping {
 #[derive(Debug, Args)]
 #[command(after_help = RTT_EXAMPLES)]
 struct Rtt {
-    /// Its label, its id, or the beginning or end of its id [default: all that are linked]
+    /// The peer's label, its id, or the beginning or end of its id [default: all linked peers]
     peer: Option<String>,
     #[command(flatten)]
     read: Read,
@@ -72,7 +72,7 @@ const PING_EXAMPLES: &str = "EXAMPLES:
   banyan peers ping kitchen
   banyan peers ping kitchen --count 1 --format json | jq .data.rtt_ms
 EXIT CODES:
-  0 every question was answered, 6 one was not";
+  0 every ping was answered, 6 a ping timed out";
 
 const RTT_EXAMPLES: &str = "EXAMPLES:
   banyan peers rtt
@@ -103,7 +103,7 @@ pub(crate) async fn peers(args: Peers) -> Outcome {
 
 async fn detail(args: One) -> Outcome {
     let lines = |peer: &PeerDetail| items(PeerDetail::SCHEMA, std::slice::from_ref(peer));
-    read(&args.read, &format!("/v1/peers/{}", percent_encode(&args.peer)), render::why::peer, lines).await
+    read_with(&args.read, &format!("/v1/peers/{}", percent_encode(&args.peer)), context, render::why::peer, lines).await
 }
 
 async fn ping(args: Ping) -> Outcome {

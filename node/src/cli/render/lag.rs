@@ -13,7 +13,7 @@ use crate::views::lag::{Lag, LagState, MemberLag};
 /// Maximum number of other members that an explanation lists.
 const LISTED_MAX: usize = 8;
 /// The words about a publisher that has not come to its end.
-const GONE: &str = "is gone before the end of its publication; no new objects come";
+const GONE: &str = "was lost before the end of its publication; no new objects will arrive";
 
 fn name(member: &MemberLag) -> &str {
     member.label.as_deref().unwrap_or(short(&member.peer_id))
@@ -54,7 +54,7 @@ fn followers(style: Style, lag: &Lag) -> String {
     let mut rows = Vec::new();
     for follower in &lag.followers {
         let state = match follower.away_s {
-            Some(seconds) => format!("away or stalled for {seconds} s"),
+            Some(seconds) => format!("offline or stalled for {seconds} s"),
             None => "follows".to_owned(),
         };
         rows.push(vec![follower.name.clone(), follower.behind_objects.to_string(), state]);
@@ -90,7 +90,7 @@ pub(crate) fn of_track(style: Style, lag: &Lag, me: &str) -> String {
     if lag.publisher_is_gone {
         lines.push(("publisher", GONE.to_owned()));
     } else if lag.publisher_waits && lag.holders().next().is_none() {
-        lines.push(("publisher", "sends as fast as the track is taken; no member is to blame".to_owned()));
+        lines.push(("publisher", "sends as fast as the network allows; no member is slowing it down".to_owned()));
     }
     let others = worst_first(lag).into_iter().filter(|it| it.holds_up || it.reason.is_some() && it.peer_id != me);
     lines.extend(others.take(LISTED_MAX).map(|member| ("member", member.sentence(&lag.track))));

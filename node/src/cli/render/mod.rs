@@ -1,5 +1,6 @@
 //! Rendering views as human-readable text.
 
+pub(crate) mod clock;
 pub(crate) mod events;
 pub(crate) mod graph;
 pub(crate) mod lag;
@@ -16,7 +17,7 @@ pub(crate) mod why;
 
 use std::collections::BTreeMap;
 
-use crate::views::TreeView;
+pub(crate) use banyan_system::text::bit_rate;
 
 /// The part of a peer id that tells peers apart: its last eight characters.
 pub(crate) fn short(peer_id: &str) -> &str {
@@ -24,7 +25,7 @@ pub(crate) fn short(peer_id: &str) -> &str {
     &peer_id[start..]
 }
 
-/// The labels of peers, by their ids.
+/// The labels of peers, by their ids. A label that several peers have is followed by the short id.
 #[derive(Debug, Default)]
 pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);
 
@@ -32,18 +33,44 @@ impl Labels {
     /// Maximum number of labels: twice the live rows of a peer table.
     const MAX: usize = 8_192;
 
+    /// Collects the labels of `peers`, each given as `(id, label)`.
+    pub(crate) fn of<'a>(peers: impl IntoIterator<Item = (&'a String, &'a Option<String>)>) -> Self {
+        let peers: BTreeMap<_, _> = peers.into_iter().filter_map(|(id, label)| Some((id, label.as_ref()?))).collect();
+        let mut counts = BTreeMap::new();
+        for label in peers.values() {
+            *counts.entry(*label).or_insert(0_usize) += 1;
+        }
+        let name = |id: &String, label: &String| if counts[label] > 1 { with_id(label, id) } else { label.clone() };
+        Self(peers.iter().map(|(&id, &label)| (id.clone(), name(id, label))).collect())
+    }
+
     /// Records a peer's label. At the limit, another label is forgotten.
     pub(crate) fn add(&mut self, peer_id: &str, label: &str) {
         if self.0.len() >= Self::MAX {
             self.0.pop_first();
         }
-        self.0.insert(peer_id.to_owned(), label.to_owned());
+        self.0.remove(peer_id);
+        let mut is_shared = false;
+        // Labels contain no spaces, so the first word of a name is the label.
+        for (id, name) in self.0.iter_mut().filter(|(_, name)| name.split(' ').next() == Some(label)) {
+            (*name, is_shared) = (with_id(label, id), true);
+        }
+        self.0.insert(peer_id.to_owned(), if is_shared { with_id(label, peer_id) } else { label.to_owned() });
     }
 
     /// A peer's display name.
     pub(crate) fn name<'a>(&'a self, peer_id: &'a str) -> &'a str {
-        self.0.get(peer_id).map_or(short(peer_id), String::as_str)
+        self.name_or(peer_id, None)
     }
+
+    /// As [`Self::name`], with the `label` to use if the peer is not known here.
+    pub(crate) fn name_or<'a>(&'a self, peer_id: &'a str, label: Option<&'a str>) -> &'a str {
+        self.0.get(peer_id).map(String::as_str).or(label).unwrap_or(short(peer_id))
+    }
+}
+
+fn with_id(label: &str, peer_id: &str) -> String {
+    format!("{label} ({})", short(peer_id))
 }
 
 /// Formats a byte count in binary units.
@@ -61,10 +88,9 @@ pub(crate) fn amount(bytes: u64) -> String {
     format!("{amount:.1} {}", UNITS[unit])
 }
 
-/// Formats a rate in Mbit/s, the usual unit of link speeds.
-pub(crate) fn mbit(bytes_per_s: u64) -> String {
-    let mbit = bytes_per_s as f64 / 125_000.0;
-    if mbit < 9.95 { format!("{mbit:.1} Mbit/s") } else { format!("{mbit:.0} Mbit/s") }
+/// Formats a node's slots as `used/total`.
+pub(crate) fn slots(free: u16, capacity: u16) -> String {
+    format!("{}/{capacity}", capacity.saturating_sub(free))
 }
 
 /// Formats a duration given in milliseconds.
@@ -89,11 +115,6 @@ pub(crate) fn seconds(seconds: u64) -> String {
     }
 }
 
-/// The display names of a tree's peers: labels, or short ids.
-pub(crate) fn names(tree: &TreeView) -> BTreeMap<&str, &str> {
-    tree.nodes.iter().map(|node| (&*node.peer_id, node.label.as_deref().unwrap_or(short(&node.peer_id)))).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,11 +124,28 @@ mod tests {
         assert_eq!(amount(1023), "1023 bytes");
         assert_eq!(amount(1536), "1.5 KiB");
         assert_eq!(amount(u64::MAX), "16384.0 PiB");
-        assert_eq!([12_500_000, 25_000].map(mbit), ["100 Mbit/s", "0.2 Mbit/s"]);
         assert_eq!(milliseconds(3.125), "3.1 ms");
         assert_eq!(milliseconds(412.4), "412 ms");
         assert_eq!(milliseconds(12_345.0), "12.3 s");
         assert_eq!([59, 61, 3661, 90_000].map(seconds), ["59 s", "1 min 1 s", "1 h 1 min", "1 d 1 h"]);
+    }
+
+    #[test]
+    fn slots_are_used_of_total() {
+        assert_eq!([slots(3, 8), slots(8, 8), slots(9, 8)], ["5/8", "0/8", "0/8"]);
+    }
+
+    #[test]
+    fn an_id_is_shown_only_if_the_label_is_missing_or_shared() {
+        let peers = [("a", Some("pi")), ("b", Some("pi")), ("c", Some("hall")), ("d", None)]
+            .map(|(id, label)| (id.to_owned(), label.map(str::to_owned)));
+        let mut labels = Labels::of(peers.iter().map(|(id, label)| (id, label)));
+        assert_eq!(["a", "b", "c", "d"].map(|id| labels.name(id)), ["pi (a)", "pi (b)", "hall", "d"]);
+        labels.add("c", "hall");
+        assert_eq!(labels.name("c"), "hall");
+        labels.add("e", "hall");
+        labels.add("f", "pi");
+        assert_eq!(["c", "e", "f"].map(|id| labels.name(id)), ["hall (c)", "hall (e)", "pi (f)"]);
     }
 
     #[test]

@@ -2,13 +2,14 @@
 
 use banyan_system::text::is_unprintable;
 
-use super::{milliseconds, seconds, short, style::Style, table::table};
+use super::{milliseconds, seconds, short, slots, style::Style, table::table};
 use crate::views::{
     Unreachable,
     standing::{ListedPeer, PeerList},
 };
 
-const HEADINGS: [&str; 10] = ["LABEL", "PEER", "STATE", "LINKED", "RTT", "FREE", "ADDRESS", "SINCE", "VERSION", "TAGS"];
+const HEADINGS: [&str; 10] =
+    ["LABEL", "PEER", "STATE", "LINKED", "RTT", "SLOTS", "ADDRESS", "SINCE", "VERSION", "TAGS"];
 
 /// The table of peers, in the order of `list`, and a line for each peer that cannot be reached.
 pub(crate) fn peers(style: Style, list: &PeerList) -> String {
@@ -34,7 +35,7 @@ fn row(listed: &ListedPeer) -> Vec<String> {
         peer.state.clone(),
         if peer.linked { "yes" } else { "-" }.to_owned(),
         peer.rtt_ms.map_or("-".to_owned(), milliseconds),
-        format!("{}/{}", peer.slots_free, peer.capacity),
+        slots(peer.slots_free, peer.capacity),
         address,
         listed.since_s.map_or("-".to_owned(), seconds),
         listed.version.as_deref().unwrap_or("-").to_owned(),
@@ -45,7 +46,7 @@ fn row(listed: &ListedPeer) -> Vec<String> {
 fn unreachable(peer: &Unreachable) -> String {
     let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
     let address = peer.addresses.first().map_or("an unknown address", |address| address);
-    format!("{name} is there, but cannot be reached at {address}: {}; see banyan doctor\n", peer.reason)
+    format!("{name} was discovered, but cannot be reached at {address}: {}; see banyan doctor\n", peer.reason)
         .replace(|letter: char| is_unprintable(letter) && letter != '\n', "?")
 }
 
@@ -69,8 +70,8 @@ mod tests {
         };
         let peer = ListedPeer { peer, since_s: Some(9), version: Some("1.2.3".to_owned()) };
         let expected = "\
-LABEL  PEER      STATE  LINKED  RTT     FREE  ADDRESS                 SINCE  VERSION  TAGS
--      abcdefgh  alive  yes     0.2 ms  3/8   /ip4/10.0.0.1/tcp/1 +1  9 s    1.2.3    rack=7
+LABEL  PEER      STATE  LINKED  RTT     SLOTS  ADDRESS                 SINCE  VERSION  TAGS
+-      abcdefgh  alive  yes     0.2 ms  5/8    /ip4/10.0.0.1/tcp/1 +1  9 s    1.2.3    rack=7
 ";
         assert_eq!(peers(Style::PLAIN, &PeerList { peers: vec![peer], unreachable: vec![] }), expected);
         let far = Unreachable {
@@ -82,7 +83,7 @@ LABEL  PEER      STATE  LINKED  RTT     FREE  ADDRESS                 SINCE  VER
         };
         let expected = "\
 no other peer is known
-abcdefgh is there, but cannot be reached at /ip4/10.0.0.1/tcp/1: timed out; see banyan doctor
+abcdefgh was discovered, but cannot be reached at /ip4/10.0.0.1/tcp/1: timed out; see banyan doctor
 ";
         assert_eq!(peers(Style::PLAIN, &PeerList { peers: vec![], unreachable: vec![far] }), expected);
     }

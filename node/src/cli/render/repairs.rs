@@ -3,6 +3,7 @@
 use banyan_gossip::unstable::sort;
 
 use super::{
+    clock::Clock,
     milliseconds, short,
     style::{Paint, Style},
     table::table,
@@ -14,10 +15,14 @@ use crate::views::{
 
 /// The repairs, newest last, and a summary.
 pub(crate) fn repairs(style: Style, view: &Repairs) -> String {
+    repairs_at(style, view, &Clock::local())
+}
+
+fn repairs_at(style: Style, view: &Repairs, clock: &Clock) -> String {
     if view.repairs.is_empty() {
         return "no parent was lost so far\n".to_owned();
     }
-    let rows: Vec<_> = view.repairs.iter().map(row).collect();
+    let rows: Vec<_> = view.repairs.iter().map(|repair| row(repair, clock)).collect();
     let headings = [
         "TIME", "TRACK", "CAUSE", "SEEN BY", "SILENT", "FROM", "TO", "TRIES", "ATTACHED", "PAUSE", "REPLAYED",
         "MISSING",
@@ -28,7 +33,7 @@ pub(crate) fn repairs(style: Style, view: &Repairs) -> String {
     text
 }
 
-fn row(repair: &Repair) -> Vec<String> {
+fn row(repair: &Repair, clock: &Clock) -> Vec<String> {
     let dash = || "-".to_owned();
     let time = |ms: Option<f64>| ms.map_or_else(dash, milliseconds);
     let number = |number: Option<u64>| number.map_or_else(dash, |number| number.to_string());
@@ -38,7 +43,7 @@ fn row(repair: &Repair) -> Vec<String> {
         _ => repair.to.as_ref().map_or_else(dash, display_name),
     };
     vec![
-        utc_timestamp(repair.unix_ms),
+        clock.unix(repair.unix_ms),
         repair.track.clone(),
         repair.cause.clone(),
         repair.detected_by.clone(),
@@ -77,25 +82,6 @@ pub(crate) fn display_name(peer: &PeerName) -> String {
     peer.label.clone().unwrap_or_else(|| short(&peer.peer_id).to_owned())
 }
 
-/// The date and time of day in UTC.
-fn utc_timestamp(unix_ms: u64) -> String {
-    let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    let (hours, minutes, seconds) = (ms / 3_600_000, ms / 60_000 % 60, ms as f64 % 60_000.0 / 1000.0);
-    let (month, day) = month_and_day(days);
-    format!("{month:02}-{day:02} {hours:02}:{minutes:02}:{seconds:06.3}Z")
-}
-
-/// The month and day of the date `days` days after 1970-01-01. Uses Howard Hinnant's `civil_from_days`, in which years
-/// begin in March.
-const fn month_and_day(days: u64) -> (u64, u64) {
-    let day_of_era = (days + 719_468) % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    (if month < 10 { month + 3 } else { month - 9 }, day)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,11 +113,10 @@ mod tests {
     #[test]
     fn repairs_are_a_row_each_and_a_summary() {
         let seeking = Repair { state: "seeking".to_owned(), to: None, gap_ms: None, attach_ms: None, ..repair() };
-        let text = repairs(Style::PLAIN, &Repairs { total: 2, repairs: vec![repair(), seeking] });
+        let text = repairs_at(Style::PLAIN, &Repairs { total: 2, repairs: vec![repair(), seeking] }, &Clock::sample());
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         let expected = [
-            "11-22",
-            "00:54:36.543Z",
+            "02:54:36",
             "cam/1",
             "link_down",
             "connection",
@@ -151,14 +136,5 @@ mod tests {
         assert!(lines[2].contains(&"seeking…"), "{text}");
         assert!(text.ends_with("2 repairs · pause 23 ms in the median, 23 ms at most · 0 objects missing\n"), "{text}");
         assert_eq!(repairs(Style::PLAIN, &Repairs { total: 0, repairs: vec![] }), "no parent was lost so far\n");
-    }
-
-    #[test]
-    fn days_are_counted_as_calendars_do() {
-        for (days, date) in
-            [(0, (1, 1)), (58, (2, 28)), (59, (3, 1)), (789, (2, 29)), (790, (3, 1)), (20_778, (11, 21))]
-        {
-            assert_eq!(month_and_day(days), date, "{days}");
-        }
     }
 }

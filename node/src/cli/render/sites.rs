@@ -3,7 +3,7 @@
 use banyan_gossip::unstable::sort;
 use banyan_system::text::is_unprintable;
 
-use super::{mbit, short, style::Style, table::table};
+use super::{bit_rate, short, style::Style, table::table};
 use crate::views::sites::{NarrowLink, Site, SiteLink, Sites};
 
 /// Maximum number of members named for each site, and of links listed.
@@ -24,7 +24,7 @@ pub(crate) fn sites(style: Style, sites: &Sites) -> String {
     let mut links: Vec<&SiteLink> = sites.links.iter().collect();
     sort::by_key(&mut links, |link| std::cmp::Reverse(link.bytes_per_s.unwrap_or(u64::MAX)));
     let row = |link: &&SiteLink| {
-        let load = link.bytes_per_s.map_or("-".to_owned(), mbit);
+        let load = link.bytes_per_s.map_or("-".to_owned(), bit_rate);
         vec![format!("{} → {}", link.from, link.to), link.track.clone(), link.copies.to_string(), load]
     };
     let rows: Vec<_> = links.iter().take(LINKS_MAX).map(row).collect();
@@ -49,15 +49,15 @@ fn members(site: &Site) -> String {
 /// The warning about a link between sites that has too little bandwidth for a track.
 pub(crate) fn narrow(link: &NarrowLink) -> String {
     let NarrowLink { track, from, to, .. } = link;
-    let (carries, needs) = (mbit(link.carries_bytes_per_s), mbit(link.needs_bytes_per_s));
-    format!("{track}: the link from {from} to {to} is too narrow: it carries {carries} of {needs}")
+    let (carries, needs) = (bit_rate(link.carries_bytes_per_s), bit_rate(link.needs_bytes_per_s));
+    format!("{track}: the link from {from} to {to} is too slow: it carries {carries} of {needs}")
         .replace(is_unprintable, "?")
 }
 
 /// Formats how many copies of a track cross `link`, and their rate, as in `1 copy, 6.0 Mbit/s`.
 pub(crate) fn load(link: &SiteLink) -> String {
     let copies = if link.copies == 1 { "1 copy".to_owned() } else { format!("{} copies", link.copies) };
-    link.bytes_per_s.map_or(copies.clone(), |rate| format!("{copies}, {}", mbit(rate)))
+    link.bytes_per_s.map_or(copies.clone(), |rate| format!("{copies}, {}", bit_rate(rate)))
 }
 
 /// The name of the site of `peer`, if known. `None` if `parent` is in the same site.
@@ -112,7 +112,7 @@ pub(crate) mod tests {
             "",
             "LINK TRACK COPIES LOAD",
             "north → 10.0.2.0/24 cam/1 1 6.0 Mbit/s",
-            "cam/1: the link from north to x? is too narrow: it carries 4.0 Mbit/s of 6.0 Mbit/s",
+            "cam/1: the link from north to x? is too slow: it carries 4.0 Mbit/s of 6.0 Mbit/s",
         ];
         assert_eq!(lines, expected);
         assert_eq!(

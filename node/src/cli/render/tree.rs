@@ -6,8 +6,8 @@ use banyan_gossip::unstable::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{
+    Labels, bit_rate,
     lag::note,
-    mbit, names,
     sites::entered_site,
     style::{Line, Paint, Style},
 };
@@ -24,7 +24,8 @@ pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites, lag: &Lag) -> S
     let mut drawing = Drawing::new(style, view, sites, lag);
     let attached = view.nodes.iter().filter(|node| node.attached).count();
     let depth = view.nodes.iter().filter_map(|node| node.depth).max().unwrap_or_default();
-    let heading = format!(" · {attached} of {} attached · depth {depth} · children/capacity", view.nodes.len());
+    let heading =
+        format!(" · {attached} of {} attached · depth {depth} · slots used by this track/total", view.nodes.len());
     drawing.line(&[(Paint::Bold, view.track.clone()), (Paint::Dim, heading)]);
     if let Some(origin) = view.nodes.iter().find(|node| view.origin.as_ref() == Some(&node.peer_id)) {
         drawing.node(origin, &mut Vec::new());
@@ -40,7 +41,7 @@ struct Drawing<'a> {
     nodes: &'a [TreeNode],
     sites: &'a Sites,
     lag: &'a Lag,
-    names: BTreeMap<&'a str, &'a str>,
+    names: Labels,
     /// The children of each parent. Children in the parent's site come first; the order is then by site and by name.
     children: BTreeMap<&'a str, Vec<&'a TreeNode>>,
     drawn: BTreeSet<&'a str>,
@@ -49,7 +50,7 @@ struct Drawing<'a> {
 
 impl<'a> Drawing<'a> {
     fn new(style: Style, view: &'a TreeView, sites: &'a Sites, lag: &'a Lag) -> Self {
-        let names = names(view);
+        let names = Labels::of(view.nodes.iter().map(|node| (&node.peer_id, &node.label)));
         let mut children: BTreeMap<&str, Vec<&TreeNode>> = BTreeMap::new();
         for node in &view.nodes {
             if let Some(parent) = &node.parent {
@@ -60,7 +61,7 @@ impl<'a> Drawing<'a> {
             sort::by_cached_key(siblings, |node| {
                 (
                     entered_site(sites, &node.peer_id, node.parent.as_deref()),
-                    names.get(&*node.peer_id).copied(),
+                    names.name(&node.peer_id).to_owned(),
                     &node.peer_id,
                 )
             });
@@ -108,7 +109,7 @@ impl<'a> Drawing<'a> {
     }
 
     fn describe(&self, node: &TreeNode) -> Line {
-        let name = self.names.get(&*node.peer_id).copied().unwrap_or(&node.peer_id);
+        let name = self.names.name(&node.peer_id);
         let paint = match node.role.as_str() {
             _ if !node.attached => Paint::Yellow,
             "origin" => Paint::Green,
@@ -121,7 +122,7 @@ impl<'a> Drawing<'a> {
             _ => "",
         };
         let depth = node.depth.map(|depth| format!(" · depth {depth}")).unwrap_or_default();
-        let uplink = node.uplink_bytes_per_s.map(|bytes| format!(" · uplink {}", mbit(bytes))).unwrap_or_default();
+        let uplink = node.uplink_bytes_per_s.map(|bytes| format!(" · uplink {}", bit_rate(bytes))).unwrap_or_default();
         let rest = format!("{role}{depth} · {}/{}{uplink}", node.children, node.capacity);
         let site = entered_site(self.sites, &node.peer_id, node.parent.as_deref());
         let site = site.map(|site| (Paint::Bold, format!(" [{}]", site.replace(is_unprintable, "?"))));
@@ -208,7 +209,7 @@ mod tests {
     #[test]
     fn tree_is_drawn_from_the_origin_down() {
         let expected = "\
-cam/1 · 6 of 6 attached · depth 3 · children/capacity
+cam/1 · 6 of 6 attached · depth 3 · slots used by this track/total
 o origin · depth 0 · 2/2
 ├─ a · depth 1 · 2/2
 │  ├─ c · depth 2 · 1/2
@@ -244,7 +245,7 @@ o origin · dept…
             node("l2", Some("l1"), Some(4), 1),
         ]);
         let expected = "\
-cam/1 · 3 of 6 attached · depth 4 · children/capacity
+cam/1 · 3 of 6 attached · depth 4 · slots used by this track/total
 o origin · depth 0 · 0/2
 not attached to the origin:
 └─ top · 1/2
@@ -257,11 +258,18 @@ not attached to the origin:
     }
 
     #[test]
+    fn nodes_with_the_same_label_are_told_apart() {
+        let twin = TreeNode { label: Some("o".to_owned()), ..node("b", Some("o"), Some(1), 0) };
+        let text = tree(Style::PLAIN, &view(vec![node("o", None, Some(0), 1), twin]));
+        assert!(text.contains("o (o-------) origin") && text.contains("└─ o (b-------) ·"), "{text}");
+    }
+
+    #[test]
     fn tree_without_an_origin_says_so() {
         let text = tree(Style::PLAIN, &view(vec![node("a", None, None, 0)]));
         assert_eq!(
             text,
-            "cam/1 · 0 of 1 attached · depth 0 · children/capacity\nno origin is known\nnot attached to the origin:\n└─ a · 0/2\n"
+            "cam/1 · 0 of 1 attached · depth 0 · slots used by this track/total\nno origin is known\nnot attached to the origin:\n└─ a · 0/2\n"
         );
     }
 

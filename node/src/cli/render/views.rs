@@ -3,7 +3,7 @@
 use banyan_system::text::is_unprintable;
 
 use super::{
-    Labels, mbit, seconds,
+    Labels, bit_rate, seconds, slots,
     style::{Paint, Style},
     table::{pairs, table},
 };
@@ -13,8 +13,8 @@ use crate::views::{
     standing::{Recorder, StatusReport},
 };
 
-/// The width of the names in the status, of which `incarnation` is the longest.
-const NAME_COLUMNS: usize = 13;
+/// The width of the names in the status, of which `addresses` is the longest.
+const NAME_COLUMNS: usize = 11;
 
 /// The status of a node.
 pub(crate) fn status(style: Style, report: &StatusReport) -> String {
@@ -28,16 +28,15 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
         ("version", status.version.clone()),
         ("up", seconds(status.uptime_s)),
         ("addresses", list(&status.addresses)),
-        ("slots", format!("{} of {} free", status.slots_free, status.capacity)),
+        ("slots", format!("{} used", slots(status.slots_free, status.capacity))),
         (
             "uplink",
-            status.uplink_bytes_per_s.map_or("not measured".to_owned(), |bytes| format!("carries {}", mbit(bytes))),
+            status.uplink_bytes_per_s.map_or("not measured".to_owned(), |bytes| format!("carries {}", bit_rate(bytes))),
         ),
         ("relay", status.relay.clone()),
         ("links", status.links.to_string()),
         ("peers", peer_counts(report)),
         ("tracks", list(&status.tracks)),
-        ("incarnation", status.incarnation.to_string()),
     ];
     lines.extend(report.viewers.iter().map(|(track, count)| ("viewers", format!("{count} of {track}"))));
     lines.extend(report.cameras.iter().map(|(track, sends)| ("camera", format!("{track} {}", camera(*sends)))));
@@ -76,13 +75,13 @@ pub(crate) fn problems(report: &StatusReport) -> Vec<Problem> {
 
 /// The state of a permanent source.
 const fn camera(sends: bool) -> &'static str {
-    if sends { "sends" } else { "is away" }
+    if sends { "is sending" } else { "is offline" }
 }
 
 /// The state of a recorder. What has gone wrong is among the problems.
 fn recording(recorder: &Recorder) -> String {
     match &recorder.file {
-        _ if recorder.trouble.is_some() => format!("{} stands still", recorder.track),
+        _ if recorder.trouble.is_some() => format!("{} has stalled", recorder.track),
         Some(file) => format!("{} goes into {file}", recorder.track),
         None => format!("{} is recorded when it is on", recorder.track),
     }

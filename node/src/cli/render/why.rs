@@ -1,14 +1,18 @@
 //! Rendering the explanations of `banyan why`.
 
+use std::collections::BTreeMap;
+
 use banyan_system::text::is_unprintable;
 
 use super::{
-    Labels,
-    events::{sentence, sentence_with},
-    mbit, milliseconds,
+    Labels, bit_rate,
+    clock::Clock,
+    events::sentence_with,
+    milliseconds,
     repairs::display_name,
     seconds,
     sites::nearness,
+    slots,
     style::{Paint, Style},
     table::{pairs, table},
 };
@@ -20,40 +24,66 @@ use crate::views::{
     why::{Candidate, LinkDetail, NoLink, PeerDetail, PeerTrack, Search, Why, WhyTrack},
 };
 
-pub(crate) fn why(style: Style, why: &Why, labels: &Labels, sites: &Sites) -> String {
-    match why {
-        Why::Track(why) => track(style, why, labels, sites),
-        Why::Peer(why) => peer_in(style, why, sites),
+/// What the node knows besides the explanation.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) labels: Labels,
+    /// The slots of each peer, formatted, by its id.
+    pub(crate) slots: BTreeMap<String, String>,
+    pub(crate) clock: Clock,
+}
+
+impl Context {
+    fn name(&self, peer: &PeerName) -> String {
+        self.labels.name_or(&peer.peer_id, peer.label.as_deref()).to_owned()
+    }
+
+    fn list(&self, peers: &[PeerName], between: &str) -> String {
+        if peers.is_empty() {
+            return "-".to_owned();
+        }
+        peers.iter().map(|peer| self.name(peer)).collect::<Vec<_>>().join(between)
+    }
+
+    fn sentence(&self, event: &Event) -> String {
+        sentence_with(event, |peer| self.labels.name(peer).to_owned())
     }
 }
 
-fn track(style: Style, why: &WhyTrack, labels: &Labels, sites: &Sites) -> String {
+pub(crate) fn why(style: Style, why: &Why, context: &Context, sites: &Sites) -> String {
+    match why {
+        Why::Track(why) => track(style, why, context, sites),
+        Why::Peer(why) => peer_in(style, why, context, sites),
+    }
+}
+
+fn track(style: Style, why: &WhyTrack, context: &Context, sites: &Sites) -> String {
     let mut lines = vec![("track", why.track.clone()), ("here", local_role(why))];
     if let Some(origin) = &why.origin {
-        lines.push(("origin", display_name(origin)));
+        lines.push(("origin", context.name(origin)));
     }
     if let Some(parent) = &why.parent {
         let near = nearness(sites, &parent.peer_id).map(|near| format!("; {near}")).unwrap_or_default();
-        lines.push(("parent", format!("{}{}{near}", display_name(parent), parent_choice_reason(why))));
+        lines.push(("parent", format!("{}{}{near}", context.name(parent), parent_choice_reason(why))));
     }
     if !why.root_path.is_empty() {
-        lines.push(("path", list(&why.root_path, " → ") + " → here"));
+        lines.push(("path", context.list(&why.root_path, " → ") + " → here"));
     }
     if why.role.is_some() {
-        lines.push(("backups", list(&why.backups, ", ")));
-        lines.push(("children", list(&why.children, ", ")));
+        lines.push(("backups", context.list(&why.backups, ", ")));
+        lines.push(("children", context.list(&why.children, ", ")));
     }
     if let Some(uplink) = uplink(why) {
         lines.push(("uplink", uplink));
     }
     if let Some(search) = &why.search {
-        lines.push(("search", self::search(search)));
+        lines.push(("search", self::search(search, context)));
     }
     let mut text = pairs(style, &lines);
     if !why.candidates.is_empty() {
-        let rows: Vec<_> = why.candidates.iter().map(|it| candidate(it, sites)).collect();
+        let rows: Vec<_> = why.candidates.iter().map(|it| candidate(it, context, sites)).collect();
         text.push('\n');
-        text.push_str(&table(style, &["CANDIDATE", "VERDICT", "DEPTH", "FREE", "RTT", "WEIGHT", "WHY"], &rows));
+        text.push_str(&table(style, &["CANDIDATE", "VERDICT", "DEPTH", "SLOTS", "RTT", "WHY"], &rows));
         let rest = why.candidates_total - why.candidates.len().min(why.candidates_total);
         if rest > 0 {
             text.push_str(&style.line(&[(Paint::Dim, format!("and {rest} more"))]));
@@ -61,19 +91,19 @@ fn track(style: Style, why: &WhyTrack, labels: &Labels, sites: &Sites) -> String
         }
     }
     if !why.moves.is_empty() {
-        let told = |event| sentence_with(event, |peer| labels.name(peer).to_owned());
-        let rows: Vec<_> = why.moves.iter().map(|past| vec![ago(past.ago_ms), told(&past.event)]).collect();
+        let rows: Vec<_> =
+            why.moves.iter().map(|past| vec![context.clock.ago(past.ago_ms), context.sentence(&past.event)]).collect();
         text.push('\n');
-        text.push_str(&table(style, &["AGO", "WHAT HAPPENED"], &rows));
+        text.push_str(&table(style, &["TIME", "WHAT HAPPENED"], &rows));
     }
     text
 }
 
 /// The uplink's capacity, the track's rate, and the number of children that fit.
 fn uplink(why: &WhyTrack) -> Option<String> {
-    let carries = why.uplink_bytes_per_s.map(|carries| format!("carries {}", mbit(carries)));
+    let carries = why.uplink_bytes_per_s.map(|carries| format!("carries {}", bit_rate(carries)));
     let needs = Some(why.needs_bytes_per_s).filter(|needs| *needs > 0);
-    let needs = needs.map(|needs| format!("a child takes {}", mbit(needs)));
+    let needs = needs.map(|needs| format!("a child takes {}", bit_rate(needs)));
     let fit = why.children_max.map(|most| if most == 1 { "1 fits".to_owned() } else { format!("{most} fit") });
     let said: Vec<String> = [carries, needs, fit].into_iter().flatten().collect();
     (!said.is_empty()).then(|| said.join(", "))
@@ -82,7 +112,7 @@ fn uplink(why: &WhyTrack) -> Option<String> {
 fn local_role(why: &WhyTrack) -> String {
     let depth = why.depth.map(|depth| format!(" at depth {depth}")).unwrap_or_default();
     match &why.role {
-        None => "no part in it: this node neither publishes nor follows nor relays it".to_owned(),
+        None => "not a member: this node does not publish, subscribe to or relay the track".to_owned(),
         Some(role) if *role == why.state => role.clone(),
         Some(role) => format!("{role}, {}{depth}", why.state),
     }
@@ -93,7 +123,7 @@ fn parent_choice_reason(why: &WhyTrack) -> String {
     let parent = why.parent.as_ref().map(|parent| &parent.peer_id);
     let last = why.moves.iter().rev().find_map(|past| match &past.event {
         Event::ParentChanged { to, reason, tries, took_ms, .. } if Some(to) == parent => {
-            let tries = if *tries == 1 { "1 asked".to_owned() } else { format!("{tries} asked") };
+            let tries = if *tries == 1 { "1 try".to_owned() } else { format!("{tries} tries") };
             Some(format!(" for {} ({reason}, {tries}, {})", ago(past.ago_ms), milliseconds(*took_ms)))
         }
         _ => None,
@@ -101,57 +131,56 @@ fn parent_choice_reason(why: &WhyTrack) -> String {
     last.unwrap_or_default()
 }
 
-fn search(search: &Search) -> String {
-    let who = search.peer.as_ref().map(display_name).unwrap_or_default();
+fn search(search: &Search, context: &Context) -> String {
+    let who = search.peer.as_ref().map(|peer| context.name(peer)).unwrap_or_default();
     let waits = match search.waits_for.as_str() {
-        "candidates" => "nobody can be asked now; looks again".to_owned(),
-        "link" => format!("waits for a link to {who},"),
-        "answer" => format!("waits for the answer of {who},"),
-        "stream" => format!("waits for the stream from {who},"),
-        _ => format!("is fed by {who} meanwhile; sees whether the old parent speaks up"),
+        "candidates" => "no candidate is available; retrying".to_owned(),
+        "link" => format!("waiting for a link to {who}, due"),
+        "answer" => format!("waiting for a reply from {who}, due"),
+        "stream" => format!("waiting for the stream from {who}, due"),
+        _ => format!("receiving from {who} for now; checking whether the old parent responds"),
     };
-    let last = search.last_failure.as_ref().map(|reason| format!("; the last could not: {reason}")).unwrap_or_default();
+    let last =
+        search.last_failure.as_ref().map(|reason| format!("; the last attempt failed: {reason}")).unwrap_or_default();
     let volunteer = search
         .volunteer
         .as_ref()
-        .map(|peer| format!("; asked {} to volunteer", display_name(peer)))
+        .map(|peer| format!("; asked {} to volunteer", context.name(peer)))
         .unwrap_or_default();
     let (since, left) = (ago(search.since_ms), milliseconds(search.left_ms));
     format!("{} for {since}, {} asked: {waits} within {left}{last}{volunteer}", search.reason, search.tries)
 }
 
-fn candidate(candidate: &Candidate, sites: &Sites) -> Vec<String> {
+fn candidate(candidate: &Candidate, context: &Context, sites: &Sites) -> Vec<String> {
     let near = nearness(sites, &candidate.peer.peer_id).map(|near| format!("{near}; ")).unwrap_or_default();
-    let left = candidate.left_ms.map(|left| format!(", for {} yet", milliseconds(left))).unwrap_or_default();
+    let left = candidate.left_ms.map(|left| format!(", retry in {}", milliseconds(left))).unwrap_or_default();
     let backup = if candidate.backup { "; a backup" } else { "" };
     vec![
-        display_name(&candidate.peer),
+        context.name(&candidate.peer),
         candidate.verdict.clone(),
         candidate.depth.map_or_else(|| "-".to_owned(), |depth| depth.to_string()),
-        candidate.free.to_string(),
+        context.slots.get(&candidate.peer.peer_id).map_or("-", String::as_str).to_owned(),
         candidate.rtt_ms.map_or_else(|| if candidate.linked { "?" } else { "-" }.to_owned(), milliseconds),
-        format!("{:.3}", candidate.weight),
         format!("{near}{}{left}{backup}", candidate.reason),
     ]
 }
 
 /// All that is known of a peer.
-pub(crate) fn peer(style: Style, peer: &PeerDetail) -> String {
-    peer_in(style, peer, &Sites::default())
+pub(crate) fn peer(style: Style, peer: &PeerDetail, context: &Context) -> String {
+    peer_in(style, peer, context, &Sites::default())
 }
 
-fn peer_in(style: Style, peer: &PeerDetail, sites: &Sites) -> String {
+fn peer_in(style: Style, peer: &PeerDetail, context: &Context, sites: &Sites) -> String {
     let mut lines = vec![
         ("peer", peer.peer_id.clone()),
         ("label", peer.label.clone().unwrap_or_else(|| "-".to_owned())),
-        ("state", state(peer)),
+        ("state", state(peer, context)),
         ("addresses", if peer.addresses.is_empty() { "-".to_owned() } else { peer.addresses.join(" ") }),
-        ("slots", format!("{} of {} free, relays {}", peer.slots_free, peer.capacity, peer.relay)),
-        ("incarnation", format!("{}, row {}", peer.incarnation, peer.version)),
+        ("slots", format!("{} used, relays {}", slots(peer.slots_free, peer.capacity), peer.relay)),
     ];
     lines.extend(nearness(sites, &peer.peer_id).map(|near| ("site", near)));
     if let Some(carries) = peer.uplink_bytes_per_s {
-        lines.push(("uplink", format!("carries {}", mbit(carries))));
+        lines.push(("uplink", format!("carries {}", bit_rate(carries))));
     }
     if !peer.tags.is_empty() {
         let tags: Vec<String> = peer.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -164,24 +193,31 @@ fn peer_in(style: Style, peer: &PeerDetail, sites: &Sites) -> String {
     }
     let mut text = pairs(style, &lines);
     if !peer.tracks.is_empty() {
-        let rows: Vec<_> = peer.tracks.iter().map(track_row).collect();
+        let rows: Vec<_> = peer.tracks.iter().map(|part| track_row(part, context)).collect();
         text.push('\n');
-        text.push_str(&table(style, &["TRACK", "ROLE", "DEPTH", "PARENT", "CHILDREN", "FREE", "TO THIS NODE"], &rows));
+        text.push_str(&table(style, &["TRACK", "ROLE", "DEPTH", "PARENT", "CHILDREN", "TO THIS NODE"], &rows));
     }
     if !peer.events.is_empty() {
-        let rows: Vec<_> =
-            peer.events.iter().map(|event| vec![event.seq.to_string(), sentence(&event.event)]).collect();
+        let rows: Vec<_> = peer
+            .events
+            .iter()
+            .map(|event| vec![context.clock.after_start(event.at_ms), context.sentence(&event.event)])
+            .collect();
         text.push('\n');
-        text.push_str(&table(style, &["EVENT", "WHAT HAPPENED"], &rows));
+        text.push_str(&table(style, &["TIME", "WHAT HAPPENED"], &rows));
     }
     text
 }
 
-fn state(peer: &PeerDetail) -> String {
-    let me = if peer.me { ", this very node" } else { "" };
+fn state(peer: &PeerDetail, context: &Context) -> String {
+    let me = if peer.me { ", this node" } else { "" };
     let suspicion = peer.suspicion.as_ref().map(|suspicion| {
         let left = milliseconds(suspicion.left_ms);
-        format!(", suspected by {} for {}; {left} to refute", list(&suspicion.by, ", "), ago(suspicion.since_ms))
+        format!(
+            ", suspected by {} for {}; {left} to refute",
+            context.list(&suspicion.by, ", "),
+            ago(suspicion.since_ms)
+        )
     });
     format!("{}{me}{}", peer.state, suspicion.unwrap_or_default())
 }
@@ -201,37 +237,29 @@ fn link(link: &LinkDetail) -> String {
 fn no_link(reason: &NoLink) -> String {
     let retry = reason.retry_ms.map(|left| format!(", again in {}", milliseconds(left))).unwrap_or_default();
     match reason.reason.as_str() {
-        "self" => "none: it is this very node".to_owned(),
+        "self" => "none: it is this node".to_owned(),
         "dialling" => "none yet: it is being dialled".to_owned(),
         "gone" => format!("none: it is gone{retry}"),
         "failed" => {
             let times = if reason.failures == 1 { "once".to_owned() } else { format!("{} times", reason.failures) };
             let cause = reason.cause.as_ref().map(|cause| format!("; last: {cause}")).unwrap_or_default();
-            format!("none: lost or not to be had, {times} in a row{cause}{retry}")
+            format!("none: the connection failed or was lost {times} in a row{cause}{retry}")
         }
-        "no_address" => "none: no address of it is known".to_owned(),
-        _ => "none: it is not needed; what it says comes by way of others".to_owned(),
+        "no_address" => "none: the peer has no known address".to_owned(),
+        _ => "none: no link is needed, because its updates arrive through other peers".to_owned(),
     }
 }
 
-fn track_row(part: &PeerTrack) -> Vec<String> {
+fn track_row(part: &PeerTrack, context: &Context) -> Vec<String> {
     let dash = || "-".to_owned();
     vec![
         part.track.clone(),
         part.role.clone(),
         part.depth.map_or_else(dash, |depth| depth.to_string()),
-        part.parent.as_ref().map_or_else(dash, display_name),
+        part.parent.as_ref().map_or_else(dash, |parent| context.name(parent)),
         part.children.to_string(),
-        part.free.to_string(),
         part.to_me.clone().unwrap_or_else(dash),
     ]
-}
-
-fn list(peers: &[PeerName], between: &str) -> String {
-    if peers.is_empty() {
-        return "-".to_owned();
-    }
-    peers.iter().map(display_name).collect::<Vec<_>>().join(between)
 }
 
 fn ago(ms: f64) -> String {
@@ -255,6 +283,11 @@ mod tests {
 
     fn name(label: &str) -> PeerName {
         PeerName { peer_id: format!("12D3KooW{label:-<8}"), label: Some(label.to_owned()) }
+    }
+
+    fn context() -> Context {
+        let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
+        Context { labels, slots: [(name("b").peer_id, slots(2, 8))].into(), clock: Clock::sample() }
     }
 
     fn sample() -> WhyTrack {
@@ -306,21 +339,20 @@ mod tests {
 track     t
 here      leaf, attached at depth 1
 origin    a
-parent    a for 1 min 1 s (joined, 1 asked, 3.0 ms)
+parent    a for 1 min 1 s (joined, 1 try, 3.0 ms)
 path      a → here
 backups   b
 children  -
 uplink    carries 100 Mbit/s, a child takes 20 Mbit/s, 3 fit
 
-CANDIDATE  VERDICT  DEPTH  FREE  RTT     WEIGHT  WHY
-b          refused  1      2     0.5 ms  0.500   it refused: full, for 1500 ms yet; a backup
+CANDIDATE  VERDICT  DEPTH  SLOTS  RTT     WHY
+b          refused  1      6/8    0.5 ms  it refused: full, retry in 1500 ms; a backup
 and 2 more
 
-AGO        WHAT HAPPENED
-1 min 1 s  t: parent to a at depth 1 (joined, 1 try, 3.0 ms)
+TIME      WHAT HAPPENED
+09:58:59  t: parent changed to a at depth 1 (joined, 1 try, 3.0 ms)
 ";
-        let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
-        assert_eq!(track(Style::PLAIN, &sample(), &labels, &Sites::default()), expected);
+        assert_eq!(track(Style::PLAIN, &sample(), &context(), &Sites::default()), expected);
     }
 
     #[test]
@@ -335,8 +367,8 @@ AGO        WHAT HAPPENED
             last_failure: Some("every slot is taken".to_owned()),
             volunteer: None,
         };
-        let expected = "parent_lost for 120 ms, 2 asked: waits for the answer of c, within 40 ms; \
-                        the last could not: every slot is taken";
-        assert_eq!(search(&looking), expected);
+        let expected = "parent_lost for 120 ms, 2 asked: waiting for a reply from c, due within 40 ms; \
+                        the last attempt failed: every slot is taken";
+        assert_eq!(search(&looking, &context()), expected);
     }
 }

@@ -18,13 +18,13 @@ use crate::{
 };
 
 // The headings of `--help`.
-const MESH: &str = "The mesh";
+const MESH: &str = "Mesh";
 const TRACKS: &str = "Tracks";
 const LIBRARY: &str = "Files and packages";
-const HTTP: &str = "Pages and metrics";
+const HTTP: &str = "Web UI, HTTP API and metrics";
 #[cfg(feature = "mqtt")]
 const MQTT: &str = "MQTT";
-const LOG: &str = "The log";
+const LOG: &str = "Logging";
 
 #[derive(Debug, Args)]
 #[command(after_help = RUN_EXAMPLES)]
@@ -33,106 +33,111 @@ pub(crate) struct Run {
     pub(crate) at: NodeSelector,
     #[arg(
         long, value_name = "FILE", value_parser = path(),
-        help = format!("A file with settings [default: {}, if it is there]", folders::SETTINGS)
+        help = format!("The configuration file [default: {}, if it exists]", folders::SETTINGS)
     )]
     pub(crate) config: Option<PathBuf>,
-    /// This node's display name: A-Z a-z 0-9 _ - [default: the host's name]
+    /// This node's display name: A-Z a-z 0-9 _ - [default: the host name]
     #[arg(long, value_parser = parse_label)]
     pub(crate) label: Option<Label>,
     /// A tag that describes this node to the others; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = control::parse_tag)]
     pub(crate) tag: Vec<(String, String)>,
-    /// The building, rack or zone of this node; tracks and packages enter each once [default: its subnet]
+    /// This node's building, rack or zone; each track or package is sent into a site only once [default: the node's
+    /// subnet]
     #[arg(long, value_name = "NAME", value_parser = parse_site, help_heading = MESH)]
     pub(crate) site: Option<String>,
-    /// Stay in that site, and do not learn another from delays
+    /// Do not infer this node's site from round-trip times
     #[arg(long, help_heading = MESH)]
     pub(crate) no_site_learning: bool,
-    /// Who may publish and who may follow a track or topic, or all whose names begin so: "cam/*: publish=WHO subscribe=WHO", where
-    /// WHO is all, none, or peer ids, tag:KEY and tag:KEY=VALUE with commas; may be repeated, the first that matches
-    /// decides [default: everybody may]
+    /// An access rule for a track or topic, or for a prefix: "cam/*: publish=WHO subscribe=WHO". WHO is all, none, or a
+    /// comma-separated list of peer ids, tag:KEY and tag:KEY=VALUE. May be repeated; the first matching rule applies
+    /// [default: allow all]
     #[arg(long, value_name = "RULE", help_heading = MESH)]
     pub(crate) rule: Vec<Rule>,
-    /// A group, by name or number, whose members may use tracks, topics and questions on the socket [default: only the node's user]
+    /// A group, by name or number, whose members may use tracks, topics and requests through the socket [default: only
+    /// the node's user]
     #[arg(long, value_name = "GROUP")]
     pub(crate) socket_group: Option<String>,
-    /// Where identity and incarnation are kept [default: ~/.local/state/banyan/MESH]
+    /// The directory for the node's identity and state [default: ~/.local/state/banyan/MESH]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) data_dir: Option<PathBuf>,
     /// Address to listen on, may be repeated [default: port 22692 on all interfaces, TCP and QUIC, or the next free one]
     #[arg(long, value_name = "MULTIADDR", value_delimiter = ',', help_heading = MESH)]
     pub(crate) listen: Vec<String>,
-    /// Address at which others reach this node, as behind a port mapping: multiaddr or host:port, may be repeated [default:
-    /// those that it listens on, and where peers see it]
+    /// The address at which other nodes reach this one, for example behind port forwarding: multiaddr or host:port; may
+    /// be repeated [default: the listen addresses, and those that peers observe]
     #[arg(long, value_name = "ADDR", value_delimiter = ',', help_heading = MESH)]
     pub(crate) advertise: Vec<String>,
-    /// A node to join by: multiaddr or host:port, may be repeated
+    /// The address of a node to join through: multiaddr or host:port; may be repeated
     #[arg(long, value_name = "ADDR", value_delimiter = ',', help_heading = MESH)]
     pub(crate) bootstrap: Vec<String>,
-    /// The file of the mesh keys: only who has one of them is admitted [default: the systemd credential mesh.key, or
-    /// mesh.key in the data directory, if one is there; else the mesh is open]
+    /// The mesh key file; only nodes that have one of its keys can join [default: the systemd credential mesh.key, or
+    /// mesh.key in the data directory; without either, the mesh is open]
     #[arg(long, value_name = "FILE", conflicts_with = "key", value_parser = path(), help_heading = MESH)]
     pub(crate) key_file: Option<PathBuf>,
-    /// The mesh key itself; from the environment, since others can read a command line
+    /// The mesh key itself. Set it in the environment, since other users can read a command line
     #[arg(long, hide = true, value_parser = secret)]
     pub(crate) key: Option<Secret>,
-    /// Join the mesh of whoever ran `banyan invite`; needed once, and again if the node has missed a change of the key. If that mesh has a name, use --mesh NAME from then on
+    /// Join a mesh with a token from `banyan invite`. It is needed once, and again if the node misses a key change. If
+    /// that mesh has a name, use --mesh NAME from then on
     #[arg(long, value_name = "TOKEN", value_parser = secret, help_heading = MESH)]
     pub(crate) join: Option<Secret>,
-    /// Do not look for nodes by multicast DNS
+    /// Do not discover nodes by multicast DNS
     #[arg(long, help_heading = MESH)]
     pub(crate) no_mdns: bool,
-    /// How many children to feed at most, over all tracks; 0 never relays
+    /// The maximum number of children to relay to (slots), across all tracks; 0 never relays
     #[arg(long, value_name = "N", help_heading = TRACKS)]
     pub(crate) capacity: Option<u16>,
-    /// What this node can send to the others, in bits a second: 800kbit, 20mbit, 2.5gbit [default: measured when needed]
+    /// This node's upload bandwidth in bits per second: 800kbit, 20mbit, 2.5gbit [default: measured when needed]
     #[arg(long, value_name = "RATE", value_parser = parse_uplink, help_heading = TRACKS)]
     pub(crate) uplink: Option<NonZeroU64>,
-    /// Whether to relay tracks that this node does not follow, for nodes that find no free slot, and links of nodes that cannot dial each other
+    /// Whether to relay for others: tracks that this node does not subscribe to, when nodes find no free slot, and
+    /// connections between nodes that cannot reach each other
     #[arg(long, value_name = "POLICY", default_value = "when-asked", ignore_case = true, help_heading = TRACKS)]
     pub(crate) relay: Relay,
-    /// How many peers to feed directly on tracks published here [default: 30]
+    /// The maximum number of direct children for tracks published on this node [default: 30]
     #[arg(long, value_name = "N", help_heading = TRACKS)]
     pub(crate) root_slots: Option<u16>,
-    /// Deepest level of a tree [default: 250]
+    /// The maximum depth of a relay tree [default: 250]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=250), help_heading = TRACKS)]
     pub(crate) max_depth: Option<u8>,
     /// How far a subscriber of a live track may fall behind before it skips to the newest key frame or object: 2s, 500ms [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout, help_heading = TRACKS)]
     pub(crate) max_delay: Option<Duration>,
-    /// Links to random peers beside those that trees need [default: 6]
+    /// The number of links to random peers, in addition to those that trees need [default: 6]
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) max_links: Option<u16>,
-    /// A folder to share, whose sub-folders are packages; may be repeated. The first takes what is fetched
+    /// A folder to share, whose sub-folders are packages; may be repeated. Downloads go into the first one
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = LIBRARY)]
     pub(crate) library: Vec<PathBuf>,
-    /// Offer others only this package, by name or id; may be repeated [default: all that is shared]
+    /// Offer only this package to other nodes, by name or id; may be repeated [default: all shared packages]
     #[arg(long, value_name = "PACKAGE", help_heading = LIBRARY)]
     pub(crate) library_allow: Vec<String>,
-    /// From whom packages are taken that others push: all, none, or the id of a peer; may be repeated [default: none]
+    /// Which peers may send or push files to this node: all, none, or a peer id; may be repeated [default: none]
     #[arg(long, value_name = "PEER", value_delimiter = ',', help_heading = LIBRARY)]
     pub(crate) library_accept: Vec<Accept>,
-    /// A folder in which single files that are sent appear under their own names; needs --library
+    /// A folder in which single files from `banyan send` appear under their own names; requires --library
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = LIBRARY)]
     pub(crate) library_inbox: Option<PathBuf>,
-    /// A program to run when something that was sent or pushed is in place; it gets that folder as its argument
+    /// A program to run after a transfer or push has arrived; its argument is the folder that was updated
     #[arg(long, value_name = "PROGRAM", value_parser = path(), help_heading = LIBRARY)]
     pub(crate) library_on_arrival: Option<PathBuf>,
-    /// Show a page for browsers, metrics and the API to read on this TCP address: 127.0.0.1:PORT
+    /// Serve the web UI, metrics and a read-only API on this TCP address: 127.0.0.1:PORT
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http, help_heading = HTTP)]
     pub(crate) http: Option<SocketAddr>,
-    /// A name by which browsers and Prometheus call that address, beside those of this machine; may be repeated
+    /// An additional host name under which browsers and Prometheus may reach --http; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = HTTP)]
     pub(crate) http_host: Vec<String>,
-    /// Another site whose pages may play and read tracks at that address, and use a token, as `https://intranet.example`, or * for all; may be repeated
+    /// A web origin whose pages may play and read tracks from --http, and use a token (CORS):
+    /// `https://intranet.example`, or * for all; may be repeated
     #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = banyan_api::sites::parse_origin, help_heading = HTTP)]
     pub(crate) http_origin: Vec<String>,
-    /// The password of those who ask at that address: by HTTP Basic with any user, or as ?key=PASSWORD in the address; best from
-    /// the environment or a file, since others can read a command line [default: none]
+    /// The password for --http, given by HTTP Basic authentication with any user name, or as ?key=PASSWORD in the URL.
+    /// Set it in the environment or a file, since other users can read a command line [default: none]
     #[arg(long, value_name = "PASSWORD", value_parser = secret, help_heading = HTTP)]
     pub(crate) http_password: Option<Secret>,
-    /// A file of tokens by which programs use tracks, topics and questions at that address: one in each line, alone or followed by
-    /// read-only. The address then answers only who has a token or the password
+    /// A file of tokens that let programs use tracks, topics and requests through --http: one token per line,
+    /// optionally followed by read-only. Every request then needs a token or the password
     #[arg(long, value_name = "FILE", value_parser = path(), help_heading = HTTP)]
     pub(crate) http_token_file: Option<PathBuf>,
     /// Serve only /metrics, /livez and /readyz on this TCP address, without a password: 0.0.0.0:9464
@@ -156,10 +161,11 @@ pub(crate) struct Run {
     #[cfg_attr(feature = "video", command(flatten, next_help_heading = "Video"))]
     #[cfg_attr(not(feature = "video"), arg(skip))]
     pub(crate) video: super::video::VideoArgs,
-    /// What to log: error, warn, info, debug, trace, or target=level,… [default: info of banyan, else warn]
+    /// The log level or filter: error, warn, info, debug, trace, or target=level,… [default: info for Banyan, warn for
+    /// its libraries]
     #[arg(long, value_name = "FILTER", value_parser = log::normalise_filter, help_heading = LOG)]
     pub(crate) log: Option<String>,
-    /// How to log, on standard error
+    /// The format of the log, which goes to standard error
     #[arg(long, value_name = "FORMAT", default_value = "text", ignore_case = true, help_heading = LOG)]
     pub(crate) log_format: LogFormat,
     /// Leave the mesh when standard input ends
@@ -170,11 +176,11 @@ pub(crate) struct Run {
 /// [`banyan_gossip::RelayPolicy`] as the command line knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Relay {
-    /// Relay only the tracks that this node follows
+    /// Relay only the tracks that this node subscribes to
     Never,
-    /// Also other tracks, if all slots of their subscribers are taken
+    /// Also relay other tracks when their subscribers have no free slot
     WhenAsked,
-    /// The same, and asked before nodes that say when-asked
+    /// Like when-asked, but this node is preferred over nodes with when-asked
     Always,
 }
 
@@ -182,7 +188,7 @@ pub(crate) enum Relay {
 pub(crate) fn parse_http(text: &str) -> Result<SocketAddr, &'static str> {
     let port = text.strip_prefix("localhost:").unwrap_or(text);
     let local = port.parse().map(|port: u16| SocketAddr::from(([127, 0, 0, 1], port)));
-    local.or_else(|_| text.parse()).map_err(|_| "write 127.0.0.1:7070, or 0.0.0.0:7070 for everybody in reach")
+    local.or_else(|_| text.parse()).map_err(|_| "write 127.0.0.1:7070, or 0.0.0.0:7070 for other machines too")
 }
 
 /// Parses bits a second with a unit, as in `20mbit` or `20 Mbit/s`. Returns bytes a second.
@@ -217,21 +223,22 @@ fn parse_label(text: &str) -> Result<Label, String> {
 
 const RUN_EXAMPLES: &str = "EXAMPLES:
   banyan run                                      find the other nodes of this LAN
-  banyan run --label kitchen --capacity 4         feed at most four others
+  banyan run --label kitchen --capacity 4         relay to at most four nodes
   banyan run --listen /ip4/0.0.0.0/tcp/4001       be reachable on a known port
-  banyan run --bootstrap machine-a:4001           join where multicast does not pass
+  banyan run --bootstrap machine-a:4001           join across subnets, without multicast
   banyan run --library ~/library                  share packages, and fetch others into that folder
-  banyan run --rule 'cam/*: publish=tag:studio'   follow no others that publish cam/…; the same on all nodes
-  banyan run --http 127.0.0.1:7070                show itself to a browser on this machine
-  banyan run --mqtt 127.0.0.1:1883                be the MQTT broker of this machine's programs
+  banyan run --rule 'cam/*: publish=tag:studio'   restrict publishers; set it on all nodes
+  banyan run --http 127.0.0.1:7070                serve the web UI to this machine
+  banyan run --mqtt 127.0.0.1:1883                act as the MQTT broker for this machine
   banyan run --mesh lab                           a second mesh on this machine
   banyan run --log debug --log-format json 2>log
 
 SETTINGS:
-  Every option may also be set in the environment (--max-links 8 as BANYAN_MAX_LINKS=8, lists with
-  commas, rules with semicolons) or in a file (max-links = 8): see `banyan config init`. A flag comes before the environment,
-  and that before the file. An empty one counts as not set. On SIGHUP the file is read again.
-  BANYAN_KEY holds a mesh key, or the text of a key file; BANYAN_JOIN an invitation; BANYAN_CONFIG names the file.";
+  Every option can also be set in the environment (--max-links 8 as BANYAN_MAX_LINKS=8; separate
+  list items with commas, and rules with semicolons) or in a file (max-links = 8): see
+  `banyan config init`. Flags override the environment, which overrides the file. An empty value
+  counts as unset. SIGHUP reloads the file. BANYAN_KEY holds a mesh key or the text of a key file,
+  BANYAN_JOIN holds an invitation, and BANYAN_CONFIG holds the path of the configuration file.";
 
 #[cfg(test)]
 mod tests {

@@ -50,7 +50,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let log = log::start(args.log.as_deref(), args.log_format)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if args.library.is_empty() && !(args.library_accept.is_empty() && args.library_allow.is_empty()) {
-        tracing::warn!("library-accept and library-allow set nothing without a library");
+        tracing::warn!("library-accept and library-allow have no effect without a library");
     }
     if !args.library_accept.is_empty()
         && let Some(home) = std::env::home_dir()
@@ -58,7 +58,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     {
         tracing::warn!(
             folder = %folder.display(),
-            "senders can write files such as .ssh/authorized_keys into your home folder: give them a folder of their own"
+            "senders can write files such as .ssh/authorized_keys into your home folder: use a separate folder as \
+             the library"
         );
     }
     let mut signals = Signals::listen()?;
@@ -136,7 +137,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
 
     supervisor.tell("STOPPING=1");
-    tracing::info!("leaving the mesh; once more to leave at once");
+    tracing::info!("leaving the mesh gracefully; signal again to stop immediately");
     tokio::select! {
         left = async {
             feeding.stopping.cancel();
@@ -149,7 +150,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             left
         } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")).and_then(|()| {
             let lost = node.hub().lost_at_stop.get();
-            lost.map_or(Ok(()), |lost| Err(Failure::new(Exit::Partial, lost.clone(), "make room in the data directory")))
+            lost.map_or(Ok(()), |lost| Err(Failure::new(Exit::Partial, lost.clone(), "free some space in the data directory")))
         }),
         // Exit at once on a second signal. This leaves the socket file behind, and the next node replaces it.
         () = async { while signals.next_kind().await == Signal::Hangup {} } => process::exit(Exit::Internal as i32),

@@ -68,9 +68,9 @@ impl Reload {
             Ok(loaded) => loaded,
             Err(failure) => {
                 let hint = failure.view.hint.unwrap_or_default();
-                tracing::error!(reason = failure.view.message, hint, "the settings stay as they are");
+                tracing::error!(reason = failure.view.message, hint, "the settings are unchanged");
                 // The reason may quote a line with a password, and the HTTP port shows problems.
-                let error = "cannot use the settings that were reloaded: the log says why";
+                let error = "cannot apply the reloaded settings: see the log";
                 return note_reading(self.node.problems(), "config", Some(error));
             }
         };
@@ -89,7 +89,7 @@ impl Reload {
             if !new.live {
                 tracing::warn!(key, to = shown(&new), "this setting changes at the next start");
             } else if let Err(reason) = self.apply(&key, &run).await {
-                tracing::error!(key, to = shown(&new), reason, "this setting stays as it is");
+                tracing::error!(key, to = shown(&new), reason, "this setting is unchanged");
             } else {
                 tracing::info!(key, from = shown(setting), to = shown(&new), "setting changed");
                 *setting = new;
@@ -104,8 +104,8 @@ impl Reload {
     /// Reloads the key file, and returns whether the keys have changed.
     async fn reload_keys(&self) -> bool {
         let admission = self.node.admission();
-        let reloaded = admission.reload().inspect_err(|error| tracing::error!(%error, "the keys stay as they are"));
-        let error = reloaded.is_err().then_some("cannot use the key file that was reloaded: the log says why");
+        let reloaded = admission.reload().inspect_err(|error| tracing::error!(%error, "the keys are unchanged"));
+        let error = reloaded.is_err().then_some("cannot apply the reloaded key file: see the log");
         note_reading(self.node.problems(), "key-file", error);
         let changed = reloaded.unwrap_or(false);
         if changed {

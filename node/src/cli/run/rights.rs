@@ -20,8 +20,11 @@ pub(super) fn bind_socket(args: &Run) -> Outcome<Socket> {
             matches!(&error, SocketError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied);
         let mut failure = Failure::from(error);
         if is_denied {
-            failure.view.hint =
-                Some("the node's user must be in the --socket-group, and may write the folder of --socket".to_owned());
+            failure.view.hint = Some(
+                "the node's user must be in the --socket-group, and must be able to write to the folder of \
+                     --socket"
+                    .to_owned(),
+            );
         }
         failure
     })
@@ -34,7 +37,7 @@ pub(super) fn group(args: &Run) -> Outcome<Option<u32>> {
         Some(id) => Ok(Some(id)),
         None => Err(Failure::usage(
             format!("socket-group {name}: this machine has no such group"),
-            "make it with groupadd. For a group that is not in /etc/group, give its number",
+            "create it with groupadd. For a group that is not in /etc/group, give its number",
         )),
     }
 }

@@ -55,11 +55,11 @@ fn check_program(program: &std::path::Path) -> Outcome {
 fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<std::path::PathBuf> {
     use banyan_system::platform::files::canonical;
     let bad = |reason: &dyn std::fmt::Display| {
-        Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "make a folder of its own for it")
+        Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "create a separate folder for it")
     };
     let found = folder.read_dir().and_then(|_| canonical(folder)).map_err(|error| bad(&error))?;
     match libraries.iter().any(|library| canonical(library).is_ok_and(|library| found.starts_with(library))) {
-        true => Err(bad(&"it lies in a library")),
+        true => Err(bad(&"it is inside a library")),
         false => Ok(found),
     }
 }
@@ -129,8 +129,7 @@ fn label_of_host(host: &str) -> Option<Label> {
 
 /// The access rules given by `--rule`.
 pub(super) fn rules(args: &Run) -> Outcome<Rules> {
-    Rules::new(args.rule.clone())
-        .map_err(|error| Failure::usage(error.to_string(), "a * at the end stands for many tracks"))
+    Rules::new(args.rule.clone()).map_err(|error| Failure::usage(error.to_string(), "a trailing * matches many tracks"))
 }
 
 /// The node's tags: the user's, and the one by which nodes with seats find each other.

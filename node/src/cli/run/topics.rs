@@ -31,17 +31,19 @@ const VALUE_BYTES: usize = 670;
 
 #[derive(Debug, Args)]
 pub(crate) struct TopicArgs {
-    /// Most last values that this node stores; they may take 670 bytes each, or 256 MiB in all [default: 400000]
+    /// The maximum number of retained messages on this node; together they may use 670 bytes per message, or 256 MiB
+    /// [default: 400000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=5_000_000))]
     topics_max_values: Option<u32>,
-    /// Most filters of all listeners and MQTT clients of this node; set it alike on all nodes [default: 16384]
+    /// The maximum number of filters across this node's listeners and MQTT clients; use the same value on all nodes
+    /// [default: 16384]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=250_000))]
     topics_max_filters: Option<u32>,
-    /// Memory for the messages that wait for listeners and MQTT sessions [default: 128MiB]
+    /// The memory limit for messages queued for listeners and MQTT sessions [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, 1 << 20, 2 << 30))]
     topics_queue: Option<usize>,
-    /// Write last values to disk only this often, which spares an SD card; a crash loses those of that time, unless another node
-    /// has them [default: each before it is acknowledged]
+    /// Save retained messages to disk only at this interval, to reduce wear on an SD card. A crash loses the unsaved
+    /// ones unless another node has them [default: save each before acknowledging it]
     #[arg(long, value_name = "TIME", value_parser = time)]
     topics_save_interval: Option<Duration>,
 }
@@ -60,47 +62,50 @@ impl TopicArgs {
 #[cfg(feature = "mqtt")]
 #[derive(Debug, Args)]
 pub(crate) struct MqttArgs {
-    /// A further address like that of --mqtt, for clients that expect WebSocket on a port of its own: 0.0.0.0:9001
+    /// An additional address like --mqtt, for clients that expect WebSocket on a separate port: 0.0.0.0:9001
     #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt)]
     mqtt_websocket: Option<SocketAddr>,
     /// Serve MQTT and WebSocket clients with TLS on this address: 0.0.0.0:8883; may be repeated
     #[arg(long, value_name = "IP:PORT", value_delimiter = ',', value_parser = parse_mqtt)]
     mqtt_tls: Vec<SocketAddr>,
-    /// An MQTT port with settings of its own: "*:1883", "[::]:8883 tls websocket", "localhost:1884 no-password no-acl"; may be repeated
+    /// An MQTT listener with its own settings: "*:1883", "[::]:8883 tls websocket", "localhost:1884 no-password
+    /// no-acl"; may be repeated
     #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are those of an IPv6 address")]
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     mqtt_listen: Vec<Listen>,
-    /// The certificate for --mqtt-tls and its chain, in PEM; read again when it changes
+    /// The PEM certificate and chain for --mqtt-tls; reloaded when the file changes
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_cert_file: Option<PathBuf>,
-    /// The private key of that certificate, in PEM [default: it is in the same file]
+    /// The PEM private key of that certificate [default: read from the certificate's file]
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_key_file: Option<PathBuf>,
-    /// Certificates of authorities, in PEM, that complete its chain; clients are not checked against them
+    /// PEM CA certificates that complete the chain; they are not used to verify clients
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_ca_file: Option<PathBuf>,
-    /// MQTT users and their passwords, as mosquitto_passwd writes them; read again when it changes
+    /// A file of MQTT users and passwords, as written by mosquitto_passwd; reloaded when it changes
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_password_file: Option<PathBuf>,
-    /// What each MQTT user may read and write, as in the acl_file of mosquitto; read again when it changes [default: all]
+    /// What each MQTT user may read and write, in the format of mosquitto's acl_file; reloaded when it changes
+    /// [default: allow all]
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_acl_file: Option<PathBuf>,
-    /// Admit MQTT clients without a user name and a password, from any machine and any page in a browser
+    /// Accept MQTT clients without a user name or password, from any machine and any web page
     #[arg(long)]
     mqtt_anonymous: bool,
-    /// Largest message of an MQTT client, up to 16MiB [default: 4MiB]
+    /// The maximum size of a message from an MQTT client, up to 16MiB [default: 4MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, 1, banyan_topics::LARGE_PAYLOAD_BYTES_MAX))]
     mqtt_max_message: Option<usize>,
-    /// Most MQTT sessions on this node, connected or not [default: 4096]
+    /// The maximum number of MQTT sessions on this node, connected or not [default: 4096]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=50_000))]
     mqtt_max_sessions: Option<u32>,
-    /// End an MQTT session whose client has been away this long: 14d [default: when the client says, which may be never]
+    /// Expire an MQTT session after its client has been disconnected this long: 14d [default: the client's choice,
+    /// which may be never]
     #[arg(long, value_name = "TIME", value_parser = time)]
     mqtt_session_expiry: Option<Duration>,
-    /// Deliver no message with QoS 0 that is older than this, unless it is retained [default: 10s]
+    /// Drop QoS 0 messages that are older than this, unless they are retained [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text).and_then(not_zero))]
     mqtt_qos0_age: Option<Duration>,
-    /// Share no MQTT clients with other nodes, and store only the last values that are written here
+    /// Disable MQTT failover between nodes, and store only the retained messages that are published on this node
     #[arg(long)]
     no_mqtt_failover: bool,
 }
@@ -115,18 +120,15 @@ pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
                 .map_err(|error| {
                     Failure::usage(
                         error.to_string(),
-                        "name the certfile of mosquitto by --mqtt-cert-file, and its keyfile by --mqtt-key-file",
+                        "pass mosquitto's certfile as --mqtt-cert-file, and its keyfile as --mqtt-key-file",
                     )
                 })?,
         )),
         (None, false) => {
-            return Err(Failure::usage(
-                "--mqtt-tls needs a certificate",
-                "name it by --mqtt-cert-file and --mqtt-key-file",
-            ));
+            return Err(Failure::usage("--mqtt-tls needs a certificate", "set --mqtt-cert-file and --mqtt-key-file"));
         }
         (Some(_), true) => {
-            return Err(Failure::usage("no port uses --mqtt-cert-file", "name one: --mqtt-tls 0.0.0.0:8883"));
+            return Err(Failure::usage("no port uses --mqtt-cert-file", "add one: --mqtt-tls 0.0.0.0:8883"));
         }
         (None, true) => None,
     };
@@ -172,7 +174,7 @@ fn ports(run: &Run) -> Vec<Listen> {
 fn size(text: &str, least: usize, most: usize) -> Result<usize, String> {
     let size =
         text::bytes(text).and_then(|size| usize::try_from(size).ok()).filter(|size| (least..=most).contains(size));
-    size.ok_or_else(|| format!("it is {least} to {most} bytes, written as 4096, 64KiB or 16MiB"))
+    size.ok_or_else(|| format!("expected {least} to {most} bytes, such as 4096, 64KiB or 16MiB"))
 }
 
 fn time(text: &str) -> Result<Duration, &'static str> {
@@ -182,5 +184,5 @@ fn time(text: &str) -> Result<Duration, &'static str> {
 
 #[cfg(feature = "mqtt")]
 fn not_zero(time: Duration) -> Result<Duration, &'static str> {
-    if time.is_zero() { Err("every message is older than 0; write 10m to deliver all") } else { Ok(time) }
+    if time.is_zero() { Err("a limit of 0 would drop every message; write 10m to deliver all") } else { Ok(time) }
 }

@@ -25,49 +25,54 @@ const RECORD_LENGTH: Duration = Duration::from_secs(3 * 3600);
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct VideoArgs {
-    /// Take streams that OBS, ffmpeg and cameras push by RTMP on this address: 127.0.0.1:1935
+    /// Accept RTMP streams from OBS, ffmpeg and cameras on this address: 127.0.0.1:1935
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
     rtmp: Option<SocketAddr>,
-    /// The secret that other machines put into the stream key: cam/1?key=SECRET; best from the environment, since others can read
-    /// a command line
+    /// The secret that other machines must add to the stream key: cam/1?key=SECRET. Set it in the environment, since
+    /// other users can read a command line
     #[arg(long, value_name = "SECRET", value_parser = secret)]
     rtmp_key: Option<Secret>,
     /// Publish a camera or an MPEG-TS sender for as long as this node runs:
     /// "cam/door = rtsp://USER:PASSWORD@HOST/PATH" or "cam/yard = udp://0.0.0.0:5000"; may be repeated
     #[arg(long, value_name = "TRACK = URL", value_parser = secret)]
     pub(crate) source: Vec<Secret>,
-    /// Spread the viewers of /watch over all nodes that set this, and take up to N of them before farther nodes do; these nodes
-    /// need the same --http-password [default: every viewer stays at the node that it asks]
+    /// Balance the viewers of /watch across all nodes that set this option; this node takes up to N before more distant
+    /// nodes do. These nodes need the same --http-password [default: viewers stay on the node that they connect to]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=200))]
     pub(crate) http_seats: Option<u16>,
-    /// Play tracks to recorders and televisions at `rtsp://IP:PORT/TRACK`; --http-password applies here too: 0.0.0.0:8554
+    /// Serve tracks to RTSP recorders and televisions at `rtsp://IP:PORT/TRACK`, protected by --http-password:
+    /// 0.0.0.0:8554
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
     rtsp: Option<SocketAddr>,
-    /// Let browsers on other machines share a screen or a camera, by HTTPS on this address; needs --share-key: 0.0.0.0:7443
+    /// Let browsers on other machines share a screen or a camera over HTTPS on this address; requires --share-key:
+    /// 0.0.0.0:7443
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
     share: Option<SocketAddr>,
-    /// The secret that those browsers must give; best from the environment or a file, since others can read a command line
+    /// The secret that browsers need for --share. Set it in the environment or a file, since other users can read a
+    /// command line
     #[arg(long, value_name = "SECRET", value_parser = secret)]
     pub(crate) share_key: Option<Secret>,
-    /// A PEM file with the certificates of that address [default: a self-signed one, of which browsers warn]
+    /// A PEM file with the certificate chain for --share [default: a self-signed certificate, which browsers warn
+    /// about]
     #[arg(long, value_name = "FILE", value_parser = path())]
     share_certificate: Option<PathBuf>,
     /// A PEM file with the private key of that certificate [default: the same file]
     #[arg(long, value_name = "FILE", value_parser = path())]
     share_certificate_key: Option<PathBuf>,
-    /// Record this track whenever it is on, or all that begin alike: 'screen/*'; needs --record-quota; may be repeated
+    /// Record this track whenever it is live, or all tracks with a prefix: 'screen/*'; requires --record-quota; may be
+    /// repeated
     #[arg(long, value_name = "TRACK", value_delimiter = ',')]
     record: Vec<Pattern>,
-    /// The room for all recordings; beyond it the largest track loses its oldest: 500MiB, 20GiB
+    /// The disk space for all recordings; above it, the oldest recording of the largest track is deleted: 500MiB, 20GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
     record_quota: Option<u64>,
-    /// Delete recordings at this age, also within the quota: 12h, 30d [default: never]
+    /// Delete recordings at this age, even below the quota: 12h, 30d [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     record_age: Option<Duration>,
-    /// The greatest length of a recording's file: 30s, 10m, 1h [default: 3h]
+    /// The maximum duration of one recording file: 30s, 10m, 1h [default: 3h]
     #[arg(long, value_name = "TIME", value_parser = parse_length)]
     record_length: Option<Duration>,
-    /// The folder of the recordings; in a shared folder each is a package [default: the first --library]
+    /// The folder for recordings; in a shared folder, each recording is a package [default: the first --library]
     #[arg(long, value_name = "DIR", value_parser = path())]
     record_dir: Option<PathBuf>,
 }
@@ -86,12 +91,12 @@ pub(super) fn check(args: &Run) -> Outcome {
         (
             video.share_certificate_key.is_some() && video.share_certificate.is_none(),
             "share-certificate-key needs share-certificate",
-            "name the file with the certificate too",
+            "also give the file with the certificate",
         ),
         (
             records && video.record_quota.is_none(),
             "record needs a quota",
-            "add --record-quota 20GiB; beyond it the oldest are deleted",
+            "add --record-quota 20GiB; above it, the oldest recordings are deleted",
         ),
         (records && record_dir(args).is_none(), "record needs a folder", "add --library DIR, or --record-dir DIR"),
         (video.record.len() > TRACKS_MAX, "a node records at most 64 tracks", "record the others at another node"),

@@ -13,7 +13,7 @@ use super::{
     tree::{Row, name, rows},
 };
 use crate::{
-    cli::render::{events::sentence_with, short},
+    cli::render::{Labels, clock::Clock, events::sentence_with, short},
     views::{
         EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, lag::Lag, problems::Problem,
         sites::Sites, standing::Recorder, topics::TopicsView,
@@ -92,7 +92,8 @@ pub(super) enum Overlay {
 /// One line of the event feed.
 #[derive(Debug, Clone)]
 pub(super) struct EventLine {
-    pub(super) at: Instant,
+    /// The local time of day at which the event arrived.
+    pub(super) time: String,
     pub(super) kind: Kind,
     pub(super) text: String,
 }
@@ -121,6 +122,10 @@ pub(super) struct App {
     pub(super) marked: [usize; 4],
     /// The scroll position of each pane, updated while drawing.
     pub(super) scroll_offsets: [usize; 4],
+    /// Reads the wall clock.
+    pub(super) clock: fn() -> Clock,
+    /// The labels of this node and its peers.
+    pub(super) labels: Labels,
     track: Option<String>,
     /// The peers whose subtrees are collapsed.
     folded: BTreeSet<String>,
@@ -141,6 +146,8 @@ impl App {
             trouble: None,
             marked: [0; 4],
             scroll_offsets: [0; 4],
+            clock: Clock::local,
+            labels: Labels::default(),
             track,
             folded: BTreeSet::new(),
             moved: BTreeMap::new(),
@@ -157,7 +164,7 @@ impl App {
             Input::Key(key) => self.on_key(key),
             Input::Snapshot(snapshot) => self.on_snapshot(now, *snapshot),
             Input::Event(event) => {
-                self.on_event(now, &event);
+                self.on_event(&event);
                 Flow::Stay
             }
             Input::Trouble(trouble) => {
@@ -177,6 +184,8 @@ impl App {
             let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
             (rank(&peer.state), name.to_owned(), peer.peer_id.clone())
         });
+        let peers = snapshot.peers.peers.iter().map(|peer| (&peer.peer_id, &peer.label));
+        self.labels = Labels::of(peers.chain([(&snapshot.status.peer_id, &snapshot.status.label)]));
         self.rates.record(now, &snapshot.tracks.tracks);
         // Discard a tree that was requested before another track was selected.
         let stale = snapshot.tree.as_ref().is_some_and(|tree| Some(&*tree.track) != self.track());
@@ -263,18 +272,18 @@ impl App {
             lines.push(format!("{}: {} moved to {to}{from}", after.track, name(node)));
         }
         for text in lines {
-            self.push_event(EventLine { at: now, kind: Kind::Plain, text });
+            self.push_event(EventLine { time: (self.clock)().ago(0.0), kind: Kind::Plain, text });
         }
     }
 
-    fn on_event(&mut self, now: Instant, event: &EventView) {
+    fn on_event(&mut self, event: &EventView) {
         let kind = match event.event.kind() {
             "repaired" | "parent_changed" | "peer_joined" => Kind::Good,
             "parent_lost" | "peer_lost" | "stuck" | "gap" | "missed" => Kind::Bad,
             _ => Kind::Plain,
         };
         let text = sentence_with(&event.event, |peer| self.name_of(peer).to_owned());
-        self.push_event(EventLine { at: now, kind, text });
+        self.push_event(EventLine { time: (self.clock)().ago(0.0), kind, text });
     }
 
     fn push_event(&mut self, told: EventLine) {
@@ -308,9 +317,7 @@ impl App {
 
     /// A peer's display name.
     pub(super) fn name_of<'a>(&'a self, peer: &'a str) -> &'a str {
-        let known = self.peers().iter().find(|known| known.peer_id == peer).and_then(|known| known.label.as_deref());
-        let own = self.snapshot.as_ref().map(|snapshot| &snapshot.status).filter(|status| status.peer_id == peer);
-        known.or_else(|| own?.label.as_deref()).unwrap_or(short(peer))
+        self.labels.name(peer)
     }
 
     fn row(&self) -> Option<&Row> {

@@ -11,12 +11,9 @@ use ratatui::{
     widgets::{Block, Borders, Clear, Padding, Paragraph, Sparkline, Wrap},
 };
 
-use super::{
-    app::{App, Kind, Overlay, Pane, Snapshot},
-    tree,
-};
+use super::app::{App, Kind, Overlay, Pane, Snapshot};
 use crate::{
-    cli::render::{self, mbit, milliseconds},
+    cli::render::{self, bit_rate, milliseconds},
     views::{
         lag::MemberLag,
         problems::Problem,
@@ -82,7 +79,7 @@ fn site_lines(sites: &Sites) -> Vec<(String, String)> {
     let line = |site: &Site| {
         let entering = sites.links.iter().filter(|link| link.to == site.name);
         let links: String = entering.map(|link| format!(" ← {}: {}", link.from, render::sites::load(link))).collect();
-        let narrow = if sites.narrow.iter().any(|link| link.to == site.name) { " too narrow" } else { "" };
+        let narrow = if sites.narrow.iter().any(|link| link.to == site.name) { " too slow" } else { "" };
         (format!(" {}", site.name), format!(" {}{narrow}{links}", site.members.len()))
     };
     sites.sites.iter().filter(|_| sites.are_several()).map(line).collect()
@@ -98,14 +95,14 @@ fn video_summary(snapshot: &Snapshot) -> String {
     let mut parts = Vec::new();
     if !snapshot.cameras.is_empty() {
         let sending = snapshot.cameras.values().filter(|sends| **sends).count();
-        parts.push(format!("{sending} of {} cameras send", snapshot.cameras.len()));
+        parts.push(format!("{sending} of {} cameras sending", snapshot.cameras.len()));
     }
     if !snapshot.viewers.is_empty() {
         parts.push(format!("{} watching", snapshot.viewers.values().sum::<usize>()));
     }
     if !snapshot.recorders.is_empty() {
         let open = snapshot.recorders.iter().filter(|recorder| recorder.is_recording()).count();
-        parts.push(format!("{open} of {} recorders write", snapshot.recorders.len()));
+        parts.push(format!("{open} of {} recorders writing", snapshot.recorders.len()));
     }
     parts.join(" · ")
 }
@@ -205,7 +202,7 @@ impl Canvas<'_, '_> {
             Span::styled(format!("  {written} out · {received} in · {gaps} gaps"), self.dim()),
             Span::styled(
                 format!(
-                    " · {listeners} listeners · {mqtt_clients} MQTT · {values} values · {asked} asked · {answered} answered"
+                    " · {listeners} listeners · {mqtt_clients} MQTT · {values} retained · {asked} asked · {answered} answered"
                 ),
                 self.dim(),
             ),
@@ -218,13 +215,12 @@ impl Canvas<'_, '_> {
         // The worst problem comes first.
         let (mark, level) = problems.first().map_or(("●", self.colour(Color::Green)), |worst| self.level(worst));
         let name = status.label.clone().unwrap_or_else(|| render::short(&status.peer_id).to_owned());
-        let used = status.capacity.saturating_sub(status.slots_free);
         let facts = format!(
-            "  mesh {} · {} peers · {} links · slots {used}/{} · up {} · {}",
+            "  mesh {} · {} peers · {} links · slots {} · up {} · {}",
             status.mesh,
             status.peers,
             status.links,
-            status.capacity,
+            render::slots(status.slots_free, status.capacity),
             render::seconds(status.uptime_s),
             status.version
         );
@@ -249,12 +245,12 @@ impl Canvas<'_, '_> {
         let inner = self.pane(area, Some(Pane::Tree), title, &told);
         if self.app.rows.is_empty() {
             let text = if self.app.tracks().is_empty() {
-                "Nothing is published or followed yet. Try, on any machine:\n\n  \
+                "There are no tracks yet. Try this on any machine:\n\n  \
                  while date; do sleep 1; done |\n    banyan publish demo/clock --framing lines"
             } else if track.is_empty() {
                 "Press t to choose a track."
             } else {
-                "Nobody publishes or follows it at present. Press t for another track."
+                "This track has no publisher or subscriber now. Press t for another track."
             };
             let block = Block::new().padding(Padding::new(1, 1, 1, 0));
             self.frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }).block(block), inner);
@@ -273,7 +269,7 @@ impl Canvas<'_, '_> {
         let share = share.map(|share| format!(" · {share:.0} % offload")).unwrap_or_default();
         let track = self.app.tracks().iter().find(|known| known.track == tree.track);
         let needs = track.and_then(|track| track.here.as_ref()).map_or(0, |here| here.needs_bytes_per_s);
-        let needs = if needs > 0 { format!(" · {} a child", mbit(needs)) } else { String::new() };
+        let needs = if needs > 0 { format!(" · {} per child", bit_rate(needs)) } else { String::new() };
         let holder = snapshot.and_then(|snapshot| snapshot.lag.holders().next());
         let held = match holder {
             Some(holder) => {
@@ -300,7 +296,7 @@ impl Canvas<'_, '_> {
             rest.push_str(&format!(" +{} below", row.hidden));
         }
         if let Some(carries) = node.uplink_bytes_per_s {
-            rest.push_str(&format!(" · {}", mbit(carries)));
+            rest.push_str(&format!(" · {}", bit_rate(carries)));
         }
         if own {
             rest.push_str(" · this node");
@@ -310,7 +306,7 @@ impl Canvas<'_, '_> {
         }
         let mut line = vec![
             Span::styled(format!(" {}", row.branch), self.dim()),
-            Span::styled(format!("{mark} {}", tree::name(node)), style),
+            Span::styled(format!("{mark} {}", self.app.labels.name_or(&node.peer_id, node.label.as_deref())), style),
             self.lag_mark(&row.peer),
             Span::styled(rest, self.dim()),
         ];
@@ -353,7 +349,7 @@ impl Canvas<'_, '_> {
             let [text, chart] = Layout::horizontal([Constraint::Length(16), Constraint::Min(0)]).areas(row);
             let skip = rates.len().saturating_sub(usize::from(chart.width));
             let points: Vec<u64> = rates.iter().skip(skip).copied().collect();
-            let label = Line::from(vec![Span::styled(format!(" {what} "), self.dim()), Span::raw(rate(now))]);
+            let label = Line::from(vec![Span::styled(format!(" {what} "), self.dim()), Span::raw(bit_rate(now))]);
             self.frame.render_widget(label, Rect { y: text.y + 1, height: 1, ..text }.intersection(text));
             self.frame.render_widget(Sparkline::default().data(points).style(self.colour(Color::Green)), chart);
         }
@@ -368,7 +364,7 @@ impl Canvas<'_, '_> {
             let paint = if track.state == "live" { canvas.colour(Color::Green) } else { canvas.dim() };
             let missing = track.here.as_ref().map_or(0, |here| here.missing);
             let sends = canvas.app.snapshot.as_ref().and_then(|snapshot| snapshot.cameras.get(&track.track));
-            let state = if sends == Some(&false) { "away" } else { &track.state };
+            let state = if sends == Some(&false) { "offline" } else { &track.state };
             let mut line = vec![
                 Span::raw(format!("{shown}{} ", track.track)),
                 Span::styled(state.to_owned(), paint),
@@ -418,10 +414,9 @@ impl Canvas<'_, '_> {
                 "dead" => "✗",
                 _ => "·",
             };
-            let used = peer.capacity.saturating_sub(peer.slots_free);
             let name: String = canvas.app.name_of(&peer.peer_id).chars().take(if wide { 24 } else { 12 }).collect();
             let rtt = peer.rtt_ms.map(milliseconds).unwrap_or_default();
-            let slots = format!("{used}/{}", peer.capacity);
+            let slots = render::slots(peer.slots_free, peer.capacity);
             let pad = if wide { 24 } else { 12 };
             let mut line = vec![
                 Span::styled(format!(" {mark} "), canvas.colour(paint)),
@@ -447,15 +442,17 @@ impl Canvas<'_, '_> {
                 Kind::Good => canvas.colour(Color::Green),
                 Kind::Bad => canvas.colour(Color::Red),
             };
-            let ago = age(canvas.now.saturating_duration_since(told.at));
-            Line::from(vec![Span::styled(format!(" {ago:>5} "), canvas.dim()), Span::styled(told.text.clone(), style)])
+            Line::from(vec![
+                Span::styled(format!(" {} ", told.time), canvas.dim()),
+                Span::styled(told.text.clone(), style),
+            ])
         });
     }
 
     fn foot(&mut self, area: Rect) {
         let keys = [
             ("tab", "pane"),
-            ("↑↓←→", "walk"),
+            ("↑↓←→", "move"),
             ("enter", "fold, inspect"),
             ("t", "track"),
             ("?", "help"),
@@ -485,19 +482,19 @@ impl Canvas<'_, '_> {
 
     fn help(&mut self, area: Rect) {
         let lines = [
-            ("tab, shift-tab", "the next pane, the one before"),
-            ("↑ ↓, j k", "walk; pgup, pgdn, home, end too"),
-            ("← →, h l", "fold or to the parent, unfold or to the child"),
+            ("tab, shift-tab", "next pane, previous pane"),
+            ("↑ ↓, j k", "move; also pgup, pgdn, home, end"),
+            ("← →, h l", "fold or go to the parent; unfold or go to a child"),
             ("enter", "fold a relay, inspect a leaf, show a track's tree"),
             ("i", "inspect the peer"),
             ("t", "choose the track"),
             ("q, ctrl-c", "quit"),
             ("", ""),
-            ("✗ ?", "harm, doubt; `banyan status` has the full texts"),
+            ("✗ ?", "error, warning; `banyan status` has the details"),
             ("● ◉ ○", "origin, relay, leaf"),
             ("◎ ◌", "volunteer, not attached"),
-            ("3/8", "children fed, slots offered"),
-            ("95 Mbit/s", "what the uplink carries, once measured"),
+            ("3/8", "slots used/total; in the tree, by this track"),
+            ("95 Mbit/s", "uplink bandwidth, once it is measured"),
         ];
         let bold = Style::new().add_modifier(Modifier::BOLD);
         let line = |(key, what): (&'static str, &'static str)| {
@@ -528,15 +525,15 @@ impl Canvas<'_, '_> {
             let depth = node.depth.map_or("not attached".to_owned(), |depth| format!("depth {depth}"));
             facts.push(("role", format!("{}, {depth}", node.role)));
             if let Some(parent) = &node.parent {
-                facts.push(("fed by", app.name_of(parent).to_owned()));
+                facts.push(("parent", app.name_of(parent).to_owned()));
             }
             facts.extend(self.lag_of(id).and_then(MemberLag::summary).map(|summary| ("progress", summary)));
-            facts.push(("feeds", format!("{} on this track", node.children)));
-            facts.extend(node.uplink_bytes_per_s.map(|carries| ("uplink", format!("carries {}", mbit(carries)))));
+            facts.push(("children", format!("{} on this track", node.children)));
+            facts.extend(node.uplink_bytes_per_s.map(|carries| ("uplink", format!("carries {}", bit_rate(carries)))));
         }
         if let Some(peer) = app.peers().iter().find(|peer| peer.peer_id == id) {
             facts.push(("state", peer.state.clone()));
-            facts.push(("slots", format!("{} of {} free", peer.slots_free, peer.capacity)));
+            facts.push(("slots", format!("{} used", render::slots(peer.slots_free, peer.capacity))));
             let rtt = peer.rtt_ms.map_or("not linked to this node".to_owned(), milliseconds);
             facts.push(("round trip", rtt));
             facts.extend(peer.addresses.iter().take(6).map(|address| ("address", address.clone())));
@@ -552,18 +549,7 @@ impl Canvas<'_, '_> {
     }
 }
 
-/// Bytes per second, in at most ten columns.
-fn rate(bytes: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut amount, mut unit) = (bytes as f64, 0);
-    while amount >= 999.5 && unit + 1 < units.len() {
-        (amount, unit) = (amount / 1024.0, unit + 1);
-    }
-    let digits = usize::from(unit > 0 && amount < 99.95);
-    format!("{amount:.digits$} {}/s", units[unit])
-}
-
-/// Formats the age of an event in at most five columns.
+/// Formats the age of a problem in at most five columns.
 fn age(age: Duration) -> String {
     match age.as_secs() {
         seconds @ 0..60 => format!("{seconds}s"),

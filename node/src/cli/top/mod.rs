@@ -49,14 +49,14 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   banyan top --mesh lab
 
 KEYS:
-  arrows or h j k l walk, tab goes to the next pane, enter folds or inspects, t chooses the track,
+  arrows or h j k l move, tab goes to the next pane, enter folds or inspects, t chooses the track,
   ? explains the rest, q quits";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
     at: NodeSelector,
-    /// The track whose tree is shown first [default: one that is live]
+    /// The track whose tree is shown first [default: any live track]
     #[arg(long, value_name = "TRACK")]
     track: Option<banyan_gossip::TrackName>,
 }
@@ -80,7 +80,7 @@ pub(super) async fn top(args: Args) -> Outcome {
 
     let mut app = App::new(Style::of_stdout().colours, track);
     let mut flow = app.handle(Instant::now(), Input::Snapshot(Box::new(first)));
-    let failed = |error: io::Error| Failure::new(Exit::Internal, format!("the terminal fails: {error}"), "try again");
+    let failed = |error: io::Error| Failure::new(Exit::Internal, format!("terminal error: {error}"), "try again");
     // `try_init` also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init().map_err(failed)?;
     std::thread::spawn(move || read_keys(&inputs));

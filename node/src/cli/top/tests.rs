@@ -167,7 +167,7 @@ fn topics_get_a_line_once_they_are_used() {
     let line = screen(&mut app, now, 80, 24).lines().nth(1).map(str::to_owned);
     assert_eq!(
         line.as_deref(),
-        Some("   topics  12345 out · 7 in · 1 gaps · 0 listeners · 3 MQTT · 0 values · 0 asked")
+        Some("   topics  12345 out · 7 in · 1 gaps · 0 listeners · 3 MQTT · 0 retained · 0 ask")
     );
 }
 
@@ -197,8 +197,7 @@ fn problems_come_first_and_leave_room_for_the_rest() {
     snapshot.cameras = [("cam/front".to_owned(), true), ("cam/yard".to_owned(), false)].into();
     snapshot.viewers = [("cam/front".to_owned(), 3)].into();
     let text = screen(&mut app, now, 80, 24);
-    let expected =
-        " ✗ text 0\n   1m → plug it in\n ? text 1\n   1m → plug it in\n   video   1 of 2 cameras send · 3 watching\n";
+    let expected = " ✗ text 0\n   1m → plug it in\n ? text 1\n   1m → plug it in\n   video   1 of 2 cameras sending · 3 watching\n";
     assert!(text.starts_with(" ✗ hall") && text.contains(expected), "{text}");
     app.snapshot.as_mut().expect("it has started").problems = (0..40).map(|at| problem(Severity::Harm, at)).collect();
     let text = screen(&mut app, now, 80, 24);
@@ -210,15 +209,16 @@ fn all_panes_fit_80_by_24() {
     let now = Instant::now();
     let mut app = started(now);
     app.handle(now + Duration::from_secs(2), snapshot("cam/front", sample(), 3000));
+    app.clock = crate::cli::render::clock::Clock::sample;
     let event = Event::PeerLost { peer_id: id("porch") };
     app.handle(now, Input::Event(EventView { seq: 1, at_ms: 5, event }));
     let text = screen(&mut app, now + Duration::from_secs(7), 80, 24);
     let expected = "\u{20}● hall  mesh lab · 4 peers · 3 links · slots 2/3 · up 1 min 1 s · 1.2.3
 ▸ cam/front 5/5 · depth 2 · 58 % offload ───────  Rates 10.0 objects/s ─────────
  ● hall 2/3 · this node                                          █
- ├─ ◉ attic 2/3                                   in  1.0 KiB/s  █
+ ├─ ◉ attic 2/3                                   in  8.0 kbit/s █
  │  ├─ ○ cellar                                                  █
- │  └─ ○ lab                                      out 2.0 KiB/s  █
+ │  └─ ○ lab                                      out 16 kbit/s  █
  └─ ○ porch                                       Tracks 2 ─────────────────────
                                                  ▪cam/front live 4
                                                   logs live 4
@@ -231,12 +231,12 @@ fn all_panes_fit_80_by_24() {
 
 
  Events ────────────────────────────────────────────────────────────────────────
-    7s peer porch is gone
+ 10:00:00 peer porch is gone
 
 
 
 
- tab pane   ↑↓←→ walk   enter fold, inspect   t track   ? help   q quit
+ tab pane   ↑↓←→ move   enter fold, inspect   t track   ? help   q quit
 ";
     assert_eq!(text, expected, "\n{text}");
 }
@@ -258,7 +258,7 @@ fn keys_walk_fold_and_inspect() {
     press(&mut app, &[KeyCode::Enter]);
     assert_eq!(app.overlay, Some(Overlay::Peer(id("cellar"))), "a leaf is inspected");
     let text = screen(&mut app, now, 80, 24);
-    assert!(text.contains("fed by     attic") && text.contains("/ip4/10.0.0.7/tcp/4001"), "{text}");
+    assert!(text.contains("parent     attic") && text.contains("/ip4/10.0.0.7/tcp/4001"), "{text}");
     assert_eq!(press(&mut app, &[KeyCode::Char('q')]), Flow::Stay, "closes what lies over the panes");
     press(&mut app, &[KeyCode::End, KeyCode::Down]);
     assert_eq!(marked(&app), id("porch"));

@@ -30,9 +30,9 @@ const WAITING_MAX: usize = 64;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The name of the questions
+    /// The name of the requests to reply to
     name: Topic,
-    /// How many questions are answered at a time
+    /// How many requests to handle concurrently
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
     #[command(flatten)]
@@ -46,9 +46,9 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan answer uptime -- uptime
   banyan answer sum -- awk '{ print $1 + $2 }'
 
-The program gets the question on standard input, and the asker's peer id in BANYAN_ASKER. Its standard
-output is the answer. If its code is not 0, the asker is told that it failed, with the beginning of its
-standard error. It is killed when the question times out; processes that it has started go on.
+The program gets the request on standard input, and the sender's peer id in BANYAN_ASKER. Its standard
+output is the reply. If its exit code is not 0, the sender gets an error with the beginning of its
+standard error. It is killed when the request times out; processes that it has started keep running.
 Any node of the mesh may ask, unless a rule says otherwise: see `banyan run --help`.";
 
 pub(crate) async fn answer(args: Args) -> Outcome {
@@ -68,7 +68,7 @@ pub(crate) async fn answer(args: Args) -> Outcome {
                 }));
             }
             Some(done) = open.next() => done.unwrap_or_else(|_| {
-                warn("a question was not answered before its asker stopped waiting");
+                warn("the requester stopped waiting before the reply was ready");
                 Ok(())
             })?,
             () = signals.next() => return Ok(()),
@@ -92,7 +92,7 @@ async fn respond(client: &Client, program: &[OsString], question: QuestionView) 
         Err(error) => Err(cannot_run(&error)),
     };
     if let Some(reason) = result.as_ref().err().filter(|_| fatal.is_none()) {
-        warn(&format!("a question has failed: {}", escaped(reason.as_bytes())));
+        warn(&format!("a request has failed: {}", escaped(reason.as_bytes())));
     }
     let path = format!("/v1/answers/{}?failed={}", question.id, result.is_err());
     let body = result.unwrap_or_else(String::into_bytes).into();
@@ -100,7 +100,7 @@ async fn respond(client: &Client, program: &[OsString], question: QuestionView) 
         warn(&failure.view.message);
     }
     fatal.map_or(Ok(()), |(exit, message)| {
-        Err(Failure::new(exit, message, "name a program after --, not a line for a shell"))
+        Err(Failure::new(exit, message, "give a program and its arguments after --, not a shell command line"))
     })
 }
 
@@ -119,7 +119,7 @@ async fn run(mut child: Child, input: Vec<u8>) -> io::Result<Result<Vec<u8>, Str
     let output = async {
         let output = read_up_to(stdout, PAYLOAD_BYTES_MAX + 1).await?;
         if output.len() > PAYLOAD_BYTES_MAX {
-            Err(io::Error::other("the answer has more than 1 MiB"))
+            Err(io::Error::other("the reply is larger than 1 MiB"))
         } else {
             Ok(output)
         }

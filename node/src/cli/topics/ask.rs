@@ -23,19 +23,19 @@ const NAMES_MAX: usize = 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The name of the question, as given to `banyan answer`
+    /// The name of the request, as given to `banyan answer`
     name: Topic,
-    /// What is asked, of at most 1 MiB; - is standard input
+    /// The request's payload, at most 1 MiB; - reads standard input
     #[arg(allow_negative_numbers = true)]
     payload: Option<OsString>,
-    /// Whom to ask: all, a label or a pattern like 'cam-*', tag:KEY, tag:KEY=VALUE or a peer id; may be repeated [default: all other
-    /// nodes, and this one if it has a responder]
+    /// The nodes to ask: all, a label or a pattern like 'cam-*', tag:KEY, tag:KEY=VALUE or a peer id; may be repeated
+    /// [default: all other nodes, and this one if it has a responder]
     #[arg(long, value_name = "NODES")]
     to: Vec<String>,
-    /// How long the nodes have to answer, at most 1h
+    /// How long to wait for replies, at most 1h
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "5s")]
     timeout: Duration,
-    /// Print only the answers, unchanged
+    /// Print only the replies, unchanged
     #[arg(long, conflicts_with = "format")]
     raw: bool,
     #[command(flatten)]
@@ -84,8 +84,8 @@ pub(crate) async fn ask(args: Args) -> Outcome {
     let more = if silent.len() > NAMES_MAX { ", and more" } else { "" };
     let names = silent[..silent.len().min(NAMES_MAX)].join(", ");
     let message = format!("{} of {nodes} nodes have not answered: {names}{more}", silent.len());
-    let hint = "each node that is meant must be in reach, and run `banyan answer` with a program that succeeds; \
-                raise --timeout, or name fewer with --to";
+    let hint = "each target node must be reachable, and run `banyan answer` with a program that succeeds; raise --timeout, \
+         or select fewer nodes with --to";
     Err(Failure::new(Exit::Partial, message, hint))
 }
 

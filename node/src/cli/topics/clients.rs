@@ -22,7 +22,7 @@ pub(in crate::cli) const EXAMPLES: &str = "EXAMPLES:
 
 #[derive(Debug, Args)]
 pub(crate) struct Clients {
-    /// End the sessions with these client ids first, and drop their queues
+    /// First remove the sessions with these client ids, and drop their queues
     #[arg(long, value_name = "ID", num_args = 1.., value_parser = clap::builder::NonEmptyStringValueParser::new())]
     remove: Vec<String>,
     #[command(flatten)]

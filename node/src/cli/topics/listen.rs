@@ -23,25 +23,25 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Topics, in which + stands for one level and a last # for any number
+    /// Topic filters, in which + matches one level and a final # matches any number of levels
     #[arg(required = true, value_name = "FILTER")]
     filters: Vec<Filter>,
-    /// Begin with the messages of this long ago, as far as logs hold them: 30s, 10m
+    /// First replay the messages from this long ago, as far as they are still stored: 30s, 10m
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     since: Option<Duration>,
-    /// End after the last values and the messages from the past
+    /// Exit after the retained and replayed messages
     #[arg(long)]
     once: bool,
-    /// End after this many messages
+    /// Exit after this many messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End with code 6 when no message has come for this long
+    /// Exit with code 6 if no message arrives for this long
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     timeout: Option<Duration>,
-    /// Print only the payloads, unchanged, each with a line end
+    /// Print only the payloads, unchanged, each followed by a newline
     #[arg(long, conflicts_with = "format")]
     raw: bool,
-    /// End with code 9 also on a doubt, such as a writer that is out of reach
+    /// Also exit with code 9 if messages might be missing, for example because a writer is unreachable
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -49,21 +49,21 @@ pub(crate) struct Args {
 }
 
 const EXAMPLES: &str = "EXAMPLES:
-  banyan listen 'sensors/#'                       last values, then every message
-  banyan listen 'sensors/+/temperature' --once    last values only
+  banyan listen 'sensors/#'                       retained messages, then every message
+  banyan listen 'sensors/+/temperature' --once    retained messages only
   banyan listen 'logs/#' --since 10m
   banyan listen config/mode --once --raw
   banyan listen '#' --format jsonl | jq -r .data.payload
 
-Gaps and unreachable writers are told on standard error, or as lines of JSON.
-The code is 9 if something is known to be lost, and with --strict also if something may be.";
+Gaps and unreachable writers are reported on standard error, or as lines of JSON.
+The exit code is 9 if messages were lost, and with --strict also if they might have been.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
 /// How long an interrupted listener waits for its reader, and for its node.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The hint for output that its reader has not taken.
-const UNREAD: &str = "the reader of the output has not taken all of them, and its last line may be cut";
+const UNREAD: &str = "the reader of the output did not read all of them, and its last line may be truncated";
 
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
@@ -124,11 +124,11 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         None => hearing.check_writers(&client, time).await,
     }
     match hearing.loss_hint {
-        Some(hint) => Err(Failure::new(Exit::Partial, "messages or last values are missing", hint)),
+        Some(hint) => Err(Failure::new(Exit::Partial, "messages or retained messages are missing", hint)),
         None if hearing.has_doubt && args.strict => Err(Failure::new(
             Exit::Partial,
-            "messages or last values may be missing",
-            "see `banyan peers`; a writer that is gone for good can be dismissed with `banyan dismiss writer_absent`",
+            "messages or retained messages may be missing",
+            "see `banyan peers`; if a writer is gone permanently, run `banyan dismiss writer_absent`",
         )),
         None if is_quiet => Err(no_message()),
         None => Ok(()),
@@ -141,22 +141,26 @@ fn path(filters: &[Filter], since: Duration) -> String {
 }
 
 fn no_message() -> Failure {
-    Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'")
+    Failure::new(Exit::Timeout, "no message arrived in time", "is the filter right? try '#'")
 }
 
 /// Why a gap has this `reason`, and the remedy.
 fn explain(reason: &str) -> (&'static str, &'static str) {
     match reason {
-        "expired" => ("they had left its log", "a log holds 10 minutes within 32 MiB; use a track for heavy streams"),
+        "expired" => (
+            "they had expired from its message log",
+            "a node's message log keeps 10 minutes, up to 32 MiB; use a track for high-volume streams",
+        ),
         "slow" => ("this listener was too slow", "read faster, or raise `topics-queue`"),
-        "writer_lost" => {
-            ("it has stopped, crashed or stays away", "with `banyan put --wait 1` a message outlives its writer")
-        }
+        "writer_lost" => (
+            "it has stopped, crashed or is still unreachable",
+            "use `banyan put --wait 1`, so that a message survives the failure of its writer",
+        ),
         "damaged" => (
-            "its file of last values was damaged",
+            "its file of retained messages was damaged",
             "write the values again, then run `banyan dismiss messages_missing` on that node",
         ),
-        _ => ("this node has no room for more last values", "listen to fewer topics"),
+        _ => ("this node has no room for more retained messages", "listen to fewer topics"),
     }
 }
 
@@ -208,7 +212,10 @@ impl ListenState<'_> {
                 return Ok(Some(self.messages) != self.args.count || (self.needs_sync && !self.is_synced));
             }
             Heard::Synced { unreached } => self.note_doubt(&unreached).map(|names| {
-                format!("last values may be missing or old: these writers are away, or unsure of theirs: {names}")
+                format!(
+                    "retained messages may be missing or stale, because these writers are offline or may have lost \
+                     theirs: {names}"
+                )
             }),
             Heard::Gap { writer, reason, doubt: true, .. } => self
                 .note_doubt(&[writer])
@@ -217,12 +224,15 @@ impl ListenState<'_> {
                 let (why, hint) = explain(&reason);
                 self.loss_hint = Some(hint);
                 self.named.insert(writer.peer_id.clone());
-                let what = if reason == "damaged" { "last values" } else { "messages" };
+                let what = if reason == "damaged" { "retained messages" } else { "messages" };
                 let what = count.map_or(what.to_owned(), |count| format!("{count} of the messages"));
                 Some(format!("{what} are missing from {}: {why}", name(&writer)))
             }
             Heard::Refused { writer } => self.note_doubt(&[writer]).map(|name| {
-                format!("{name} is not read for now: a topic has at most 256 readers and writers; use a track for more")
+                format!(
+                    "not receiving from {name} for now: a topic has at most 256 readers and writers; use a track \
+                     for more"
+                )
             }),
             Heard::Shutdown => {
                 return Err(Failure::new(
@@ -261,7 +271,7 @@ impl ListenState<'_> {
         match timeout(END_TIMEOUT, answer).await {
             Ok(Ok(Heard::Synced { unreached })) => {
                 if let Some(names) = self.note_doubt(&unreached) {
-                    self.doubt(&format!("these writers are out of reach: {names}"));
+                    self.doubt(&format!("these writers are unreachable: {names}"));
                 }
             }
             Err(_) => self.doubt("the node does not answer"),

@@ -39,7 +39,7 @@ const LINE_BYTES_MAX: usize = 8 * banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   banyan topics
   banyan topics --watch
-  banyan listen '#' --once                        the topics themselves, with their last values";
+  banyan listen '#' --once                        the topics themselves, with their retained messages";
 
 /// `banyan topics`.
 pub(super) async fn status(args: Read) -> Outcome {
@@ -53,13 +53,18 @@ pub(super) async fn status(args: Read) -> Outcome {
                     view.written, view.received, view.recovered
                 ),
             ),
-            ("gaps", format!("{} told, with {} counted messages", view.gaps, view.missed)),
+            ("gaps", format!("{} reported, with {} messages known to be missing", view.gaps, view.missed)),
             (
                 "listeners",
-                format!("{} with {} filters; {} wait for them", view.listeners, view.filters, bytes(view.queued_bytes)),
+                format!(
+                    "{} with {} filters; {} queued for them",
+                    view.listeners,
+                    view.filters,
+                    bytes(view.queued_bytes)
+                ),
             ),
             ("MQTT clients", view.mqtt_clients.to_string()),
-            ("nodes", format!("{} are read from here, {} read here", view.writers, view.readers)),
+            ("nodes", format!("this node receives from {}, and sends to {}", view.writers, view.readers)),
             (
                 "log",
                 format!(
@@ -69,7 +74,7 @@ pub(super) async fn status(args: Read) -> Outcome {
                     bytes(view.copies_bytes)
                 ),
             ),
-            ("last values", format!("{} stored, {} cached", view.stored_values, view.cached_values)),
+            ("retained messages", format!("{} stored, {} cached", view.stored_values, view.cached_values)),
             ("questions", format!("{} asked, {} answered, {} responders", view.asked, view.answered, view.responders)),
         ];
         pairs(style, &rows)
@@ -138,7 +143,7 @@ async fn payload(word: OsString) -> Outcome<Bytes> {
 
 fn too_large(what: &str) -> Failure {
     Failure::usage(
-        format!("{what} has more than 1 MiB"),
+        format!("{what} is larger than 1 MiB"),
         "use `banyan send` for files, and `banyan publish` for streams",
     )
 }

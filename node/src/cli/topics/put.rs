@@ -26,24 +26,24 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The topic: levels with slashes between them
+    /// The topic, with its levels separated by slashes
     topic: Topic,
     /// The message, of at most 1 MiB [default: standard input]
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
-    /// Keep it as the topic's last value, which later listeners get first; an empty one removes the value
+    /// Store the message as the topic's retained message, which new listeners receive first; an empty message clears it
     #[arg(long)]
     retain: bool,
-    /// Remove the topic's last value
+    /// Clear the topic's retained message
     #[arg(long, conflicts_with_all = ["value", "lines"])]
     remove: bool,
-    /// Write each line of standard input as a message; empty lines are skipped
+    /// Publish each line of standard input as a message; empty lines are skipped
     #[arg(long, conflicts_with = "value")]
     lines: bool,
-    /// Wait until this many other nodes have the message, and name them; else end with code 9
+    /// Wait until this many other nodes confirm the message, and list them; exit with code 9 if fewer do
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     wait: u16,
-    /// How long to wait for them
+    /// How long to wait for the confirmations
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "10s", requires = "wait")]
     timeout: Duration,
     #[command(flatten)]

@@ -224,7 +224,7 @@ fn log(news: &News) {
         }
         News::Begun(Problem { kind, text, remedy, .. }) => logging::info!(problem = kind, remedy, "{text}"),
         News::Ended(Problem { kind, subject, since_s, .. }) => {
-            logging::info!(problem = kind, subject, lasted_s = since_s, "the problem is over");
+            logging::info!(problem = kind, subject, lasted_s = since_s, "the problem is resolved");
         }
         News::Dismissed(Problem { kind, subject, .. }) => {
             logging::info!(problem = kind, subject, "the problem is dismissed");

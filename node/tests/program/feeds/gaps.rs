@@ -159,7 +159,7 @@ fn a_follower_is_told_of_a_publication_that_was_out_of_reach() {
     publish(&first, "", 20..30);
     let mut follower = Running::subscribe(&first, "--position feed.position");
     assert!(got_up_to(&first, 30).into_iter().eq((0..10).chain(20..30)));
-    assert!(follower.said().contains("was out of reach"), "{}", follower.said());
+    assert!(follower.said().contains("was unreachable"), "{}", follower.said());
     assert_eq!(follower.stop(), Some(9));
 }
 
@@ -265,6 +265,6 @@ fn doctor_fails_when_the_publisher_of_a_followed_track_is_killed() {
     });
     for command in ["why", "tree"] {
         let said = node.run(&[command, "feed"]).stdout;
-        assert!(String::from_utf8_lossy(&said).contains("is gone before the end"), "{command}");
+        assert!(String::from_utf8_lossy(&said).contains("was lost before the end"), "{command}");
     }
 }

@@ -127,7 +127,7 @@ fn a_follower_on_a_restarted_node_waits_for_the_former_peers() {
         node.json(&["status"]).is_some_and(|status| status["uptime_s"].as_u64() > Some(4))
     });
     let checkup = String::from_utf8_lossy(&node.run(&["doctor"]).stdout).into_owned();
-    assert!(checkup.contains("whose holder is out of reach"), "{checkup}");
+    assert!(checkup.contains("which are on an unreachable node"), "{checkup}");
     let lag = node.json(&["tree", "feed", "--lag"]).expect("it answers");
     assert_eq!(lag["members"][0]["behind_objects"], 10, "{lag}");
     other.signal("CONT");

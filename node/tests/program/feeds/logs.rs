@@ -171,10 +171,10 @@ impl Cluster<'_> {
         // The limit holds for each file, and must leave room for the position.
         self.write(200);
         self.wait_for(at);
-        let warnings = self.commands[at].said().matches("waiting for room").count();
+        let warnings = self.commands[at].said().matches("waiting for disk space").count();
         self.commands[at].limit_files(Some(self.logs[at].path.metadata().expect("it is there").len() + 150));
         self.write(20);
-        until("the disk is full", || self.commands[at].said().matches("waiting for room").count() > warnings);
+        until("the disk is full", || self.commands[at].said().matches("waiting for disk space").count() > warnings);
         self.commands[at].limit_files(None);
         if is_killed {
             self.end_command(at, "KILL");
@@ -212,7 +212,7 @@ fn collectors_have_each_line_once_through_drawn_reboots_kills_rotations_full_dis
             assert_eq!(command.stop(), Some(0), "{}", command.said());
             let said = command.said();
             assert!(
-                said.lines().all(|line| !line.starts_with("warning") || line.ends_with("waiting for room")),
+                said.lines().all(|line| !line.starts_with("warning") || line.ends_with("waiting for disk space")),
                 "{said}"
             );
         }

@@ -342,7 +342,7 @@ impl Topics {
                 from,
                 id,
                 FAILED,
-                Bytes::from_static(b"the rules of the node forbid this question"),
+                Bytes::from_static(b"the rules of the node forbid this request"),
             );
         } else if open.len() >= self.config.questions || open_bytes + payload.len() > self.config.questions_bytes {
             return self.send_answer(from, id, FAILED, Bytes::from_static(b"the node has too many open questions"));

@@ -142,7 +142,9 @@ impl Driver {
                 }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
-            Purpose::Move(successor) => logging::debug!(peer = %successor.peer, "a better way does not work: {reason}"),
+            Purpose::Move(successor) => {
+                logging::debug!(peer = %successor.peer, "a better network path does not work: {reason}")
+            }
             Purpose::Recheck(peer) => logging::debug!(%peer, "an older node has not proved a current key: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {

@@ -81,7 +81,7 @@ impl Driver {
             return;
         }
         let address = |connection| self.remotes.get(&connection).map(ToString::to_string);
-        logging::info!(%peer, from = address(from), to = address(to), "data moves to a better way");
+        logging::info!(%peer, from = address(from), to = address(to), "moving data to a better network path");
         self.data[carrier].connected(Instant::now(), peer, to);
         self.outbox.push_back(HostEvent::Moved { peer, library: carrier == Bulk::Library.carrier() });
     }

@@ -28,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RedeemError {
     /// The inviting node answers, and refuses.
-    #[error("the invitation is not good")]
+    #[error("the invitation is not valid")]
     Refused,
     /// The inviting node does not answer, for this reason.
     #[error("{0}")]

@@ -23,7 +23,7 @@ const QUOTE_MAX: usize = 160;
 
 /// The error for a text that is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no address: {reason}")]
+#[error("{text:?} is not an address: {reason}")]
 pub struct AddressError {
     /// The text, cut to 160 characters.
     pub text: String,
@@ -52,7 +52,7 @@ pub fn parse_listen_address(text: &str) -> Result<Multiaddr, AddressError> {
     let address = read(text).map_err(|reason| quote(text, reason))?;
     match Shape::of(&address).map_err(|reason| quote(text, reason))? {
         Shape { host: Name::Dns(..), .. } => Err(quote(text, "listen on an IP address, not on a name")),
-        Shape { peer: Some(_), .. } => Err(quote(text, "the address to listen on holds no /p2p/")),
+        Shape { peer: Some(_), .. } => Err(quote(text, "a listen address must not contain /p2p/")),
         Shape { zone: Some(_), .. } => Err(quote(text, "listen on [::], which includes the addresses of all links")),
         _ => Ok(address),
     }
@@ -70,9 +70,9 @@ fn read(text: &str) -> Result<Multiaddr, &'static str> {
     if let Some(inside) = host.strip_prefix('[') {
         let inside = inside.strip_suffix(']').ok_or("the bracket of the IPv6 address is not closed")?;
         let (ip, zone) = inside.split_once('%').map_or((inside, None), |(ip, zone)| (ip, Some(zone)));
-        let ip: Ipv6Addr = ip.parse().map_err(|_| "in the brackets is no IPv6 address")?;
+        let ip: Ipv6Addr = ip.parse().map_err(|_| "the brackets do not contain an IPv6 address")?;
         if zone.is_some_and(|zone| !is_name(zone)) {
-            return Err("after the % comes the name of an interface");
+            return Err("an interface name must follow the %");
         }
         let zone = zone.map(|zone| Protocol::Ip6zone(zone.into()));
         return Ok(zone.into_iter().chain([Protocol::Ip6(ip), Protocol::Tcp(port)]).collect());
@@ -93,9 +93,9 @@ fn split_port(text: &str) -> Result<(&str, u16), &'static str> {
         0 => Ok((text, DEFAULT_PORT)),
         1 => {
             let (host, port) = text.rsplit_once(':').expect("there is a colon");
-            Ok((host, port.parse().map_err(|_| "the port is no number from 0 to 65535")?))
+            Ok((host, port.parse().map_err(|_| "the port is not a number from 0 to 65535")?))
         }
-        _ => Err("an IPv6 address stands in brackets: [2001:db8::1]:4001"),
+        _ => Err("an IPv6 address must be in brackets: [2001:db8::1]:4001"),
     }
 }
 
@@ -151,7 +151,7 @@ impl Shape {
         let (port, quic) = match parts.next() {
             Some(Protocol::Tcp(port)) => (port, false),
             Some(Protocol::Udp(port)) if parts.next() == Some(Protocol::QuicV1) => (port, true),
-            _ => return Err("after the host comes /tcp/<port> or /udp/<port>/quic-v1"),
+            _ => return Err("the host must be followed by /tcp/<port> or /udp/<port>/quic-v1"),
         };
         let peer = match (parts.next(), parts.next()) {
             (None, _) => None,

@@ -73,7 +73,7 @@ pub(super) enum Refused {
     Myself,
     #[error("the remote has no Ed25519 key")]
     NotEd25519,
-    #[error("the remote is of another mesh, or has another mesh key")]
+    #[error("the remote node belongs to another mesh, or has another mesh key")]
     NotAdmitted,
     #[error("an invited node was given the mesh key")]
     Granted,

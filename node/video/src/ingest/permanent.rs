@@ -129,14 +129,14 @@ impl Runs<'_> {
                 Err(error) => return Some(FailedRun { error: io::Error::other(error), had_begun }),
             };
             had_begun = true;
-            logging::info!(%track, "the source has come");
+            logging::info!(%track, "the source is connected");
             self.camera.set_up();
             if let Err(error) = self.forward(live, first, &mut chunks).await {
                 return Some(FailedRun { error: io::Error::other(error), had_begun });
             }
             if !chunks.is_closed() && !self.stop.is_cancelled() {
-                logging::info!(%track, "the source has gone: nothing comes any more");
-                self.camera.set_down("the source has gone: nothing comes any more");
+                logging::info!(%track, "the source has gone: no data is arriving");
+                self.camera.set_down("the source has gone: no data is arriving");
             }
         }
         let error = self.stop.run_until_cancelled(failure).await?;

@@ -46,7 +46,7 @@ impl Index {
             file.seek(SeekFrom::Start(at))?;
             file.read_exact(&mut head)?;
             if head.ends_with(b"mdat") && fragment.is_none() {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is no fragmented MP4"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not a fragmented MP4"));
             }
             let size = number(&head, 0, 4).unwrap_or(0);
             if size < 8 || at + size > length {

@@ -67,7 +67,7 @@ enum SessionError {
     Protocol(#[from] RtmpError),
     #[error("{1}")]
     Refused(Refusal, String),
-    #[error("for 10 s nothing came that can be published")]
+    #[error("no publishable data arrived for 10 s")]
     Silent,
     #[error("it had fallen silent, and another connection has taken its track")]
     Replaced,
@@ -272,7 +272,10 @@ impl Encoder {
 
     async fn publish(&mut self, path: &str) -> Result<(), SessionError> {
         if self.publication.is_some() {
-            return Err(SessionError::Refused(Refusal::BadName, "one stream a connection".to_owned()));
+            return Err(SessionError::Refused(
+                Refusal::BadName,
+                "only one stream per connection is allowed".to_owned(),
+            ));
         }
         let (track, key) = split_path(path);
         if !may_push(self.from, self.key, key) {
@@ -280,7 +283,10 @@ impl Encoder {
             return Err(SessionError::Refused(Refusal::Denied, why.to_owned()));
         }
         let track = TrackName::new(track).map_err(|error| {
-            SessionError::Refused(Refusal::BadName, format!("the stream key {:?} is no name of a track", error.name))
+            SessionError::Refused(
+                Refusal::BadName,
+                format!("the stream key {:?} is not a valid track name", error.name),
+            )
         })?;
         self.claims.oust_if_silent(&track).await;
         self.publication = Some(Publication::begin(&self.node, track.clone()).await?);

@@ -19,8 +19,8 @@ pub struct RtspAddress {
 /// The error for an invalid camera address. It does not quote the address, which may hold a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is no address of a camera: behind rtsp come HOST/PATH or USER:PASSWORD@HOST/PATH, in a password %40 for @, %2F for /, \
-     %3F for ? and %23 for #"
+    "this is no address of a camera: expected rtsp://HOST/PATH or rtsp://USER:PASSWORD@HOST/PATH; in a password, \
+     write %40 for @, %2F for /, %3F for ? and %23 for #"
 )]
 pub struct InvalidRtspAddress;
 

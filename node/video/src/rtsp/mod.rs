@@ -54,10 +54,10 @@ pub enum RtspError {
     #[error("{0} has {1}, which cannot be carried: H.264, H.265, AAC and Opus can")]
     Codecs(RtspAddress, String),
     /// The camera sent an unexpected response.
-    #[error("{0} does not answer as it should: {1}")]
+    #[error("{0} sent an unexpected response: {1}")]
     Protocol(RtspAddress, String),
     /// The camera was silent for too long.
-    #[error("{0} has fallen silent")]
+    #[error("{0} has stopped sending")]
     Silent(RtspAddress),
     /// The camera closed the connection.
     #[error("{0} has ended the stream")]
@@ -117,7 +117,7 @@ impl Camera {
                 Err(Refusal::Failed(error)) => return Err(error),
             }
         }
-        Err(RtspError::Protocol(address.clone(), "it redirects without end".to_owned()))
+        Err(RtspError::Protocol(address.clone(), "it redirects in a loop".to_owned()))
     }
 
     async fn begin(mut connection: Connection) -> Result<Self, Refusal> {

@@ -11,9 +11,9 @@ const FETCHES = ['get', 'install', 'update'];
 const DOING = { get: 'Getting', install: 'Installing', update: 'Updating', uninstall: 'Uninstalling', remove: 'Removing',
   verify: 'Checking', push: 'Pushing' };
 const DONE = { get: 'is here', install: 'is installed', update: 'is up to date', uninstall: 'is no longer installed',
-  remove: 'was removed', verify: 'is as it should be', push: 'is with the others' };
-const PHASES = { manifest: 'asks what is in it', committing: 'puts it in place', unpacking: 'unpacks', removing: 'removes',
-  checking: 'reads and compares', holding: 'waits until the others have it, too' };
+  remove: 'was removed', verify: 'is intact', push: 'was delivered' };
+const PHASES = { manifest: 'fetching the file list', committing: 'moving it into place', unpacking: 'unpacks', removing: 'removes',
+  checking: 'verifying', holding: 'waiting until the others have it too' };
 
 export const isActive = ({ state }) => state === 'running' || state === 'waiting';
 export const title = ({ name, version }) => (version && !recordingOf(name) ? `${name} ${version}` : spoken(name));
@@ -24,7 +24,7 @@ const joined = (text) => text.replace(/(\d) (?=%|[kMGT]?B)/g, '$1\u00a0');
 
 /** What is known of a job beside its numbers. */
 function state(job) {
-  if (job.state === 'waiting' && job.phase !== 'holding') return 'waits for a machine that has it';
+  if (job.state === 'waiting' && job.phase !== 'holding') return 'waiting for a machine that has it';
   return PHASES[job.phase] ?? '';
 }
 

@@ -52,7 +52,7 @@ function sure(action, name, { peers, here }) {
   const remove = action === 'remove';
   const others = recordingOf(name) ? 'The copies on other machines stay.' : 'You can get it again from the others.';
   const again = peers.length ? others : 'Nobody else has it now: it would be gone.';
-  const text = [remove && again, here === 'installed' && 'What was saved in its folder “local” goes, too: games keep their scores there.'];
+  const text = [remove && again, here === 'installed' && 'Files saved in its folder “local” are deleted too, such as saved games.'];
   at('ask-text').replaceChildren(remove ? 'Remove ' : 'Uninstall ', element('b', { dir: 'auto' }, spoken(name)),
     remove ? ' from this machine? ' : '? ', text.filter(Boolean).join(' '));
   at('ask-yes').textContent = remove ? 'Remove it' : 'Uninstall it';
@@ -135,7 +135,7 @@ async function turn() {
     trouble('');
   } catch (error) {
     over = error.code === 'denied';
-    trouble(error.code ? sentences(error) : 'The node does not answer; trying again. If it was started anew, run `banyan open` again.');
+    trouble(error.code ? sentences(error) : 'The node does not answer; trying again. If it was restarted, run `banyan open` again.');
   }
   running = false;
   const wait = document.hidden && !jobs.active.length ? HIDDEN_MS : jobs.active.length ? BUSY_MS : CALM_MS;

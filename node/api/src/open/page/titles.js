@@ -36,7 +36,7 @@ function state({ versions }, job) {
   if (!here) return '';
   if (here !== newest && here.version === newest.version) return 'Here; others have other files';
   if (here !== newest) return `${here.version} is here, ${newest.version} is new`;
-  if (here.here === 'damaged') return 'Changed or damaged; Get mends it';
+  if (here.here === 'damaged') return 'Changed or damaged; Get repairs it';
   return here.here === 'installed' ? 'Installed' : 'Here';
 }
 

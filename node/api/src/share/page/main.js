@@ -147,7 +147,7 @@ at('stop').addEventListener('click', () => share?.stop(''));
 at('login').addEventListener('submit', (event) => {
   event.preventDefault();
   secret = at('key').value;
-  enter('This is not the key.');
+  enter('The key is wrong.');
 });
 addEventListener('pagehide', () => share?.stop(''));
 start();

@@ -15,13 +15,13 @@ const STALL_MS = 3000;
 /** A page that waited longer for its node, or at all for its name, would go on air when nobody expects it. */
 const AWAY_MS = 120000;
 export const TAKEN = 'Somebody else shares under this name. Choose another name, or try again later.';
-export const REOPEN = location.protocol === 'https:' ? 'Open this page anew.' : 'Run `banyan share` again.';
+export const REOPEN = location.protocol === 'https:' ? 'Reload this page.' : 'Run `banyan share` again.';
 /** What ends a share for good, by the node's error code. After other errors the page begins a new session. */
 export const REFUSALS = {
   already_published: TAKEN,
   conflict: TAKEN,
   taken_over: TAKEN,
-  denied: `This page is no longer admitted. ${REOPEN}`,
+  denied: `This page is no longer authorised. ${REOPEN}`,
   forbidden: 'This node may not share under this name.',
 };
 

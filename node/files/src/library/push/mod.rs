@@ -77,12 +77,12 @@ impl Shared {
         }
         if peers.is_empty() && (!root.is_outbox || absent.is_empty()) {
             let why = join_clauses(absent.iter().map(Absent::describe));
-            return Err(LibraryError::NotFound(format!("no other node that shares a folder is meant{why}")));
+            return Err(LibraryError::NotFound(format!("no other node with a shared folder matches{why}")));
         }
         let (missed, excused): (Vec<Absent>, _) =
             absent.into_iter().partition(|it| root.is_outbox || (is_strict && it.why != Absence::Left));
         if peers.len() > TARGETS_MAX {
-            let text = format!("{} nodes are meant: at most {TARGETS_MAX} at a time", peers.len());
+            let text = format!("{} nodes match, but the limit is {TARGETS_MAX} at a time", peers.len());
             return Err(LibraryError::Busy(text));
         }
         let subject = Subject::of_title(&local.title.name, &local.title.version);

@@ -162,7 +162,7 @@ impl Push {
                 }
                 Step::End(Ending::TooMany(count)) => {
                     return Err(LibraryError::Busy(format!(
-                        "{count} nodes are meant: at most {TARGETS_MAX} at a time"
+                        "{count} nodes match, but the limit is {TARGETS_MAX} at a time"
                     )));
                 }
                 Step::End(Ending::Failed(error)) => return Err(error),

@@ -21,7 +21,11 @@ impl Push {
             }
             Err(error) => {
                 let word = if matches!(error, LibraryError::TimedOut(_)) { "timeout" } else { "partial" };
-                (word, format!("{error}: {count}"), Some("send it again: what has arrived stays".to_owned()))
+                (
+                    word,
+                    format!("{error}: {count}"),
+                    Some("send it again; the transfer resumes from what has arrived".to_owned()),
+                )
             }
         };
         VerdictView { result: word.to_owned(), message, hint }

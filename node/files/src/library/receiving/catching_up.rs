@@ -167,7 +167,7 @@ impl Shared {
             return;
         }
         if let Err(error) = self.catch_up(Kind::Update, vec![update]) {
-            logging::info!(%error, "does not catch up with a sending");
+            logging::info!(%error, "not catching up on a missed transfer");
             return;
         }
         let Some(job) = lock(&self.state).jobs.on_package(package).cloned() else { return };
@@ -224,7 +224,7 @@ impl Shared {
             for (job, candidate) in jobs {
                 let mut result = shared.fetch_missed(&job, candidate).await;
                 if let Err(error) = &result {
-                    logging::info!(job = job.id, name = job.name, %error, "cannot catch up with a sending");
+                    logging::info!(job = job.id, name = job.name, %error, "cannot catch up on a missed transfer");
                     failure.get_or_insert_with(|| error.clone());
                 }
                 if job.id == last_id

@@ -219,7 +219,7 @@ impl Shared {
         };
         let effects = record(&to.root, applied, unfetched.deferred.is_empty());
         if let Err(error) = to.root.save_purpose(&work, None) {
-            logging::warn!(name = job.name, %error, "cannot note that a download has ended");
+            logging::warn!(name = job.name, %error, "cannot record that a download has ended");
         }
         let files = (0..coming.receipt.manifest.files().len()).filter(|file| coming.is_from_source(*file));
         Ok(match progress.reception.handle_committed(&unfetched, files, effects) {
@@ -295,7 +295,7 @@ fn record(root: &Root, Applied { mirror, effects }: Applied, has_all: bool) -> E
 /// The error with `text` on the paths that fail. It carries the job's remarks, for which the sender asks only after a success.
 pub(super) fn failure(job: &Job, mut text: String, postpones_removals: bool) -> LibraryError {
     if postpones_removals {
-        text += "; until then, what the source has lost stays";
+        text += "; until then, files that were removed from the source are kept";
     }
     let remark = job.remark();
     LibraryError::Io(if remark.is_empty() { text } else { format!("{text}; {remark}") })

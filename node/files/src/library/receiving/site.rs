@@ -137,13 +137,18 @@ impl Destination {
         let (roots, above) = resolve(roots, into)?;
         let top = path_of(&above, coming.name());
         if !is_name(coming.name()) || !is_open_to_senders(&top) {
-            return Err(LibraryError::NotOwned(format!("it keeps the name {top} for itself, or cannot hold it")));
+            return Err(LibraryError::NotOwned(format!(
+                "it reserves the name {top}, or its disk cannot store that name"
+            )));
         }
         let root = roots.iter().find(|root| root.path.join(&top).symlink_metadata().is_ok()).or(roots.first());
         let root = root.ok_or(LibraryError::Unavailable)?;
         let first = top.split('/').next().unwrap_or_default();
         if first != top && root.mirror(first).is_none() && root.is_package(first) {
-            return Err(LibraryError::NotOwned(format!("{} would lie in a package", root.path.join(&top).display())));
+            return Err(LibraryError::NotOwned(format!(
+                "{} would be inside a package",
+                root.path.join(&top).display()
+            )));
         }
         Self::at_path(root, top, coming)
     }
@@ -181,7 +186,7 @@ impl Destination {
             None => false,
         };
         if earlier.is_none() && (root.is_package(&top) || root.is_reserved_for_package(&top)) {
-            let way_out = if coming.attributes().was_pushed() { "; --as names another place" } else { "" };
+            let way_out = if coming.attributes().was_pushed() { "; use --as to choose another name" } else { "" };
             return Err(LibraryError::NotOwned(format!("{} is a package{way_out}", root.path.join(top).display())));
         }
         let mut inner = coming.attributes().source_in_package(coming.name());
@@ -217,7 +222,7 @@ impl Destination {
         let mut text =
             format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
         if coming.attributes().was_pushed() {
-            text += "; --as names another place, and --adopt updates this one";
+            text += "; use --as to choose another name, or --adopt to update this folder";
         }
         LibraryError::NotOwned(text)
     }
@@ -264,7 +269,7 @@ fn is_own(mirror: &Mirror, coming: &Coming) -> bool {
 fn resolve(roots: &[Arc<Root>], into: &str) -> Result<(Vec<Arc<Root>>, String), LibraryError> {
     let outside = || {
         let open: Vec<String> = roots.iter().map(|root| root.path.display().to_string()).collect();
-        LibraryError::NotOwned(format!("{into} is not within what it has opened: {}", open.join(", ")))
+        LibraryError::NotOwned(format!("{into} is outside its shared folders: {}", open.join(", ")))
     };
     let mut meant = roots.to_vec();
     let mut rest = Path::new(into);

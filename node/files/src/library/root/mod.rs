@@ -230,8 +230,9 @@ impl Root {
     /// Makes a folder a package by writing its sentinel. A fetched folder becomes the user's own package if the user
     /// has changed the name or version in its sentinel. Returns whether a sentinel was written. Blocks.
     pub(super) fn make_package(&self, folder: &str) -> Result<bool, LibraryError> {
-        let refused =
-            || LibraryError::NotFound(format!("{folder} is no folder in {} that is not shared", self.path.display()));
+        let refused = || {
+            LibraryError::NotFound(format!("{folder} is not a folder in {} that is not shared", self.path.display()))
+        };
         if folder.starts_with('.') || !self.is_folder(folder) {
             return Err(refused());
         }

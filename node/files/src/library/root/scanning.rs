@@ -194,7 +194,7 @@ impl Root {
     pub(super) fn set_local(&self, folder: &str, local: Local) {
         let problem = local.damage().map(|damage| {
             let cure =
-                if local.fetched { "`banyan library get` mends it" } else { "it was fetched by another library" };
+                if local.fetched { "`banyan library get` repairs it" } else { "it was fetched by another library" };
             format!("{folder}: not offered to others: {damage}; {cure}")
         });
         let foreign = match &local.content {

@@ -170,7 +170,7 @@ impl Library {
             if let Some((saved, order)) = saved.zip(copy)
                 && let Err(error) = saved.write(&SavedOrder { order, begun_s: now_s(), awaited: able })
             {
-                logging::warn!(%error, "a sending will not go on after a restart");
+                logging::warn!(%error, "a transfer will not resume after a restart");
             }
             starting.launch(running, sending);
             Ok(())
@@ -190,7 +190,7 @@ impl Library {
         let audience = Audience::new(choices);
         let unmatched = audience.unmatched(&gone);
         if !unmatched.is_empty() {
-            return Err(LibraryError::NoTarget(format!("no node that is off is known as {}", unmatched.join(" or "))));
+            return Err(LibraryError::NoTarget(format!("no offline node is known as {}", unmatched.join(" or "))));
         }
         let shared = Arc::clone(&self.shared);
         let retire = move || {
@@ -281,7 +281,7 @@ impl Shared {
             let keep_going = || !unwanted.is_cancelled() && !is_late();
             match Parcel::pack(files, manner, &shared.sent_hashes, &keep_going) {
                 Err(LibraryError::Cancelled) if is_late() => {
-                    Err(LibraryError::TimedOut("the time was up before it was read".to_owned()))
+                    Err(LibraryError::TimedOut("the timeout expired before it was read".to_owned()))
                 }
                 packed => packed,
             }
@@ -309,7 +309,7 @@ impl Shared {
                 let mut state = lock(&self.state);
                 let waiting = files.as_ref().filter(|files| state.resumable.contains(files.file()));
                 if is_resumed && waiting.is_none() {
-                    return Err(LibraryError::Busy(format!("{} was sent anew", title.name)));
+                    return Err(LibraryError::Busy(format!("{} was sent again", title.name)));
                 }
                 let running = state.jobs.on_subject(&subject).filter(|job| job.kind == Kind::Push);
                 let earlier = state.sendings.values().find(|earlier| earlier.parcel.heading == *heading);
@@ -323,7 +323,7 @@ impl Shared {
                     }
                     (Some(_), Some(earlier)) if earlier.offered_until.is_none() => {
                         if sending.is_late() {
-                            let text = format!("the time was up while {} was being sent to others", title.name);
+                            let text = format!("the timeout expired while {} was being sent to others", title.name);
                             return Err(LibraryError::TimedOut(text));
                         }
                     }
@@ -433,7 +433,7 @@ impl Shared {
         let shared = Arc::clone(self);
         self.blocking(move || match lock(&shared.roster).loss() {
             Some(loss) => Err(LibraryError::ReceiversForgotten(format!(
-                "receivers that are off may have been forgotten, since {loss}"
+                "offline receivers may have been forgotten, since {loss}"
             ))),
             None => Ok(()),
         })
@@ -447,7 +447,7 @@ impl Shared {
             let mut roster = lock(&shared.roster);
             receivers.into_iter().for_each(|(peer, names)| roster.note(now_s(), peer, names));
             if let Err(error) = roster.save() {
-                logging::warn!(%error, "cannot note who has taken what was sent");
+                logging::warn!(%error, "cannot record which nodes received the transfer");
             }
         };
         // A panic shows in the log.

@@ -95,7 +95,7 @@ impl Saved {
     pub(super) fn remove(&self) {
         for file in [self.file.clone(), self.file.with_extension(DONE)] {
             if let Some(error) = fs::remove_file(&file).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-                logging::warn!(file = %file.display(), %error, "cannot forget a sending");
+                logging::warn!(file = %file.display(), %error, "cannot delete the record of a transfer");
             }
         }
     }
@@ -115,7 +115,7 @@ impl Shared {
         lock(&saved.done).clone_from(&done);
         let file = saved.file.with_extension(DONE);
         if let Ok(Err(error)) = self.spawn_blocking(move || write(&file, &done)).await {
-            logging::warn!(%error, "cannot note who has what is being sent");
+            logging::warn!(%error, "cannot record the progress of a transfer");
         }
     }
 
@@ -138,7 +138,7 @@ impl Shared {
                 let saved = Arc::new(Saved { file, done: Mutex::default() });
                 let resumed = shared.stop.run_until_cancelled(shared.resume_sending(Arc::clone(&saved))).await;
                 if let Some(Err(error)) = resumed.filter(|_| !shared.stop.is_cancelled()) {
-                    logging::warn!(%error, "cannot go on with a sending");
+                    logging::warn!(%error, "cannot resume a transfer");
                     if saved.is_unreadable() {
                         // It waits for the next start, unless a newer sending replaces it.
                         return;
@@ -188,7 +188,7 @@ impl Shared {
         let (order, reading) = self.blocking(relist).await?;
         let sending = Arc::new(self.prepare(order, reading, Some(saved)).await?);
         let job = self.begin_sending(&sending, true).await?;
-        logging::info!(job = job.id, name = job.name, "goes on with a sending");
+        logging::info!(job = job.id, name = job.name, "resuming a transfer");
         self.launch(job, sending);
         Ok(())
     }

@@ -108,7 +108,7 @@ impl Shared {
         let flags =
             [("--dry-run", parcel.heading.is_dry_run), ("--into", wishes.into.is_some()), ("--adopt", wishes.adopt)];
         if let Some((flag, _)) = flags.into_iter().find(|(_, is_given)| *is_given) {
-            return Clearance::Withheld(format!("its version cannot keep to {flag}: upgrade it"));
+            return Clearance::Withheld(format!("its version does not support {flag}: upgrade it"));
         }
         if removal == Removal::Allowed && wishes.skipped.is_empty() && wishes.excludes.is_empty() {
             return Clearance::Unguarded("its version does not count what it changes and removes");
@@ -163,7 +163,7 @@ impl Shared {
                 ledger.note(Entry { peer, name: name.clone(), package, outline });
             }
             if let Err(error) = ledger.save() {
-                logging::warn!(%error, "cannot note what older nodes were sent");
+                logging::warn!(%error, "cannot record what was sent to older nodes");
             }
         };
         // A panic shows in the log.
@@ -191,7 +191,7 @@ fn decide(
 ) -> Clearance {
     let is_other_source = noted.is_some_and(|noted| noted.source != now.source);
     if removal == Removal::Never && estimate.is_none_or(Estimate::may_remove) {
-        return Clearance::Withheld("its version cannot keep to --no-delete: upgrade it".to_owned());
+        return Clearance::Withheld("its version does not support --no-delete: upgrade it".to_owned());
     }
     if let Some(estimate) = estimate {
         return match estimate.refusal(is_other_source) {

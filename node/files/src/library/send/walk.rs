@@ -178,8 +178,8 @@ impl Walk<'_> {
                     self.visit(path, &target, target.symlink_metadata(), is_plain);
                 }
                 Ok(_) => self.problem(&path, "a link that leads out of the folder"),
-                Err(_) if self.links == Links::Followed => self.skip(&path, "a link that leads nowhere"),
-                Err(_) => self.problem(&path, "a link that leads nowhere"),
+                Err(_) if self.links == Links::Followed => self.skip(&path, "a dangling link"),
+                Err(_) => self.problem(&path, "a dangling link"),
             }
         }
     }

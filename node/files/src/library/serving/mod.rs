@@ -209,7 +209,7 @@ impl Shared {
                 else => None,
             };
             if let Some(error) = error {
-                logging::debug!(%peer, %error, "serves a peer no more");
+                logging::debug!(%peer, %error, "no longer serving a peer");
             }
             let (mut serve, mut sessions) = (lock(&shared.serving.serve), lock(&shared.serving.sessions));
             if sessions.get(&peer).is_some_and(|current| current.number == number) {

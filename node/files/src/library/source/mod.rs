@@ -113,7 +113,7 @@ enum StreamError {
     Idle,
     #[error("the peer was left out")]
     LeftOut,
-    #[error("there is a better way to the peer")]
+    #[error("there is a better network path to the peer")]
     Moved,
 }
 

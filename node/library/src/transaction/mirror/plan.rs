@@ -269,7 +269,8 @@ impl<S: Store> Library<S> {
         let mut remarks = Vec::new();
         if steps.postpones {
             remarks.push(
-                "what the source has lost stays until the paths that are left out arrive or are excluded".to_owned(),
+                "files that were removed from the source are kept until the skipped paths arrive or are excluded"
+                    .to_owned(),
             );
         }
         remarks.extend(excluded.after("without --delete-excluded it keeps what it got earlier:"));

@@ -258,14 +258,15 @@ impl Server {
         }
         if dropped > 0 {
             self.warn(format!(
-                "{who} may have had a session on a node that is out of reach; {dropped} messages of QoS 2 in flight are dropped, lest they come twice"
+                "{who} may have had a session on a node that is unreachable; {dropped} messages of QoS 2 in flight \
+                 are dropped to avoid duplicates"
             ));
         }
         if let Some(topic) = forbidden {
             self.warn(format!("{who} may not write {:?}, the topic of its will", topic.as_str()));
         }
         if let Err(error) = claimed {
-            self.warn(format!("other nodes are not told of {who}, so it has no failover: {error}"));
+            self.warn(format!("other nodes are not informed of {who}, so it has no failover: {error}"));
         }
         self.counters.clients_max = self.counters.clients_max.max(self.clients());
         // The rights may have changed, or another user may have taken the session over.

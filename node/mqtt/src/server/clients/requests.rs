@@ -207,7 +207,9 @@ impl Request<'_> {
         {
             // The message stays unacknowledged, and the end of the session tells the client.
             self.topics.set_broken(self.session.listener);
-            return Ok(Some("it is a repeat, and a server that cannot be reached may have published it".to_owned()));
+            return Ok(Some(
+                "it is a retransmission, and a server that cannot be reached may have published it".to_owned(),
+            ));
         }
         let is_repeated = matches!(message, QosPid::Level2(pid) if !self.session.unreleased.insert(pid.value()));
         if self.connection.is_v5() && self.session.unreleased.len() > IN_FLIGHT_MAX.into() {

@@ -67,7 +67,7 @@ impl Server {
         }
         let was_borrowed = std::mem::replace(&mut session.is_borrowed, true);
         let outcome = if was_borrowed { "is ended" } else { "loses the messages that this one may not read" };
-        self.warn(format!("client {client:?} has come as a user with other rights; its session {outcome}"));
+        self.warn(format!("client {client:?} reconnected as a user with other permissions; its session {outcome}"));
         !was_borrowed
     }
 

@@ -126,7 +126,7 @@ impl Server {
             }
         }
         if lost > 0 {
-            self.warn(format!("{lost} lasting sessions and their queues were lost when this node last stopped"));
+            self.warn(format!("{lost} persistent sessions and their queues were lost when this node last stopped"));
         }
     }
 

@@ -230,7 +230,7 @@ impl Server {
             unpacked.session.adopted = Some(now.at);
         }
         self.adopt(topics, now, unpacked, Duration::ZERO)?;
-        self.inform(format!("the session of client {client:?} goes on from its copy"));
+        self.inform(format!("the session of client {client:?} resumes from its replica"));
         Some(client)
     }
 

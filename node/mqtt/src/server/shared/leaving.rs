@@ -166,7 +166,8 @@ impl Server {
         }
         if passed > 0 {
             self.warn(format!(
-                "{name:?} has no member in reach; {passed} messages go to a lost node, if it returns within 10 minutes"
+                "{name:?} has no reachable member; {passed} messages go to a lost node, if it returns within 10 \
+                 minutes"
             ));
         }
         if dropped > 0 {

@@ -68,8 +68,11 @@ impl Company<'_> {
         };
         let mut found: Vec<(Kind, Report)> = [refusal, solitude].into_iter().flatten().collect();
         if !self.is_listening {
-            let remedy = "name an address of this machine: banyan run --listen /ip4/0.0.0.0/tcp/4001";
-            found.push((NOT_LISTENING, Report::new("", "the node listens nowhere, so nobody can reach it", remedy)));
+            let remedy = "give an address of this machine: banyan run --listen /ip4/0.0.0.0/tcp/4001";
+            found.push((
+                NOT_LISTENING,
+                Report::new("", "the node is not listening on any address, so no peer can reach it", remedy),
+            ));
         }
         found.extend(self.copies().into_iter().map(|report| (IDENTITY_COPIED, report)));
         problems.replace_all(&[NOT_LISTENING, CUT_OFF, ALONE, NOT_ADMITTED, NODES_REFUSED, IDENTITY_COPIED], found);
@@ -86,13 +89,13 @@ impl Company<'_> {
         match kinds.len() {
             0 if reasons.is_empty() => return None,
             0 => {}
-            1 => reasons.push("1 node is of another mesh, or has another key".to_owned()),
-            count => reasons.push(format!("{count} nodes are of another mesh, or have another key")),
+            1 => reasons.push("1 node belongs to another mesh, or has a different key".to_owned()),
+            count => reasons.push(format!("{count} nodes belong to another mesh, or have a different key")),
         }
         let (kind, what) = if kinds.contains(&NOT_ADMITTED) {
-            (NOT_ADMITTED, "the node has no mesh, because it is admitted nowhere")
+            (NOT_ADMITTED, "the node has no mesh, because every peer has rejected it")
         } else {
-            (NODES_REFUSED, "connections did not become links")
+            (NODES_REFUSED, "connections failed during the handshake")
         };
         let remedy =
             "give all nodes the same --mesh, key and version; `banyan key list` shows the fingerprints of the keys";
@@ -106,13 +109,15 @@ impl Company<'_> {
                 Some(folder) => folder.join("identity").display().to_string(),
                 None => "its identity file".to_owned(),
             };
-            let text = "another node has this node's identity: the data directory was copied, and both are hindered";
-            let remedy = format!("on the machine that is the copy: stop the node, remove {file}, start it again");
+            let text =
+                "another node uses this node's identity: the data directory was copied, which disrupts both nodes";
+            let remedy = format!("on the cloned machine, stop the node, delete {file}, and start the node again");
             reports.push(Report::new("", text, remedy));
         }
         for twin in &self.twins {
-            let remedy = "a data directory was copied: stop one of the two, remove its identity file, start it again";
-            reports.push(Report::new(twin, format!("two nodes at the same time say that they are {twin}"), remedy));
+            let remedy =
+                "a data directory was copied: stop one of the two nodes, delete its identity file, and start it again";
+            reports.push(Report::new(twin, format!("two running nodes both claim to be {twin}"), remedy));
         }
         reports
     }
@@ -140,7 +145,7 @@ impl Solitude {
     }
 
     fn problem(&self) -> Option<(Kind, Report)> {
-        const ASK: &str = "do the other nodes run, and is the network up? see `banyan peers`";
+        const ASK: &str = "check that the other nodes are running and the network is up; see `banyan peers`";
         let names = some_of(&self.vanished, NAMES_MAX, ", ");
         let (kind, text, remedy) = if let Some(ip) = self.unplugged {
             let text = format!("this machine's network is down: the interface of {ip} has no link");
@@ -157,7 +162,7 @@ impl Solitude {
             let has_had_peers = self.former > 0 || !self.vanished.is_empty();
             (if has_had_peers { ALONE } else { CUT_OFF }, format!("the node has no mesh: {failure}"), ASK.to_owned())
         } else if !self.vanished.is_empty() {
-            (ALONE, format!("no other node is left: {names} is off, or the network between is down"), ASK.to_owned())
+            (ALONE, format!("no other node is left: {names} is offline, or the network is partitioned"), ASK.to_owned())
         } else if self.former > 0 {
             (ALONE, format!("the node has no mesh: none of its {} former peers answers", self.former), ASK.to_owned())
         } else {
@@ -169,8 +174,8 @@ impl Solitude {
     fn firewall_advice(&self) -> String {
         let port = self.port.map_or("the port".to_owned(), |port| format!("port {port}, TCP and UDP,"));
         format!(
-            "let {port} through the firewalls of both machines (ufw allow PORT; firewall-cmd --add-port=PORT/tcp); wireless networks \
-             for guests keep their clients apart"
+            "allow {port} through the firewalls of both machines (ufw allow PORT; firewall-cmd \
+             --add-port=PORT/tcp); note that guest Wi-Fi networks isolate their clients"
         )
     }
 }
@@ -180,7 +185,7 @@ fn unreachable(far: &Unreachable, count: usize) -> String {
     let name = far.label.as_ref().unwrap_or(&far.peer_id);
     let at = far.addresses.first().map(|address| format!(" at {address}")).unwrap_or_default();
     let others = if count > 1 { format!(", and {} more", count - 1) } else { String::new() };
-    format!("{name} is there, but cannot be reached{at}: {}{others}", far.reason)
+    format!("{name} was discovered, but cannot be reached{at}: {}{others}", far.reason)
 }
 
 #[cfg(test)]

@@ -107,7 +107,7 @@ impl Core {
         if let Some(Event::BootstrapFailed { address, reason }) = last.first().map(|view| &view.event)
             && bootstraps.contains(address)
         {
-            return Some(format!("it cannot join by {address}: {reason}"));
+            return Some(format!("it cannot join through {address}: {reason}"));
         }
         self.dials.values().find_map(|purpose| match purpose {
             DialFor::Bootstrap(index) => Some(format!("{} has not answered yet", bootstraps.get(*index)?)),

@@ -141,7 +141,7 @@ impl Followers {
         let (file, text) = (file.clone(), self.named.to_string());
         self.saving = Some(spawn_blocking(move || {
             if let Err(error) = file.write(text.as_bytes()) {
-                logging::debug!(%error, "cannot store the list of followers");
+                logging::debug!(%error, "cannot store the list of durable subscribers");
             }
         }));
     }
@@ -164,7 +164,7 @@ impl Core {
             let is_open_store = ring.is_stored() && ring.end().is_none();
             if is_open_store && followers.named.detect_fork(now, track, &report, (line.epoch, &mut ring)) {
                 drop(ring);
-                logging::warn!(%track, follower = %report.name, "the publication has forked: a follower has other objects than the publisher");
+                logging::warn!(%track, follower = %report.name, "the publication has forked: a subscriber has other objects than the publisher");
                 line.take_over();
             } else if followers.named.note(now, track, report, newest) {
                 followers.save_at = Some(now);
@@ -211,7 +211,7 @@ impl Core {
         left.retain(|name, _| !away.contains_key(name) && !behind.contains_key(name));
         let away = away
             .iter()
-            .map(|(name, tracks)| report(FOLLOWER_AWAY, name, tracks, "is away or stalls, and lacks objects of"));
+            .map(|(name, tracks)| report(FOLLOWER_AWAY, name, tracks, "is away or stalled, and is missing objects of"));
         self.problems.replace(FOLLOWER_AWAY, away.chain(left.iter().map(|(name, tracks)| report_left(name, tracks))));
         let behind =
             behind.iter().map(|(name, tracks)| report(FOLLOWER_BEHIND, name, tracks, "is about to lose objects of"));
@@ -281,15 +281,17 @@ fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> Standing {
 }
 
 fn report(kind: Kind, name: &Label, tracks: &[String], what: &str) -> Report {
-    let text = format!("the follower {name} {what} {}", some_of(tracks, TRACKS_NAMED_MAX, ", "));
-    let remedy =
-        format!("check its machine and its disk. If it is gone for good: banyan dismiss {} {name}", kind.name());
+    let text = format!("the durable subscriber {name} {what} {}", some_of(tracks, TRACKS_NAMED_MAX, ", "));
+    let remedy = format!(
+        "check its machine and its disk. If it is gone permanently, run: banyan dismiss {} {name}",
+        kind.name()
+    );
     Report::new(name, text, remedy)
 }
 
 fn report_left(name: &Label, tracks: &[String]) -> Report {
     let tracks = some_of(tracks, TRACKS_NAMED_MAX, ", ");
-    let text = format!("the follower {name} lacked objects of {tracks} when the publisher stopped");
-    let remedy = format!("start the publisher again, or else: banyan dismiss {} {name}", FOLLOWER_AWAY.name());
+    let text = format!("the durable subscriber {name} was missing objects of {tracks} when the publisher stopped");
+    let remedy = format!("restart the publisher, or run: banyan dismiss {} {name}", FOLLOWER_AWAY.name());
     Report::new(name, text, remedy)
 }

@@ -10,7 +10,10 @@ use banyan_proto::{
     relay::Mode,
     views::lag::{LagState, MemberLag},
 };
-use banyan_system::problems::{Kind, RESTART, Report};
+use banyan_system::{
+    problems::{Kind, RESTART, Report},
+    text::bit_rate,
+};
 use banyan_tree::State;
 
 use super::LocalTrack;
@@ -97,9 +100,8 @@ impl Core {
 
     /// Notes that `track` needs more bytes a second than fit, because of `cause`.
     pub(in crate::core) fn note_overload(&mut self, track: &TrackName, cause: &str, needs: u64, fits: u64) {
-        let mbit = |bytes_per_s: u64| bytes_per_s as f64 / 125_000.0;
-        let text = format!("{track} has {:.1} Mbit/s, and {cause}", mbit(needs));
-        let remedy = format!("publish at most {:.1} Mbit/s, or add nodes with better uplinks", mbit(fits));
+        let text = format!("{track} needs {}, and {cause}", bit_rate(needs));
+        let remedy = format!("publish at most {}, or add nodes with faster uplinks", bit_rate(fits));
         if let Some(local) = self.tracks.get_mut(track) {
             local.health.overload = Some((Instant::now(), Report::new(track, text, remedy)));
         }
@@ -126,7 +128,7 @@ impl Core {
             return self.problems.raise(SKIPPING, skipping(track, lately));
         }
         let text = format!("{track}: objects are missing, {} so far", local.shared.losses().total());
-        let remedy = "`banyan events --since all` has their ids; a longer --keep covers longer absences";
+        let remedy = "`banyan events --since all` lists their ids; a longer --keep covers longer outages";
         self.problems.raise(OBJECTS_MISSING, Report::new(track, text, remedy));
     }
 
@@ -135,7 +137,7 @@ impl Core {
         let mut found = self.supply_problems();
         self.judge_followers(now, false);
         for track in self.followers.without_publisher() {
-            let text = format!("{track}: its publisher at this node was killed, or has failed");
+            let text = format!("{track}: its publisher on this node was killed, or has failed");
             found.push((PUBLISHER_LOST, Report::new(track, text, publisher_remedy(PUBLISHER_LOST, track, None))));
         }
         for (track, local) in &mut self.tracks {
@@ -152,7 +154,7 @@ impl Core {
             }
             if local.is_reader_still(now) {
                 let text = format!("{track}: a subscriber at this node has stopped reading");
-                found.push((READER_STALLED, Report::new(track, text, "mend or stop the program that reads it")));
+                found.push((READER_STALLED, Report::new(track, text, "fix or stop the program that reads the track")));
             }
             found.extend(holdup(track, local.lag.holders()));
         }
@@ -205,11 +207,11 @@ impl Core {
 
 fn publisher_remedy(kind: Kind, track: &TrackName, machine: Option<&str>) -> String {
     let (kind, machine) = (kind.name(), machine.unwrap_or("its machine"));
-    format!("start the publisher again, or check {machine}. If it is gone for good: banyan dismiss {kind} {track}")
+    format!("restart the publisher, or check {machine}. If it is gone permanently, run: banyan dismiss {kind} {track}")
 }
 
 fn skipping(track: &TrackName, objects: u64) -> Report {
-    let text = format!("{track} skips at this node: objects are missing, {objects} lately");
+    let text = format!("{track} is skipping on this node: objects are missing, {objects} recently");
     Report::new(track, text, format!("a link or a reader is too slow: see `banyan tree {track} --lag`"))
 }
 
@@ -224,8 +226,8 @@ fn holdup(track: &TrackName, holders: &[MemberLag]) -> Option<(Kind, Report)> {
 /// What to do about a member that does not keep up with `track`.
 pub(crate) fn remedy_for(track: &str, member: &MemberLag) -> String {
     match member.state {
-        LagState::Starved | LagState::Losing => format!("check that node's link: see `banyan why {track}` there"),
-        LagState::Silent => "check that machine: it may be frozen or cut off".to_owned(),
-        _ => format!("mend or stop the program that reads {track} on that node"),
+        LagState::Starved | LagState::Losing => format!("check that node's link: run `banyan why {track}` on it"),
+        LagState::Silent => "check that machine: it may be frozen or disconnected".to_owned(),
+        _ => format!("fix or stop the program that reads {track} on that node"),
     }
 }

@@ -132,7 +132,7 @@ impl Core {
                 Err(_) => Err(DataError::TimedOut.to_string()),
             };
             if let Err(reason) = fetched {
-                logging::debug!(%track, %holder, reason, "a fetch of kept objects broke off");
+                logging::debug!(%track, %holder, reason, "the download of retained objects was interrupted");
             }
             let _ = tasks.send(FromTask::Fetched { track, fetch }).await;
         });
@@ -165,7 +165,7 @@ impl Core {
         let yields = (!stream.is_same_machine()).then(|| self.bulk_pace.clone());
         let task = banyan_system::spawn(async move {
             if let Err(error) = fetch::lend_kept(&line, &opening, stream, yields).await {
-                logging::debug!(track = %opening.track, asker = %peer, %error, "sending kept objects broke off");
+                logging::debug!(track = %opening.track, asker = %peer, %error, "the upload of retained objects was interrupted");
             }
         });
         lendings.push((peer, AbortOnDropHandle::new(task)));

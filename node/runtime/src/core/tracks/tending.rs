@@ -245,7 +245,7 @@ impl Core {
         let is_full = local.memory.is_kept && local.memory.bytes >= (share + self.history_share) / 16 * 15;
         if is_full && !std::mem::replace(&mut local.memory.was_full, true) {
             let bytes = local.memory.bytes;
-            logging::warn!(%track, bytes, "the track's history fills its share of the memory; older objects are not kept");
+            logging::warn!(%track, bytes, "the track's retained objects have reached their memory limit; older objects are dropped");
         }
     }
 

@@ -30,22 +30,22 @@ const STATE_FOLDERS: [&str; 2] = ["sendings", "sent-hashes"];
 
 /// The state files that cannot be made again, by their name or that of their folder, each with what its loss means.
 const LOSSES: [(&str, &str); 16] = [
-    ("receivers", "`banyan send` has forgotten the machines that are off"),
-    ("sent-to-older", "a sending to a node of 0.2.0 needs --delete or --no-delete"),
-    ("sendings", "a sending does not go on: send it again"),
+    ("receivers", "`banyan send` no longer remembers the machines that are offline"),
+    ("sent-to-older", "a transfer to a node of version 0.2.0 needs --delete or --no-delete"),
+    ("sendings", "an interrupted transfer cannot resume: send it again"),
     ("libraries", "folders from `banyan library add` must be added again"),
-    ("values", "last values of topics may be missing"),
-    ("topics-log", "readers of topics that were behind get a gap"),
-    ("topics-writers", "absent writers of topics are forgotten"),
+    ("values", "retained messages of topics may be missing"),
+    ("topics-log", "listeners that were behind will see a gap"),
+    ("topics-writers", "the node no longer remembers which topic writers are offline"),
     ("sessions", "MQTT clients have lost their sessions and queues"),
-    ("publications", "followers are not told of earlier publications"),
-    ("recordings.json", "earlier recordings stay for good, outside of the quota"),
+    ("publications", "subscribers are not informed of earlier publications"),
+    ("recordings.json", "earlier recordings are never deleted, and do not count towards the quota"),
     ("viewers.secret", "invitations to viewers are revoked"),
-    ("sharing.json", "the page for sharing needs `banyan share` again"),
-    ("owed", "owed runs of --library-on-arrival are dropped"),
-    ("delivered", "files in the inbox count as yours"),
-    ("wanted", "the library has forgotten what its downloads were for"),
-    ("sources", "the library has forgotten from whom it has fetched"),
+    ("sharing.json", "the screen sharing page must be reopened with `banyan share`"),
+    ("owed", "pending runs of --library-on-arrival are dropped"),
+    ("delivered", "files in the inbox are treated as your own"),
+    ("wanted", "the library no longer knows why its downloads were started"),
+    ("sources", "the library no longer knows which peers its packages came from"),
 ];
 
 /// The error number of a process that is out of files, on all Unix systems.
@@ -97,7 +97,8 @@ impl Machine {
                 FolderState::ReadOnly => {}
                 FolderState::Closed(reason) => {
                     let text = format!("a library folder is not shared: {reason}");
-                    let remedy = "mount its disk, or take it out of the settings (`banyan library remove-root`)";
+                    let remedy =
+                        "mount its disk, or remove the folder from the settings (`banyan library remove-root`)";
                     look.problems.push((FOLDER_GONE, Report::new(folder.display(), text, remedy)));
                 }
             }
@@ -122,11 +123,12 @@ impl Look {
                 .passed
                 .push(Finding::ok("open_files", format!("the node has {open} files open, and no limit")));
         };
-        let seen = format!("the node has {open} files open of {limit} that it may open");
+        let seen = format!("the node has {open} files open, with a limit of {limit}");
         if open < limit / 4 * 3 {
             return self.passed.push(Finding::ok("open_files", seen));
         }
-        let remedy = "give it more: LimitNOFILE=65536 in the unit, or ulimit -n before the start";
+        let remedy =
+            "raise the limit: set LimitNOFILE=65536 in the systemd unit, or run ulimit -n before starting the node";
         self.problems.push((if open >= limit { FILES_OUT } else { FILES_LOW }, Report::new("", seen, remedy)));
     }
 
@@ -135,14 +137,14 @@ impl Look {
         let (kind, text, remedy) = match files::free_bytes(path) {
             Err(error) => (
                 FOLDER_GONE,
-                format!("{shown} cannot be looked at: {error}"),
-                "is the disk mounted, and the folder yours?",
+                format!("{shown} cannot be accessed: {error}"),
+                "check that the disk is mounted and that the node's user owns the folder",
             ),
             Ok(free) => {
                 let seen = format!("{shown} has {} MiB free", free >> 20);
                 match free {
-                    ..FREE_BYTES_FULL => (DISK_FULL, seen, "make room: the next write may fail"),
-                    FREE_BYTES_FULL..FREE_BYTES_LOW => (DISK_LOW, seen, "make room before it is full"),
+                    ..FREE_BYTES_FULL => (DISK_FULL, seen, "free some disk space: the next write may fail"),
+                    FREE_BYTES_FULL..FREE_BYTES_LOW => (DISK_LOW, seen, "free some disk space before the disk is full"),
                     _ => return self.passed.push(Finding::ok("disk", seen)),
                 }
             }
@@ -163,16 +165,16 @@ fn lost_file(loss: &Loss) -> (Kind, Report) {
     let (Loss::Damaged { copy: path } | Loss::Unreadable { path, .. }) = loss;
     let (kind, text) = match meaning(path) {
         Some(meaning) => (STATE_LOST, format!("{loss}; {meaning}")),
-        None => (FILE_DAMAGED, format!("{loss}; the node does without it")),
+        None => (FILE_DAMAGED, format!("{loss}; the node runs without this file")),
     };
     let remedy = match (loss, kind) {
         (Loss::Unreadable { .. }, _) => {
-            "nothing is stored in it: mend its permissions or the disk and restart the node, or remove it"
+            "nothing is saved to this file: fix its permissions or the disk and restart the node, or delete the file"
         }
         (_, STATE_LOST) => {
-            "restore the file from a backup while the node is stopped, or accept the loss; then remove the copy"
+            "stop the node and restore the file from a backup, or accept the loss; then delete the damaged copy"
         }
-        _ => "remove the copy; if this happens again, check the disk",
+        _ => "delete the damaged copy; if this happens again, check the disk",
     };
     (kind, Report::new(path.display(), text, remedy))
 }

@@ -95,8 +95,8 @@ impl Node {
         let facts = self.facts().await?;
         passed.extend([node(&facts), peers(&facts), self.tracks_finding().await?]);
         let mesh = &facts.standing.status.mesh;
-        passed.push(Finding::ok("mesh", format!("no node that wants to join {mesh} was refused")));
-        passed.push(Finding::ok("identity", "no peer was met in two places"));
+        passed.push(Finding::ok("mesh", format!("no node was rejected when joining {mesh}")));
+        passed.push(Finding::ok("identity", "no duplicate peer id was seen"));
         let mut findings: Vec<Finding> = self.problems().list().into_iter().map(listed).collect();
         findings.extend(self.problems().unlisted().into_iter().map(unlisted));
         passed.retain(|passed| findings.iter().all(|finding| finding.check != passed.check));
@@ -139,11 +139,11 @@ impl Node {
         let awaited = standings.into_iter().filter(|track| track.is_followed && track.fault.is_some());
         let awaited: Vec<String> = awaited.map(|track| track.track).collect();
         if awaited.is_empty() {
-            return Ok(Finding::ok("tracks", "every track that this node follows comes in"));
+            return Ok(Finding::ok("tracks", "every track that this node subscribes to is arriving"));
         }
         Ok(Finding::ok(
             "tracks",
-            format!("subscribers wait for a publisher of {}", some_of(&awaited, mesh::NAMES_MAX, ", ")),
+            format!("subscribers are waiting for a publisher of {}", some_of(&awaited, mesh::NAMES_MAX, ", ")),
         ))
     }
 }
@@ -190,24 +190,29 @@ fn unlisted(problem: Problem) -> Finding {
 fn node(Facts { standing, .. }: &Facts) -> Finding {
     let status = &standing.status;
     if standing.is_leaving {
-        return Finding::new("node", Level::Skipped, "it is leaving the mesh", "start it again when it has ended");
+        return Finding::new(
+            "node",
+            Level::Skipped,
+            "the node is leaving the mesh",
+            "start it again after it has shut down",
+        );
     }
     let addresses = match status.addresses.len() {
         1 => "1 address".to_owned(),
         count => format!("{count} addresses"),
     };
-    let seen = format!("runs in mesh {}, listens on {addresses}, offers {} slots", status.mesh, status.capacity);
+    let seen = format!("running in mesh {}, listening on {addresses}, offering {} slots", status.mesh, status.capacity);
     Finding::ok("node", seen)
 }
 
 fn peers(Facts { standing, linked, .. }: &Facts) -> Finding {
     if standing.status.peers == 0 {
-        let next = "start another node of the same --mesh; where multicast does not pass, with --bootstrap HOST:PORT";
+        let next = "start another node with the same --mesh; if multicast does not reach it, add --bootstrap HOST:PORT";
         return Finding::new("peers", Level::Skipped, "no other node is known", next);
     }
     let mut seen = format!("{} other nodes are known, {} linked", standing.status.peers, linked.len());
     if standing.suspect > 0 {
-        seen += &format!("; {} suspected of being gone", standing.suspect);
+        seen += &format!("; {} not responding", standing.suspect);
     }
     if !standing.lost.is_empty() {
         let lost: Vec<String> = standing.lost.iter().map(probes::display_name).collect();

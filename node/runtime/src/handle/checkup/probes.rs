@@ -62,7 +62,7 @@ impl Node {
         for (peer, answer) in facts.linked.iter().zip(&answers) {
             if answer.is_err() && still_linked.contains(peer) {
                 let name = display_name(peer);
-                let remedy = "is that machine overloaded, or its node frozen? see `banyan peers ping`";
+                let remedy = "check whether that machine is overloaded or its node is frozen; see `banyan peers ping`";
                 found.push((PEER_SILENT, Report::new(&name, format!("{name} is linked, but does not answer"), remedy)));
             }
         }
@@ -123,20 +123,26 @@ fn sends_jumbo() -> bool {
 }
 
 fn no_peer(check: &str) -> Finding {
-    Finding::new(check, Level::Skipped, "no peer was there to try it with", "look again with peers")
+    Finding::new(
+        check,
+        Level::Skipped,
+        "there is no peer to test with",
+        "run this check again when the node has peers on other machines",
+    )
 }
 
 fn packets(answers: &[(String, Path)]) -> Checked {
     for (peer, path) in answers {
         if let Path::Narrow(bytes) = path {
-            let text = format!("packets of {bytes} bytes do not reach {peer}, smaller ones do: tracks may stand still");
-            let remedy = "the network between carries less than this machine sends (jumbo frames, a VPN): ip link set dev NAME mtu 1280";
+            let text = format!("packets of {bytes} bytes do not reach {peer}, but smaller ones do: tracks may stall");
+            let remedy = "the path MTU is lower than this machine's MTU (jumbo frames, a VPN); try: ip link set dev NAME mtu \
+                 1280";
             return Err((PACKETS_LOST, Report::new(peer, text, remedy)));
         }
     }
     Ok(match answers.iter().filter(|(_, path)| *path == Path::Wide).count() {
         0 => no_peer("packets"),
-        reached => Finding::ok("packets", format!("large ones reach {reached} peers")),
+        reached => Finding::ok("packets", format!("large packets reach {reached} peers")),
     })
 }
 
@@ -151,7 +157,8 @@ fn clock(answers: &[Answer]) -> Checked {
     let name = display_name(&worst.peer);
     let way = if worst.clock_ahead_ms > 0.0 { "ahead of" } else { "behind" };
     let text = format!("the clock of {name} is {:.1} s {way} this one", off_ms / 1e3);
-    let remedy = "set the clocks by NTP: timedatectl set-ntp true. They decide between last values that are written at once, and people read logs by them";
+    let remedy = "synchronise the clocks with NTP: timedatectl set-ntp true. Timestamps decide between concurrent retained \
+         messages, and appear in logs";
     Err((CLOCK_OFF, Report::new("", text, remedy)))
 }
 

@@ -13,8 +13,8 @@ use banyan_transport::host::is_this_machine;
 use super::probes::display_name;
 use crate::core::Answer;
 
-const ADVICE: &str = "nothing to do: this node dials out, and peers forward for it. Behind a port mapping, \
-                      --advertise HOST:PORT lets them dial it directly";
+const ADVICE: &str = "no action is needed: this node dials out, and peers forward for it. Behind port forwarding, --advertise \
+     HOST:PORT lets them dial it directly";
 
 /// Whether `address` belongs to an interface of this machine.
 pub(super) fn is_own(address: &str) -> bool {
@@ -28,8 +28,13 @@ pub(super) fn finding(answers: &[Answer], is_own: impl Fn(&str) -> bool) -> Find
         dialled.partition(|answer| answer.reached.iter().any(|(_, reached)| *reached));
     match (succeeded.first(), failed.first()) {
         (None, None) => {
-            let seen = "no other machine dialled a TCP address of this node back";
-            Finding::new("reachable", Level::Skipped, seen, "look again with peers; UDP is not checked")
+            let seen = "no other machine tested a TCP connection back to this node";
+            Finding::new(
+                "reachable",
+                Level::Skipped,
+                seen,
+                "run this check again when the node has peers on other machines; UDP is not checked",
+            )
         }
         (None, Some(failed)) => Finding::new("reachable", Level::Skipped, could_not(failed), ADVICE),
         (Some(succeeded), Some(failed)) => {
@@ -50,8 +55,8 @@ fn reached(answer: &Answer, is_own: impl Fn(&str) -> bool) -> Finding {
         return Finding::ok("reachable", format!("{}; it does not need {unreached}", could(answer)));
     }
     // One success proves little here: the address may be that of a load balancer, which leads to this node only by chance.
-    let seen = format!("{}, which is not of this machine, but not {unreached}", could(answer));
-    let next = "fine behind a port mapping; name its address to have only that one checked: --advertise HOST:PORT";
+    let seen = format!("{}, which is not an address of this machine, but not {unreached}", could(answer));
+    let next = "this is normal behind port forwarding; to check only the forwarded address, set --advertise HOST:PORT";
     Finding::new("reachable", Level::Skipped, seen, next)
 }
 

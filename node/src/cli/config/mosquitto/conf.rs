@@ -168,7 +168,7 @@ pub(super) fn text_of(path: &Path) -> Result<String, String> {
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{} has more than 4 MiB", path.display()));
+        return Err(format!("{} is larger than 4 MiB", path.display()));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

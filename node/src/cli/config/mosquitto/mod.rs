@@ -28,15 +28,14 @@ use crate::cli::{
 pub(crate) struct FromMosquitto {
     /// The mosquitto.conf; the files that it includes are read too
     file: PathBuf,
-    /// Also tell the small differences
+    /// Also report minor differences
     #[arg(long)]
     all_notes: bool,
 }
 
 pub(super) fn convert(args: &FromMosquitto) -> Outcome {
-    let conf = conf::read(&args.file).map_err(|error| {
-        Failure::usage(error, "name a file that mosquitto starts with, and that this user may read")
-    })?;
+    let conf = conf::read(&args.file)
+        .map_err(|error| Failure::usage(error, "give a valid mosquitto configuration file that this user can read"))?;
     let mut translation = translate::translate(&conf);
     try_out(&mut translation);
     print(&translation.to_toml())?;
@@ -51,14 +50,14 @@ pub(super) fn convert(args: &FromMosquitto) -> Outcome {
         }
     }
     if untold > 0 {
-        eprintln!("note: --all-notes tells {untold} small differences");
+        eprintln!("note: --all-notes lists {untold} minor differences");
     }
     if faults > 0 {
         let hint = match faults {
-            1 => "the first note says why; mend that, and try the result with `banyan config check`".to_owned(),
-            _ => format!("the first {faults} notes say why; mend those, and try the result with `banyan config check`"),
+            1 => "the first note says why; fix that, and try the result with `banyan config check`".to_owned(),
+            _ => format!("the first {faults} notes say why; fix those, and try the result with `banyan config check`"),
         };
-        return Err(Failure::new(Exit::Partial, "these settings do not replace mosquitto as they are", hint));
+        return Err(Failure::new(Exit::Partial, "these settings cannot replace mosquitto as they are", hint));
     }
     Ok(())
 }
@@ -75,7 +74,8 @@ fn try_out(translation: &mut Translation) {
         && let Ok((Some(users), _)) = (Files { passwords: Some(path.clone()), ..Files::default() }).read()
     {
         for error in users.skipped().iter().take(10) {
-            translation.note(Weight::Fault, format!("a node admits nobody by {}, {error}", path.display()));
+            translation
+                .note(Weight::Fault, format!("a node would reject all clients with {}, {error}", path.display()));
         }
     }
     let Some(path) = translation.file("mqtt-acl-file") else { return };
@@ -83,11 +83,12 @@ fn try_out(translation: &mut Translation) {
     let lines: Vec<&str> = acl.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
     if lines.iter().any(|line| line.split_whitespace().take(2).eq(["pattern", "deny"])) {
         let note =
-            format!("{} has `pattern deny`, which at a node beats a user's own `topic` line too", path.display());
+            format!("{} has `pattern deny`, which in Banyan also overrides a user's own `topic` line", path.display());
         translation.note(Weight::Fault, note);
     }
     if lines.iter().any(|line| line.contains('\t')) {
-        let note = format!("{} has a line with a tab, which only a node reads as a space", path.display());
+        let note =
+            format!("{} has a line with a tab, which Banyan reads as a space and mosquitto does not", path.display());
         translation.note(Weight::Fault, note);
     }
 }

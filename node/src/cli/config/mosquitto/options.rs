@@ -66,27 +66,27 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
         "retain_available" if is_on => (Broker, Irrelevant),
         "max_qos" if word == "2" => (Broker, Irrelevant),
 
-        "global_plugin" | "plugin_load" => (Broker, Restricts("a node has no plugins")),
-        "auth_plugin" | "plugin" | "plugin_use" => (Security, Restricts("a node has no plugins")),
-        "clientid_prefixes" => (Broker, Restricts("a node admits any client id")),
-        "psk_hint" => (Listener, Restricts("a node has no TLS with pre-shared keys")),
+        "global_plugin" | "plugin_load" => (Broker, Restricts("Banyan has no plugins")),
+        "auth_plugin" | "plugin" | "plugin_use" => (Security, Restricts("Banyan has no plugins")),
+        "clientid_prefixes" => (Broker, Restricts("Banyan accepts any client id")),
+        "psk_hint" => (Listener, Restricts("Banyan does not support TLS with pre-shared keys")),
         "require_certificate" | "use_identity_as_username" | "use_subject_as_username" => {
-            (Listener, Restricts("a node does not check certificates of clients"))
+            (Listener, Restricts("Banyan does not verify client certificates"))
         }
-        "bind_interface" => (Listener, Restricts("a node binds addresses, not interfaces")),
-        "mount_point" => (Listener, Restricts("a node puts no prefix before topics")),
+        "bind_interface" => (Listener, Restricts("Banyan binds to addresses, not interfaces")),
+        "mount_point" => (Listener, Restricts("Banyan does not add a prefix to topics")),
         "use_username_as_clientid" => (Listener, Restricts("clients of a node choose their ids")),
 
         "allow_zero_length_clientid" | "auto_id_prefix" => {
             (Broker, Differs("a client without an id gets one that begins with banyan-"))
         }
-        "allow_duplicate_messages" => (Broker, Differs("a message comes once, however many filters match it")),
+        "allow_duplicate_messages" => (Broker, Differs("a message is delivered once, however many filters match it")),
         "capath" => (Listener, Lacks("only mqtt-ca-file completes a chain")),
-        "check_retain_source" => (Broker, Differs("a retained message stays when its writer loses the right")),
+        "check_retain_source" => (Broker, Differs("a retained message stays when its publisher loses permission")),
         "ciphers" | "ciphers_tls1.3" | "dhparamfile" | "tls_version" => {
             (Listener, Differs("a node speaks TLS 1.2 and 1.3, with ECDHE and AES-GCM or ChaCha20"))
         }
-        "crlfile" | "psk_file" => (Broker, Differs("clients prove themselves only by passwords")),
+        "crlfile" | "psk_file" => (Broker, Differs("clients authenticate only with passwords")),
         "http_dir" => (Listener, Lacks("the port serves no files")),
         "enable_control_api" => (Broker, Lacks("a node has no topics below $CONTROL")),
         "global_max_clients" | "global_max_connections" | "max_connections" => {
@@ -101,7 +101,7 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
             (Broker, Differs("topics-queue limits all queues together, to 128 MiB unless it is set"))
         }
         "max_topic_alias" | "max_topic_alias_broker" => (Listener, Differs("a client has 64 topic aliases")),
-        "queue_qos0_messages" => (Broker, Lacks("messages of QoS 0 do not wait for a client that is away")),
+        "queue_qos0_messages" => (Broker, Lacks("messages of QoS 0 are not queued while a client is away")),
         "retain_available" => (Broker, Lacks("clients may retain messages")),
         "sys_interval" => (Broker, Differs("the topics of $SYS come every 10 s")),
         "tls_engine" | "tls_engine_kpass_sha1" | "tls_keyform" => (Listener, Differs("the key must be a file in PEM")),
@@ -112,7 +112,7 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
                 "a node stores retained messages at once and sessions each second, unless topics-save-interval is set",
             ),
         ),
-        "connection" => (Broker, Lacks("a node opens no bridge; let the other broker open it")),
+        "connection" => (Broker, Lacks("Banyan opens no bridge; configure the bridge on the other broker")),
 
         "connection_messages"
         | "packet_buffer_size"
@@ -149,6 +149,6 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
         | "username" => (Broker, Bridge),
         _ if ["bridge_", "local_", "remote_"].iter().any(|prefix| name.starts_with(prefix)) => (Broker, Bridge),
 
-        _ => (Broker, Restricts("this option is unknown, and may keep clients out")),
+        _ => (Broker, Restricts("this option is unknown, and may restrict access")),
     }
 }

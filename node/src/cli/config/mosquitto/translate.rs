@@ -99,9 +99,9 @@ fn listener<'a>(conf: &'a Conf, section: &'a Section, name: &str) -> Result<List
     let is_local_only = port.is_none() && host.is_none();
     let port = match port.map(str::parse) {
         None => DEFAULT_PORT,
-        Some(Ok(0)) => return Err("a node has no Unix socket for MQTT".to_owned()),
+        Some(Ok(0)) => return Err("Banyan has no Unix socket for MQTT".to_owned()),
         Some(Ok(port)) => port,
-        Some(Err(_)) => return Err("its port is no number up to 65535".to_owned()),
+        Some(Err(_)) => return Err("its port is not a number up to 65535".to_owned()),
     };
     let family = section.line("socket_domain").map(Line::word);
     let host = match (if is_local_only { Some("localhost") } else { host }, family) {
@@ -111,7 +111,9 @@ fn listener<'a>(conf: &'a Conf, section: &'a Section, name: &str) -> Result<List
         (Some("localhost"), Some("ipv4")) => Host::Only(Ipv4Addr::LOCALHOST.into()),
         (Some("localhost"), Some("ipv6")) => Host::Only(Ipv6Addr::LOCALHOST.into()),
         (Some("localhost"), _) => Host::Loopback,
-        (Some(address), _) => Host::Only(address.parse::<IpAddr>().map_err(|_| "a node binds addresses, not names")?),
+        (Some(address), _) => {
+            Host::Only(address.parse::<IpAddr>().map_err(|_| "Banyan binds to addresses, not host names")?)
+        }
     };
     if let (Host::Only(address), Some(family)) = (host, family)
         && address.is_ipv4() != (family == "ipv4")
@@ -193,17 +195,18 @@ impl Translation {
             if listener.acl.is_none() {
                 (exemptions.anonymous, exemptions.no_password) = (false, true);
             } else {
-                let why = "gives users their rights without a password; at a node they need the one of the other ports";
+                let why = "gives users their permissions without a password; in Banyan they need the same password as on the \
+                     other ports";
                 self.note(Weight::Fault, format!("{} {why}", listener.name));
             }
         }
         if passwords.or(acl).is_some() {
-            let why = "without a key of the mesh, any machine can start a node and pass by all passwords";
+            let why = "without a mesh key, any machine can start a node and bypass all passwords";
             self.note(Weight::Advice, format!("set key-file too: {why}"));
         }
         if acl.is_some() {
             self.note(Weight::Detail, "a `pattern` grants nothing if its %c or %u stands for a name with a /");
-            self.note(Weight::Detail, "a retained message stays when its writer loses the right");
+            self.note(Weight::Detail, "a retained message stays when its publisher loses permission");
         }
     }
 
@@ -313,12 +316,12 @@ impl Translation {
             }
         }
         if !irrelevant.is_empty() {
-            self.note(Weight::Detail, format!("these change nothing for a node: {}", irrelevant.join(", ")));
+            self.note(Weight::Detail, format!("these options have no effect in Banyan: {}", irrelevant.join(", ")));
         }
         self.note(Weight::Detail, "a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age");
         self.note(
             Weight::Detail,
-            "sessions do not come along; docs/guides/mosquitto.md says how to copy the retained messages",
+            "sessions are not migrated; docs/guides/mosquitto.md explains how to copy the retained messages",
         );
     }
 

@@ -225,8 +225,8 @@ fn delivery(target: &SourceView, path: Option<&str>, is_dry_run: bool) -> String
         }
         ("refused", "it has no library") => "has no library".to_owned(),
         ("refused", reason) => format!("refuses: {reason}"),
-        ("lost", _) if target.peer_id.is_empty() => "is not known: off for long, or mistyped".to_owned(),
-        ("lost", _) => "is gone: switched off, or out of reach".to_owned(),
+        ("lost", _) if target.peer_id.is_empty() => "is not known: offline for a long time, or mistyped".to_owned(),
+        ("lost", _) => "is gone: switched off or unreachable".to_owned(),
         ("asked" | "fetching", _) => format!("has {} of it", amount(target.bytes)),
         _ => target.state.clone(),
     }
@@ -267,7 +267,7 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     if is_sending(job) {
         let done = job.sources.iter().filter(|target| target.state.starts_with("done")).count();
         parts.push(format!("{done} of {} nodes have it", job.sources.len()));
-        parts.extend((job.state == "waiting").then(|| "waiting for more to come on".to_owned()));
+        parts.extend((job.state == "waiting").then(|| "waiting for more nodes to come online".to_owned()));
     } else if job.state == "waiting" && job.kind != "push" && columns >= 70 {
         let whom = if job.phase == "holding" { "the other targets" } else { "a peer that has it" };
         parts.push(format!("waiting for {whom}"));

@@ -227,7 +227,7 @@ impl Place {
         }
         self.seen = found;
         if self.bound.take().is_some() {
-            logging::info!(path = %self.path.display(), "the socket file is gone; it is made again when that is possible");
+            logging::info!(path = %self.path.display(), "the socket file is gone; it will be recreated as soon as possible");
         }
         // The folder above the node's own is the system's or the user's to make.
         let folder = folder_of(&self.path);

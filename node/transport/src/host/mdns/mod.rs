@@ -146,7 +146,7 @@ impl Mdns {
                 }
                 Err(error) if self.failed.insert(key) => {
                     let family = if key.1 { "IPv6" } else { "IPv4" };
-                    logging::info!("no multicast DNS over {family} on {}, it is tried again: {error}", interface.name);
+                    logging::info!("no multicast DNS over {family} on {}, retrying: {error}", interface.name);
                 }
                 Err(_) => {}
             }
@@ -208,7 +208,7 @@ impl Task {
                     // Windows reports here that the sender of a one-shot query has closed its port.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
                     Err(error) => {
-                        logging::debug!(interface = self.interface.name, %error, "multicast DNS is not heard");
+                        logging::debug!(interface = self.interface.name, %error, "cannot receive multicast DNS");
                         sleep(ERROR_PAUSE).await;
                     }
                 },
@@ -250,7 +250,7 @@ impl Task {
 
     async fn send(&self, packet: &[u8], to: SocketAddr) {
         if let Err(error) = self.socket.send_to(packet, to).await {
-            logging::debug!(interface = self.interface.name, %error, "multicast DNS is not sent");
+            logging::debug!(interface = self.interface.name, %error, "cannot send multicast DNS");
         }
     }
 }

@@ -110,7 +110,7 @@ impl Shelf {
         let (entries, warning) = match ledger.read(|bytes| serde_json::from_slice(bytes)) {
             Ok(entries) => (entries, None),
             Err(loss @ Loss::Damaged { .. }) => {
-                (None, Some(format!("the earlier recordings no longer count as this node's, since {loss}")))
+                (None, Some(format!("the earlier recordings are no longer managed by this node, since {loss}")))
             }
             Err(loss) => return Err(io::Error::other(loss)),
         };
@@ -267,7 +267,7 @@ impl Shelf {
             // One that cannot be deleted now is tried again at the next call.
             let is_deleted = is_due && entry.state() == State::Untouched && entry.delete().is_ok();
             if is_deleted {
-                logging::info!(recording = %entry.name(), "a recording is deleted for its age");
+                logging::info!(recording = %entry.name(), "deleted a recording that reached --record-age");
             }
             !is_deleted
         });
