@@ -183,7 +183,9 @@ pub(crate) const ROUTES: &[Route] = &[
         ),
         (
             "stored",
-            "true: like reconnect, but the client has its objects on disk, so it may also resume after its own restart",
+            "true: like reconnect, but the client has its objects on disk, so it may also resume after its own \
+             restart. After the error taken_over, the request header banyan-repeats: EPOCH:ID gives the old epoch \
+             and the id of the first object that the new publication repeats",
         ),
         ("resume", "the epoch to continue after the node's restart"),
         ("replay", "with resume, the objects at the beginning of the body that were sent before: FIRST_ID:COUNT"),
@@ -216,7 +218,8 @@ pub(crate) const ROUTES: &[Route] = &[
     .on_http_port(),
     post(
         "/v1/tracks/{*track}/follow",
-        "Like GET, for a durable subscriber, which the publisher's node remembers by name",
+        "Like GET, for a durable subscriber, which the publisher's node remembers by name. \
+         The request header banyan-digest: EPOCH:FIRST:NEXT:HASH continues the digest of earlier requests",
         Answer::Bytes,
     )
     .query(&[
