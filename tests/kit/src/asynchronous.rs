@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::wait::LIMIT;
 
-/// The pause between two polls. It is short, because some tests must act while a download is still running.
+/// The pause between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Awaits `future`.

@@ -32,6 +32,8 @@ pub enum Lie {
     Waits,
     /// The same, but for manifests and what it has.
     WaitsWithPieces,
+    /// It is honest until it has sent this many pieces' worth of bytes, and then sends no more pieces.
+    WaitsAfter(u32),
     /// A bit of each block is another.
     Flips,
     /// It does so, and closes the stream after each piece.
@@ -73,6 +75,8 @@ pub struct Told {
     pub pieces: u32,
     /// Wrong manifests, and wrong sizes of manifests.
     pub manifests: u32,
+    /// Bytes that it has sent under [`Lie::WaitsAfter`].
+    pub bytes: u64,
     /// Bytes that it has repeated.
     pub repeated_bytes: u64,
     /// It has stopped to repeat, because nobody listens.
@@ -131,7 +135,11 @@ impl Liar {
             match *lock(&self.lie) {
                 Lie::Nothing => return Ok(out),
                 Lie::WaitsWithPieces if !has_blocks => return Ok(out),
-                Lie::Waits | Lie::WaitsWithPieces => {}
+                Lie::WaitsAfter(pieces) if !has_blocks || self.told().bytes < u64::from(pieces * PIECE_BYTES) => {
+                    lock(&self.told).bytes += out.filled as u64;
+                    return Ok(out);
+                }
+                Lie::Waits | Lie::WaitsWithPieces | Lie::WaitsAfter(_) => {}
                 lie => break lie,
             }
             changed.await;

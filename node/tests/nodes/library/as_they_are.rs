@@ -79,13 +79,15 @@ async fn files_that_change_under_the_same_version_come_with_an_update() {
 #[tokio::test(flavor = "multi_thread")]
 async fn download_that_nobody_waits_for_makes_way_for_another_version() {
     let [a, b] = folders();
-    package(a.path(), "set", "1", 128 << 20);
+    package(a.path(), "set", "1", 32 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.pause_after(16);
     let target = Mortal::start(b.path(), Some(&source)).await;
     target.shared.sees("set", "1", 1).await;
     let job = target.shared.library().get(&select("set"), false).await.expect("it begins");
-    target.shared.fetched(&job, 1 << 20).await;
+    target.shared.fetched(&job, 1).await;
     target.kill().await;
+    source.resume();
     assert!(b.path().join(".banyan/get/set").is_dir());
     fs::remove_file(b.path().join(".banyan/wanted")).expect("removes");
     package(a.path(), "set", "2", 1_000_000);

@@ -55,15 +55,17 @@ async fn two_sources_are_asked_at_once_and_one_may_die() {
     let second = Mortal::start(b.path(), Some(&first)).await;
     let target = Shared::start(c.path(), Some(&first)).await;
     let seen = target.sees("set", "1", 2).await;
+    first.pause_after(32);
+    second.shared.pause_after(32);
     let job = target.library().get(&select("set"), false).await.expect("it begins");
-    let both = eventually("both send", async || {
+    eventually("both send", async || {
         let view = target.library().job(job.id).await.expect("it is known");
         let sending = view.sources.iter().filter(|source| source.bytes > 0).count();
-        (sending == 2 || view.state == "done").then_some(view)
+        (sending == 2).then_some(())
     })
     .await;
-    assert_eq!(both.sources.iter().filter(|source| source.bytes > 0).count(), 2, "{both:?}");
     second.kill().await;
+    first.resume();
     let job = target.ended(job).await;
     assert_eq!((job.state.as_str(), job.bytes), ("done", seen.bytes), "{:?}", job.error);
     assert!(same(&a.path().join("set"), &c.path().join("set")));
@@ -78,9 +80,11 @@ async fn who_has_fetched_it_serves_those_who_began_with_a_part() {
     let third = Shared::start(c.path(), Some(&second)).await;
     second.sees("set", "1", 1).await;
     third.sees("set", "1", 1).await;
+    source.shared.pause_after(80);
     let first_job = second.library().get(&select("set"), false).await.expect("it begins");
-    second.fetched(&first_job, 72 << 20).await;
+    second.fetched(&first_job, 72).await;
     let job = third.library().get(&select("set"), false).await.expect("it begins");
+    source.shared.resume();
     assert_eq!(second.ended(first_job).await.state, "done");
     source.kill().await;
     assert_eq!(third.ended(job).await.state, "done");
@@ -90,16 +94,16 @@ async fn who_has_fetched_it_serves_those_who_began_with_a_part() {
 #[tokio::test(flavor = "multi_thread")]
 async fn download_goes_on_after_a_restart() {
     let [a, b] = folders();
-    // The download runs on between the poll that sees 72 MiB and the kill, so much more than that must be left.
-    package(a.path(), "set", "1", 384 << 20);
+    package(a.path(), "set", "1", 96 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.pause_after(80);
     let target = Mortal::start(b.path(), Some(&source)).await;
     let seen = target.shared.sees("set", "1", 1).await;
     let job = target.shared.library().install(&select("set")).await.expect("it begins");
-    let before = target.shared.fetched(&job, 72 << 20).await;
-    assert_eq!(before.state, "running");
+    target.shared.fetched(&job, 72).await;
     target.kill().await;
     assert!(!b.path().join("set").exists());
+    source.resume();
     let target = Shared::start(b.path(), Some(&source)).await;
     let job = target.library().jobs().await.expect("it runs").jobs.pop().expect("it goes on by itself");
     assert_eq!(job.kind, "install");
@@ -114,17 +118,19 @@ async fn download_goes_on_after_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn package_that_changes_at_its_only_source_ends_the_download_and_can_be_got_anew() {
     let [a, b] = folders();
-    package(a.path(), "set", "1", 192 << 20);
+    package(a.path(), "set", "1", 48 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.pause_after(16);
     let target = Shared::start(b.path(), Some(&source)).await;
     target.sees("set", "1", 1).await;
     let job = target.library().get(&select("set"), false).await.expect("it begins");
-    target.fetched(&job, 8 << 20).await;
+    target.fetched(&job, 8).await;
     let file = fs::File::options().write(true).open(a.path().join("set/large.bin")).expect("opens");
-    for piece in 0..192 {
+    for piece in 0..48 {
         file.write_all_at(b"news", (piece << 20) + 500).expect("writes");
     }
     drop(file);
+    source.resume();
     let ended = target.ended(job).await;
     assert_eq!(ended.error.map(|error| error.code).as_deref(), Some("changed"));
     target.done(target.library().get(&select("set"), false).await).await;
@@ -179,14 +185,15 @@ async fn update_replaces_the_version_that_is_installed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_download_leaves_nothing() {
     let [a, b] = folders();
-    package(a.path(), "set", "1", 128 << 20);
+    package(a.path(), "set", "1", 32 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.pause_after(16);
     let target = Shared::start(b.path(), Some(&source)).await;
     target.sees("set", "1", 1).await;
     let job = target.library().get(&select("set"), false).await.expect("it begins");
     let again = target.library().get(&select("set"), false).await;
     assert!(matches!(again, Err(LibraryError::Busy(_))), "{again:?}");
-    target.fetched(&job, 1 << 20).await;
+    target.fetched(&job, 1).await;
     target.library().cancel(job.id).await.expect("it is known");
     assert_eq!(target.ended(job).await.state, "cancelled");
     assert!(!target.folder.join("set").exists());
@@ -197,17 +204,17 @@ async fn cancelled_download_leaves_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn download_that_waits_has_no_rate_and_no_time_to_go() {
     let [a, b] = folders();
-    package(a.path(), "set", "1", 128 << 20);
+    package(a.path(), "set", "1", 32 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.pause_after(16);
     let target = Shared::start(b.path(), Some(&source)).await;
     target.sees("set", "1", 1).await;
     let job = target.library().get(&select("set"), false).await.expect("it begins");
-    target.fetched(&job, 8 << 20).await;
+    target.fetched(&job, 8).await;
     source.node.shutdown().await;
-    // On a busy machine the download may have got ahead of the shutdown.
-    let view = eventually("it waits, or is done", async || {
+    let view = eventually("it waits", async || {
         let view = target.library().job(job.id).await.expect("it is known");
-        (view.state != "running").then_some(view)
+        (view.state == "waiting").then_some(view)
     })
     .await;
     assert_eq!((view.rate, view.eta_s), (0.0, None), "{view:?}");

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use banyan_files::library::liars::{Liar, Lie};
 use banyan_node::{
     Accept, Builder, Library, LibraryError, Node, Selector, Targets,
     views::library::{JobView, VersionView},
@@ -63,13 +64,23 @@ impl Shared {
         Self { node, folder: folder.to_owned() }
     }
 
-    /// Waits until `job` has fetched `bytes`.
-    pub(crate) async fn fetched(&self, job: &JobView, bytes: u64) -> JobView {
-        eventually("enough is fetched", async || {
+    /// Serves about `mib` MiB from now on, and then holds all downloads until [`Shared::resume`]. A job reports its
+    /// progress only four times a second, so a test that merely watched it could not act before the download ends.
+    pub(crate) fn pause_after(&self, mib: u32) {
+        Liar::of(&self.library()).set(Lie::WaitsAfter(mib));
+    }
+
+    pub(crate) fn resume(&self) {
+        Liar::of(&self.library()).set(Lie::Nothing);
+    }
+
+    /// Waits until `job` has fetched `mib` MiB. Its source must [pause](Shared::pause_after) a little later.
+    pub(crate) async fn fetched(&self, job: &JobView, mib: u64) {
+        let view = eventually("enough is fetched", async || {
             let view = self.library().job(job.id).await.expect("it is known");
-            (view.bytes >= bytes || view.state == "done").then_some(view)
-        })
-        .await
+            (view.bytes >= mib << 20).then_some(view)
+        });
+        assert_eq!(view.await.state, "running");
     }
 
     pub(crate) async fn address(&self) -> String {
