@@ -60,7 +60,10 @@ impl Lab {
                 // The folder of the build may be closed to others.
                 let program = self.at("banyan");
                 if fs::hard_link(command.get_program(), &program).is_err() {
-                    fs::copy(command.get_program(), &program).expect("copies");
+                    // A file that this process writes stays open in each child that another test forks meanwhile, and
+                    // cannot be executed until that child has called `exec`.
+                    let copied = Command::new("cp").arg(command.get_program()).arg(&program).status();
+                    assert!(copied.is_ok_and(|status| status.success()), "the binary is copied");
                 }
                 for folder in ["home", "home/lib"] {
                     chown(self.at(folder), Some(NOBODY), Some(NOBODY)).expect("gives it away");
