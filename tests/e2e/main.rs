@@ -109,5 +109,10 @@ fn run(banyan: &Path, what: What) -> lab::Done<ExitCode> {
         What::Spin { .. } => unreachable!("it needs no program to test, and is handled first"),
     };
     print!("\n{}", table::markdown(&rows));
-    Ok(ExitCode::from(u8::from(rows.iter().any(|row| row.kept == Some(false)))))
+    if rows.iter().any(|row| row.kept == Some(false)) {
+        return Ok(ExitCode::FAILURE);
+    }
+    let skipped = rows.iter().find(|row| row.kept.is_none());
+    Ok(skipped
+        .map_or(ExitCode::SUCCESS, |row| network::skip(&format!("more for the row '{}': {}", row.fault, row.measured))))
 }

@@ -234,8 +234,11 @@ def compare(name, path, film):
 
 
 def has(program):
-    assert shutil.which(program) or not os.environ.get('REQUIRE_TEST_TOOLS'), f'this case needs {program}'
-    return shutil.which(program) or print(f'SKIPPED: a part of this case needs {program}')
+    if not shutil.which(program):
+        assert not os.environ.get('REQUIRE_TEST_TOOLS'), f'this case needs {program}'
+        print(f'SKIPPED: a part of this case needs {program}')
+        skipped.append(program)
+    return shutil.which(program)
 
 
 def rtsp(lab):
@@ -335,7 +338,7 @@ def stall(lab):
 CASES = {case.__name__: case for case in (delay, loss, bursts, damage, share, share_loss, crowd, crowd_other, assembly, power_cut, rtsp, gstreamer_camera, record, stall)}
 for pair in itertools.product(('chromium', 'firefox'), repeat=2):
     CASES['_to_'.join(pair)] = lambda lab, pair=pair: window(lab, *pair)
-failed = []
+failed, skipped = [], []
 for name in sys.argv[3:] or CASES:
     print(name, flush=True)
     try:
@@ -345,4 +348,4 @@ for name in sys.argv[3:] or CASES:
         traceback.print_exc(limit=-2, file=sys.stdout)
         subprocess.run(f'tail -n 8 {WORK}/*.log', shell=True, cwd=WORK)
         failed.append(name)
-sys.exit(f'FAILED: {", ".join(failed)}' if failed else 0)
+sys.exit(f'FAILED: {", ".join(failed)}' if failed else 77 if skipped else 0)
