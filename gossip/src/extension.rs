@@ -36,6 +36,14 @@ pub struct RowExtension {
     takes_long_paths: bool,
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     enforces_revocation: bool,
+    #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
+    accepts_probes: bool,
+    #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
+    downlink: Option<u64>,
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    uplink_bound: Option<u64>,
+    #[serde(rename = "u", default, skip_serializing_if = "std::ops::Not::not")]
+    is_tunnel: bool,
     #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
     version: Option<String>,
 }
@@ -149,6 +157,62 @@ impl RowExtension {
         self.enforces_revocation
     }
 
+    /// The same extension, of a node that does or does not [accept probes](Self::accepts_probes).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_probes(self, accepts_probes: bool) -> Self {
+        Self { accepts_probes, ..self }
+    }
+
+    /// Whether the owner is a partner for link probes. Nodes up to version 0.4.0 would close the link.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn accepts_probes(&self) -> bool {
+        self.accepts_probes
+    }
+
+    /// The same extension with another [lower bound](Self::uplink_bound).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_uplink_bound(self, uplink_bound: Option<u64>) -> Self {
+        Self { uplink_bound, ..self }
+    }
+
+    /// Bytes a second that the owner can send at least, if its probes have not found the limit of its uplink.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn uplink_bound(&self) -> Option<u64> {
+        self.uplink_bound
+    }
+
+    /// The same extension with another [downlink](Self::downlink).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_downlink(self, downlink: Option<u64>) -> Self {
+        Self { downlink, ..self }
+    }
+
+    /// Bytes a second that the owner can receive, as it has measured.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn downlink(&self) -> Option<u64> {
+        self.downlink
+    }
+
+    /// The same extension, of an [unwired](Self::is_unwired) node that is behind a tunnel rather than on Wi-Fi.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tunnel(self, is_tunnel: bool) -> Self {
+        Self { is_tunnel, ..self }
+    }
+
+    /// Whether the owner is a Wi-Fi station. Nodes up to version 0.4.0 say so behind a tunnel too.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_station(&self) -> bool {
+        self.is_unwired && !self.is_tunnel
+    }
+
     /// The same extension with another [version](Self::version).
     #[must_use]
     pub fn with_version(self, version: Option<&str>) -> Self {
@@ -236,6 +300,10 @@ mod tests {
             .with_history()
             .with_long_paths()
             .with_revocation(true)
+            .with_probes(true)
+            .with_downlink(Some(u64::MAX))
+            .with_uplink_bound(Some(u64::MAX))
+            .with_tunnel(true)
             .with_topics(&[7; 200])
             .with_version(Some("10.20.300-beta.4"))
             .encode_with(&row);

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Eight hosts on links of 10 Mbit/s, and no setting. A second track fills the publisher's uplink, both get their part, and the
+# Eight hosts on links of 10 Mbit/s, and no setting. Each measures its link. A second track fills the publisher's uplink, both get their part, and the
 # commands say so. Of a third one that no link carries, the publisher is told what would fit.
 #
 #   tests/netns/uplinks.sh [path to banyan]
@@ -44,6 +44,10 @@ for host in "${hosts[@]}"; do
     on "$host" wait peers=7 --timeout 60 >/dev/null || fail "host $host does not know the others"
 done
 
+for host in "${hosts[@]}"; do
+    wait_for 60 "host $host to measure its link" says "uplink +[89]\.[0-9] Mbit/s .measured while idle.*downlink +[89]\.[0-9] Mbit/s" "$host" status
+done
+
 begin first
 wait_for 60 "everybody to keep up" keeps_up first
 
@@ -52,7 +56,7 @@ wait_for 60 "everybody to keep up with the second track" keeps_up second
 wait_for 60 "everybody to keep up with the first one again" keeps_up first
 # Not sooner: a single track begins with two children, and fits.
 load='(first|second) +[0-9.]+ Mbit/s +[1-4] +[1-4] +h[2-8]'
-wait_for 60 "status to name uplink, need and moves" says "uplink +carries [0-9.]+ Mbit/s.*$load" 1 status
+wait_for 60 "status to name uplink, need and moves" says "uplink +[0-9.]+ Mbit/s .measured while idle.*$load" 1 status
 wait_for 60 "tree to name uplink and need" says "uplink [0-9.]+ Mbit/s.*first +[0-9.]+ Mbit/s" 1 tree first
 on 1 tree first
 on 1 status

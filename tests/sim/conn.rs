@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use banyan_gossip::TrackName;
+use banyan_node::mesh::unstable::Extension;
 use banyan_node::{mesh::Control, relay::Frame};
 
 use crate::{queue::Nanos, trunk::Passage, uplink::Unsent};
@@ -13,7 +14,7 @@ pub(crate) enum Packet {
     /// On a link.
     Control(Control),
     /// The same.
-    Extension(banyan_node::mesh::unstable::Extension),
+    Extension(Extension),
     /// The first of a data stream, from the child.
     Opening(Vec<u8>),
     /// From a parent.
@@ -29,7 +30,7 @@ impl Packet {
     pub(crate) const fn kind(&self) -> &'static str {
         match self {
             Self::Control(Control::Gossip(_)) => "gossip",
-            Self::Control(Control::Probe(_)) => "probes",
+            Self::Extension(Extension::Probe(_)) => "probes",
             Self::Control(Control::Tree { .. }) => "tree",
             Self::Extension(_) => "extensions",
             Self::Frames(_) => "objects",

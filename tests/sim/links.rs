@@ -2,12 +2,7 @@
 
 use banyan_gossip::{PeerId, Role};
 use banyan_node::{
-    mesh::{
-        self, Control, Input, Output, Session,
-        message::{Probe, Probed},
-        supersedes,
-        unstable::Extension,
-    },
+    mesh::{self, Control, Input, Output, Session, supersedes, unstable::Extension},
     relay::epochs::Publication,
 };
 
@@ -115,9 +110,6 @@ impl World {
                 let from = self.peer(other);
                 let linked = self.process(host).is_some_and(|process| process.links.contains_key(&other));
                 if linked && (!self.lies(host) || self.lie_to(host, from, &message)) {
-                    if let Control::Probe(probe) = &message {
-                        self.send(host, &from, Control::Probed(answer(probe)));
-                    }
                     if let Control::Tree { track, message: banyan_tree::Message::Join { .. }, .. } = &message {
                         self.weigh(host, track);
                     }
@@ -261,14 +253,12 @@ impl World {
         let (message, size) = self.encode(message);
         let traffic = &mut self.hosts[host as usize].traffic;
         traffic.messages += 1;
-        traffic.probe_bytes += if matches!(message, Control::Probe(_)) { size as u64 } else { 0 };
         traffic.bytes += size as u64;
         traffic.gossip_bytes += if gossip { size as u64 } else { 0 };
         traffic.tree_bytes += if tree { size as u64 } else { 0 };
         let Some(side) = self.conns.get(link.conn).map(|conn| 1 - conn.side(host)) else {
             return;
         };
-        let size = if self.options.quick_probes && matches!(message, Control::Probe(_)) { size / 2 } else { size };
         if !self.transmit(link.conn, side, Packet::Control(message), size) && !heals {
             self.close_link(host, to);
         }
@@ -280,7 +270,9 @@ impl World {
             let way = link.and_then(|link| Some((link.conn, 1 - self.conns.get(link.conn)?.side(host))));
             if let Some((conn, side)) = way {
                 let size = 4 + message.encode().len();
-                self.hosts[host as usize].traffic.bytes += size as u64;
+                let traffic = &mut self.hosts[host as usize].traffic;
+                traffic.bytes += size as u64;
+                traffic.probe_bytes += if matches!(message, Extension::Probe(_)) { size as u64 } else { 0 };
                 self.transmit(conn, side, Packet::Extension(message), size);
             }
         }
@@ -317,11 +309,6 @@ impl World {
             }
         }
     }
-}
-
-/// What the program says of itself; no clock is read here.
-fn answer(probe: &Probe) -> Probed {
-    Probed { nonce: probe.nonce, unix_ms: 0, version: "0.1.0".to_owned(), reached: Vec::new() }
 }
 
 /// The length of a message's CBOR, without making it.

@@ -66,9 +66,9 @@ struct Args {
     /// Encode and decode every message.
     #[arg(long)]
     wire: bool,
-    /// Let probes take half their time, so that uplinks are overestimated.
+    /// Nodes do not measure their links, as in a mesh that is never idle.
     #[arg(long)]
-    quick_probes: bool,
+    no_probes: bool,
     /// Check after every step also in worlds of more than a hundred hosts or tracks.
     #[arg(long)]
     strict: bool,
@@ -155,7 +155,7 @@ fn params(scenario: &Scenario, args: &Args, capacity: Option<u16>, seed: u64) ->
         nodes: args.nodes.unwrap_or(scenario.nodes),
         seed,
         wire: args.wire,
-        quick_probes: args.quick_probes,
+        probes: !args.no_probes,
         table_rows: args.table_rows,
         tracks: args.tracks,
         cores: args.cores.map(usize::from),

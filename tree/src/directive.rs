@@ -13,6 +13,13 @@ pub enum Directive {
     NewestIsPartial,
     /// The number of children that the uplink is known to carry. Without this directive there is no such limit.
     ProvenChildren(u16),
+    /// Which links are much slower than the others. Their nodes are leaves until the track's rate shows what they carry.
+    SlowLinks {
+        /// The speed below which a link is slow, in bytes a second.
+        below: u64,
+        /// Whether this node's link is slow.
+        is_own: bool,
+    },
     /// An estimate of how many nodes want the track.
     Demand {
         /// The number of linked peers that ask about the track.

@@ -146,6 +146,27 @@ impl PeerTable {
         self.extension(peer).is_some_and(RowExtension::is_unwired)
     }
 
+    /// Whether the live `peer` is a Wi-Fi station.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_station(&self, peer: &PeerId) -> bool {
+        self.extension(peer).is_some_and(RowExtension::is_station)
+    }
+
+    /// The uplink of the live `peer`, or else a lower bound of it, in bytes a second.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_uplink(&self, peer: &PeerId) -> Option<u64> {
+        self.live(peer)?.uplink.or_else(|| self.extension(peer)?.uplink_bound())
+    }
+
+    /// The measured downlink of the live `peer`, in bytes a second.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn downlink(&self, peer: &PeerId) -> Option<u64> {
+        self.extension(peer)?.downlink()
+    }
+
     /// The extension of a peer's last row, also if the peer is dead or has left.
     #[doc(hidden)]
     #[must_use]

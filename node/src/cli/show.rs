@@ -123,12 +123,12 @@ pub(super) async fn labels(client: &Client) -> Outcome<Labels> {
 
 /// The labels and slots of a node's peers, and its clock.
 pub(super) async fn context(client: &Client) -> Outcome<Context> {
-    let own: Status = client.view("/v1/status").await?;
+    let StatusReport { status: own, link, .. } = client.view("/v1/status").await?;
     let clock = Clock::of_node(own.uptime_s);
     let Peers { peers, .. } = client.view("/v1/peers").await?;
     let labels = Labels::of(peers.iter().map(|peer| (&peer.peer_id, &peer.label)).chain([(&own.peer_id, &own.label)]));
     let slots = peers.into_iter().map(|peer| (peer.peer_id, render::slots(peer.slots_free, peer.capacity))).collect();
-    Ok(Context { labels, slots, clock })
+    Ok(Context { labels, slots, clock, link })
 }
 
 pub(crate) async fn tracks(args: Read) -> Outcome {

@@ -24,13 +24,15 @@ struct Shared {
     of_tracks: Mutex<Pace>,
     /// Package bytes sent since the last [`SharedPace::take_sent`].
     packages: AtomicU64,
+    /// Package bytes sent or received since the last [`SharedPace::take_moved`].
+    moved: AtomicU64,
 }
 
 impl SharedPace {
     /// A limit that has seen no traffic yet.
     pub fn new(now: Instant) -> Self {
         let (of_packages, of_tracks) = (Mutex::new(Pace::new(now)), Mutex::new(Pace::of_tracks(now)));
-        Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0) }))
+        Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0), moved: AtomicU64::new(0) }))
     }
 
     /// Reports a batch of a live track to the rate limiters. `waited` is how long the batch took to write, and `behind`
@@ -43,7 +45,18 @@ impl SharedPace {
     /// Counts `bytes` of a package as sent, and waits until the rate limit allows them.
     pub async fn wait(&self, bytes: u64) {
         self.0.packages.fetch_add(bytes, Ordering::Relaxed);
+        self.note_moved(bytes);
         wait_for(&self.0.of_packages, bytes).await;
+    }
+
+    /// Counts `bytes` of a package that have passed the node's link, in either direction.
+    pub fn note_moved(&self, bytes: u64) {
+        self.0.moved.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// The package bytes sent or received since the last call.
+    pub fn take_moved(&self) -> u64 {
+        self.0.moved.swap(0, Ordering::Relaxed)
     }
 
     /// Waits until `bytes` of a reliable track may be sent without delaying live tracks.

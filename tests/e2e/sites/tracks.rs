@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_sim::sites::{Action, Belief, DRAIN_S, FOLLOW_AHEAD, Judged, Record};
+use banyan_sim::sites::{Action, Belief, DRAIN_S, FOLLOW_AHEAD, Judged, REST_S, Record};
 use rustix::process::Signal;
 
 use super::Campus;
@@ -33,6 +33,9 @@ struct Run<'a, 'b> {
 /// Returns the figures, and the use of the processors in words.
 pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Judged, Cpu)> {
     campus.start()?;
+    if campus.plan.rests {
+        wait_until(Instant::now() + Duration::from_secs(REST_S));
+    }
     let (plan, epoch) = (campus.plan, Instant::now());
     let mut run = Run {
         campus,

@@ -26,7 +26,7 @@ const REST: Nanos = 20 * SECOND;
 const MOVES_MEAN: f64 = 4.0;
 const MOVES_MAX: f64 = 8.0;
 
-/// Hosts with the program's settings that know each other, whose links have these rates.
+/// Hosts with the program's settings that know each other, and have had time to measure their links of these rates.
 pub(super) fn mesh(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u64; 2]) {
     let rows = params.table_rows;
     let configure = move |config: &mut Config| {
@@ -41,6 +41,7 @@ pub(super) fn mesh(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u6
         let [up, down] = rate(host);
         world.set_rate(host, up, down);
     }
+    world.run(crate::sites::REST_S * SECOND);
 }
 
 /// Every link carries as much, up and down.

@@ -12,6 +12,7 @@ mod flash_crowd;
 mod flat_out;
 mod frozen_parent;
 mod full_mesh;
+mod idle_probes;
 mod kill_interior;
 mod late_viewers;
 mod liar;
@@ -51,8 +52,8 @@ pub struct Params {
     pub seed: u64,
     /// Every message is encoded and decoded.
     pub wire: bool,
-    /// Probes take half their time, so that uplinks are overestimated as on real links beside tracks.
-    pub quick_probes: bool,
+    /// Whether hosts whose links have a rate measure them.
+    pub probes: bool,
     /// Rows that a table holds at most; the program's default if not given.
     pub table_rows: Option<usize>,
     /// Tracks, where a scenario has several; what the tests use if not given.
@@ -123,6 +124,7 @@ const ONE_SITE: &[Scenario] = &[
     quiet::SCENARIO,
     live_equal::SCENARIO,
     live_mixed::SCENARIO,
+    idle_probes::SCENARIO,
     live_rush::SCENARIO,
     slow_relay::SCENARIO,
     sharing::TRACKS,
@@ -158,7 +160,7 @@ impl Params {
             nodes,
             seed,
             wire: false,
-            quick_probes: false,
+            probes: true,
             table_rows: None,
             tracks: None,
             cores: None,
@@ -193,8 +195,8 @@ impl Params {
         if !self.bounds {
             line += " --no-bounds";
         }
-        if self.quick_probes {
-            line += " --quick-probes";
+        if !self.probes {
+            line += " --no-probes";
         }
         if self.wire {
             line += " --wire";
@@ -221,7 +223,7 @@ impl Scenario {
         let run = || {
             let mut world = World::new(crate::world::Options {
                 wire: params.wire,
-                quick_probes: params.quick_probes,
+                probes: params.probes,
                 log: params.log,
                 strict: params.strict || params.nodes.max(params.tracks.unwrap_or(0)) <= STRICT_MAX,
                 ..crate::world::Options::new(params.seed)

@@ -129,6 +129,9 @@ impl Run<'_> {
             self.world.run(10 * MS);
         }
         setup::meet(self.world);
+        if self.plan.rests {
+            self.world.run(sites::REST_S * SECOND);
+        }
         self.world.measure.record_arrivals();
         self.began = self.world.now() + (FOLLOW_AHEAD * 1e9) as Nanos;
     }

@@ -75,6 +75,7 @@ scenarios! {
     an_idle_mesh_is_quiet_and_hears_at_once: "quiet",
     a_live_track_fits_equal_uplinks: "live-equal",
     slow_uplinks_keep_nobody_from_a_live_track: "live-mixed",
+    a_room_that_boots_together_measures_its_links: "idle-probes",
     a_crowd_gets_a_live_track_that_flows: "live-rush",
     a_relay_whose_link_becomes_slow_is_left: "slow-relay",
     two_live_tracks_share_the_uplinks: "second-track",
@@ -98,10 +99,13 @@ scenarios! {
     a_film_after_a_slide_meets_no_star: "lesson-slide",
     uploads_of_viewers_delay_few_pictures: "lesson-uploads",
     slow_viewers_delay_few_pictures_of_the_others: "lesson-slow-hosts",
+    slow_viewers_that_come_first_do_not_relay: "lesson-slow-first",
+    a_lesson_may_begin_right_after_the_start: "lesson-at-once",
     a_pausing_publisher_makes_no_chain: "pausing-publisher",
     pausing_relays_make_no_chain: "pausing-relays",
     a_known_uplink_admits_more_children: "known-uplinks",
     the_learning_of_sites_can_be_turned_off: "no-site-learning",
+    hosts_that_lack_processor_time_are_no_site: "cpu-quota",
     sixty_slow_hosts_are_in_time: "sixty-slow-hosts",
     a_live_track_fits_the_trunk_between_two_sites: "two-sites",
     a_reliable_track_fills_a_trunk: "two-sites-reliable",
@@ -168,14 +172,14 @@ fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
     assert!(report.get("settled_share").is_some_and(|share| share >= 0.5), "{report:?}");
 }
 
+/// In a mesh that is never idle, lag is all that the nodes have.
 #[test]
-fn overestimated_uplinks_do_not_slow_a_chain() {
-    let share = |seed| {
-        let report = run("slow-publisher-chain", Params { quick_probes: true, bounds: false, ..Params::new(0, seed) });
-        report.get("settled_share").expect("it is measured")
-    };
-    let shares: Vec<f64> = (1..=60).map(share).collect();
-    assert!(shares.iter().sum::<f64>() / 60.0 >= 0.9, "{shares:?}");
+fn trees_fit_links_that_were_never_measured() {
+    for name in ["live-equal", "live-mixed", "slow-relay", "half-a-link-30"] {
+        for seed in 1..=2 {
+            run(name, Params { probes: false, ..Params::new(scenarios::find(name).expect("it exists").nodes, seed) });
+        }
+    }
 }
 
 fn run_drawn(name: &str) {

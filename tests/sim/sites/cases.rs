@@ -71,11 +71,21 @@ pub const CASES: &[Case] = &[
     Case {
         name: "lesson-slow-hosts",
         claim: "hardly a picture is late at the others, although five viewers have links that are too slow",
+        plan: slow_hosts,
+    },
+    Case {
+        name: "lesson-slow-first",
+        claim: "the same for 11 hosts of 4 Mbit/s, if the three slow viewers subscribe first",
         plan: || {
-            let mut plan = lesson(25, 8.0);
-            plan.hosts.iter_mut().skip(4).step_by(5).for_each(|host| host.mbit = 1.2);
+            let mut plan = Plan { tracks: vec![video(1.0)], seconds: 20, ..lesson(11, 4.0) };
+            plan.hosts[1..=3].iter_mut().for_each(|host| host.mbit = 0.6);
             plan
         },
+    },
+    Case {
+        name: "lesson-at-once",
+        claim: "slow viewers delay few pictures of the others if the lesson begins while the links are being measured",
+        plan: || Plan { rests: false, must: Must { late_percent: Some(4.8), ..Must::default() }, ..slow_hosts() },
     },
     Case {
         name: "pausing-publisher",
@@ -102,6 +112,17 @@ pub const CASES: &[Case] = &[
             seconds: 12,
             must: Must { sites: Some(1), ..Must::default() },
             ..Plan::new(&[4, 4], 100.0, 10.0)
+        },
+    },
+    Case {
+        name: "cpu-quota",
+        claim: "hosts that run for only 30 ms of every 100 are no site of their own",
+        plan: || {
+            let tracks = vec![Track { mode: Mode::Reliable, mbit: None, ..live(0.0) }];
+            let must = Must { sites: Some(1), ..Must::default() };
+            let mut plan = Plan { tracks, seconds: 15, must, ..Plan::new(&[10], 20.0, 0.0) };
+            (6..10).for_each(|host| plan.add_pauses(host, 0.023 * host as f64, 0.1, 0.07));
+            plan
         },
     },
     Case {
@@ -286,6 +307,12 @@ fn waiting(hosts: usize, link_mbit: f64, mbit: f64) -> Plan {
 fn lesson(hosts: usize, link_mbit: f64) -> Plan {
     let must = Must { late_percent: Some(1.0), ..Must::default() };
     Plan { tracks: vec![video(2.0)], object_bytes: 1_024, seconds: 40, must, ..Plan::new(&[hosts], link_mbit, 0.0) }
+}
+
+fn slow_hosts() -> Plan {
+    let mut plan = lesson(25, 8.0);
+    plan.hosts.iter_mut().skip(4).step_by(5).for_each(|host| host.mbit = 1.2);
+    plan
 }
 
 /// Four TCP connections of an upload leave two children a third of the uplink.

@@ -103,6 +103,8 @@ pub struct Plan {
     pub learns_sites: bool,
     /// Whether each node is told the rate of its link, by `--uplink`.
     pub knows_uplinks: bool,
+    /// Whether the mesh is idle for [`REST_S`] before the first subscription, so that the nodes measure their links.
+    pub rests: bool,
     /// The hosts. Host 0 is never late and never killed.
     pub hosts: Vec<Host>,
     /// The tracks.
@@ -123,6 +125,8 @@ pub struct Plan {
 
 /// The values of `--capacity` with which the defaults are compared.
 pub const FIXED_CAPACITIES: [u16; 4] = [1, 2, 3, 30];
+/// The seconds for which a mesh is idle at first.
+pub const REST_S: u64 = 12;
 /// Hosts subscribe so long before a track begins.
 pub const FOLLOW_AHEAD: f64 = 1.5;
 /// An object that has not arrived so long after the end counts as lost. The slowest network takes half of that for a full
@@ -140,6 +144,7 @@ impl Plan {
             routed: false,
             learns_sites: true,
             knows_uplinks: false,
+            rests: true,
             hosts: places.map(|site| Host { site, mbit: host_mbit, name: None, capacity: None, late: None }).collect(),
             tracks: Vec::new(),
             object_bytes: 16 * 1024,

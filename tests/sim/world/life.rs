@@ -40,7 +40,9 @@ impl World {
         let mut mesh = Mesh::new(local, config, Arc::new(keys), rng, now);
         mesh.begin_trees_narrow();
         if place.uplink.is_none() {
-            mesh.set_card(now, mesh::uplink::Card { is_unwired: false, speed: Some(125_000_000) });
+            mesh.set_card(now, mesh::uplink::Card { speed: Some(125_000_000), ..Default::default() });
+        } else if self.options.probes {
+            mesh.enable_probes(now);
         }
         if let Some(epoch) = place.register.greatest_epoch() {
             mesh.recall_epoch(epoch);

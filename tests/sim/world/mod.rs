@@ -48,8 +48,8 @@ pub struct Options {
     pub seed: u64,
     /// Every message is encoded and decoded.
     pub wire: bool,
-    /// Probes take half their time.
-    pub quick_probes: bool,
+    /// Whether hosts whose links have a rate measure them.
+    pub probes: bool,
     /// Check everything after every step; otherwise only when asked.
     pub strict: bool,
     /// Say what happens, on standard error.
@@ -62,7 +62,7 @@ impl Options {
     /// A LAN.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { seed, wire: false, quick_probes: false, strict: true, log: false, weather: Weather::default() }
+        Self { seed, wire: false, probes: true, strict: true, log: false, weather: Weather::default() }
     }
 }
 

@@ -22,6 +22,9 @@ impl World {
             Some(uplink) => uplink,
             None => {
                 self.with_mesh(host, |mesh, now| mesh.set_card(now, Card::default()));
+                if self.options.probes {
+                    self.with_mesh(host, |mesh, now| mesh.enable_probes(now));
+                }
                 self.add_uplink(up)
             }
         };
@@ -40,7 +43,7 @@ impl World {
         for host in hosts {
             let place = &mut self.hosts[host as usize];
             (place.uplink, place.is_station) = (Some(uplink), true);
-            self.with_mesh(host, |mesh, now| mesh.set_card(now, Card { is_unwired: true, speed: None }));
+            self.with_mesh(host, |mesh, now| mesh.set_card(now, Card { is_unwired: true, ..Card::default() }));
         }
     }
 

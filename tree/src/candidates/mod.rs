@@ -93,6 +93,8 @@ pub(crate) struct Query<'a> {
     pub(crate) linked_only: bool,
     /// If set, peers of other sites are skipped.
     pub(crate) site: Option<&'a str>,
+    /// Whether peers that have not measured their links come last, because the track may be too heavy for them.
+    pub(crate) prefers_measured: bool,
     pub(crate) eligibility: &'a dyn Fn(&Row) -> Eligibility,
 }
 
@@ -149,7 +151,10 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     let mut keyed: Vec<(f64, PeerId)> =
         pool.into_iter().map(|(weight, peer)| ((1.0 - rng.f64()).ln() / weight, peer)).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    keyed.sort_by_key(|(_, peer)| *peer != query.source.origin && query.peers.is_unwired(peer));
+    let is_unmeasured = |peer: &PeerId| query.prefers_measured && query.peers.known_uplink(peer).is_none();
+    keyed.sort_by_key(|(_, peer)| {
+        if *peer == query.source.origin { (false, false) } else { (query.peers.is_unwired(peer), is_unmeasured(peer)) }
+    });
     // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
     if enters_site || origin_has_room_for_all(query) {

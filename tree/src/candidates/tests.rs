@@ -111,6 +111,7 @@ impl Mesh {
             allow_doubtful: true,
             linked_only: false,
             site: None,
+            prefers_measured: false,
             eligibility: &eligibility,
         };
         change(&mut query);

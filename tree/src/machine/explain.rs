@@ -157,16 +157,16 @@ impl Verdict {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Parent => f.write_str("it feeds this node"),
-            Self::Open => f.write_str("it may be asked"),
-            Self::Doubtful => f.write_str("only if there is nobody else: its own feed is in doubt"),
+            Self::Parent => f.write_str("it is this node's parent"),
+            Self::Open => f.write_str("it has a free slot"),
+            Self::Doubtful => f.write_str("only if there is nobody else: its own parent may be lost"),
             Self::NotAsked(why, _) => why.fmt(f),
             Self::Silent => f.write_str("nothing was heard of it for a moment"),
-            Self::Full => f.write_str("it has no free slot"),
+            Self::Full => f.write_str("it has no free slot, or no room on its uplink"),
             Self::TooDeep => f.write_str("there would be too many levels"),
             Self::NotAttached => f.write_str("it is not attached to the origin"),
             Self::OtherPublication => f.write_str("it follows another publication of the track"),
-            Self::Below => f.write_str("it is fed by this node"),
+            Self::Below => f.write_str("it is a descendant of this node"),
         }
     }
 }

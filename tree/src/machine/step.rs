@@ -101,6 +101,7 @@ impl Tree {
                 self.fit.set_proven(children);
                 effect = Effect::Acted;
             }
+            Directive::SlowLinks { below, is_own } => effect = self.on_slow_links(now, cx, below, is_own),
             Directive::Vacate => effect = self.vacate(now, cx),
             Directive::StepAside => effect = self.step_aside(now, cx),
             Directive::ReviewSpurs => effect = self.review_spurs(now, cx),

@@ -300,6 +300,7 @@ impl Transfer {
                 self.detach(&source, Command::Detach(self.job.id));
             }
             SourceEvent::Block { request, piece, bytes, whole } => {
+                self.shared.pace.note_moved(bytes.into());
                 if let Some(whole) = whole {
                     self.pieces.insert((source, request, piece), whole);
                 }

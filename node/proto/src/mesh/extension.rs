@@ -11,6 +11,7 @@ use super::{
     census::{Question, Returns, inquiry::Statement},
     history::Ages,
     message::{self, ControlError},
+    uplink::probe::ProbeMessage,
 };
 use crate::relay::history::HistoryMessage;
 
@@ -53,6 +54,9 @@ pub enum Extension {
     /// A message about the kept objects of a track. The driver passes it to the track's [`Replica`](super::replica::Replica).
     #[serde(rename = "k")]
     Kept(TrackName, HistoryMessage),
+    /// A message of an idle probe, which measures a link.
+    #[serde(rename = "m")]
+    Probe(ProbeMessage),
 }
 
 impl Extension {
@@ -96,6 +100,7 @@ impl Mesh {
                 self.sites.on_echoed(now, from, round, [floor_us, idle_us])
             }
             Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
+            Extension::Probe(message) => self.on_probe_message(now, from, message),
         }
         self.settle(now);
     }

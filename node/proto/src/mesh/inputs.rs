@@ -155,9 +155,8 @@ impl Mesh {
                 self.on_marker_answered(now, from, nonce);
             }
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
-            // The driver answers probes, because the response needs the wall clock.
-            Control::Probe(_) => {}
-            Control::Probed(probed) => self.on_probed(now, from, &probed),
+            // The driver sends and answers these, because they need the wall clock.
+            Control::Probe(_) | Control::Probed(_) => {}
             Control::Release if !self.links_in_use().contains(&from) => {
                 self.close_link(from, ByeReason::Surplus, "not needed");
             }

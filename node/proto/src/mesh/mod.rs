@@ -80,7 +80,7 @@ pub mod unstable {
         history::{Ages, History},
         replica::{Handed, Replica, Tended},
         sites::Notice,
-        uplink::lag::behind_if_blocked,
+        uplink::{lag::behind_if_blocked, probe::ProbeMessage},
     };
 }
 

@@ -25,6 +25,7 @@ impl Mesh {
                 self.seen_table_revision = self.gossip.table().revision();
                 self.connector.wake(now + Duration::from_millis(20));
                 self.update_sparse();
+                self.review_links(now);
                 self.all_trees(now, || banyan_tree::Input::TableChanged);
             }
             self.collect_trees(now);

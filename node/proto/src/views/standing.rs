@@ -35,6 +35,42 @@ pub struct StatusReport {
     /// The tracks that this node is set to record.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorders: Vec<Recorder>,
+    /// What the node knows of its link, beside `uplink_bytes_per_s`. Nodes up to version 0.4.0 leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkSpeed>,
+}
+
+/// What a node knows of the speed of its link.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct LinkSpeed {
+    /// Where `uplink_bytes_per_s` comes from.
+    pub uplink_source: Option<UplinkSource>,
+    /// A lower bound of the uplink, while there is no figure: no partners were fast enough to find its limit.
+    pub uplink_at_least_bytes_per_s: Option<u64>,
+    /// The rate to which the node limits itself for a minute, because its uplink was full.
+    pub congested_bytes_per_s: Option<u64>,
+    /// The measured downlink.
+    pub downlink_bytes_per_s: Option<u64>,
+    /// Whether the node measures its link while it is idle.
+    pub probes: bool,
+}
+
+/// Where the figure for an uplink comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum UplinkSource {
+    /// A probe of the idle link.
+    Measured,
+    /// A measurement in this network before the last restart.
+    Remembered,
+    /// The setting `uplink`.
+    Configured,
+    /// Traffic that has exceeded the last measurement.
+    Traffic,
+    /// The traffic of a full uplink that has not been measured.
+    Congestion,
 }
 
 /// The recording of one track. Counters run from the node's start.

@@ -504,6 +504,9 @@ impl Core {
         if is_due(self.mesh.poll_timeout()) || is_due(self.next_tick) {
             self.note_activity(now);
         }
+        if let bytes @ 1.. = self.bulk_pace.take_moved() {
+            self.mesh.note_package_traffic(now, bytes);
+        }
         if is_due(self.mesh.poll_timeout()) {
             self.mesh.handle_timeout(now);
         }

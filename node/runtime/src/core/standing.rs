@@ -8,7 +8,7 @@ use banyan_proto::{
     views::{
         Peer, Status, Track,
         peers::PeerName,
-        standing::{ListedPeer, PeerList},
+        standing::{LinkSpeed, ListedPeer, PeerList},
     },
 };
 
@@ -19,6 +19,7 @@ use super::Core;
 pub struct Standing {
     /// The node's status.
     pub status: Status,
+    pub(crate) link: LinkSpeed,
     /// Whether the shutdown has begun.
     pub(crate) is_leaving: bool,
     /// How many of the live peers are suspected of being gone.
@@ -102,7 +103,7 @@ impl Core {
         for (_, peer) in self.roster.forgotten(Instant::now(), table) {
             lost.push(PeerName { peer_id: peer.peer_id.clone(), label: peer.label.clone() });
         }
-        Standing { status, is_leaving: self.stopping, suspect, lost }
+        Standing { link: self.mesh.link_speed(), status, is_leaving: self.stopping, suspect, lost }
     }
 
     /// The peers of the table, and the dead peers that the table has forgotten.

@@ -1,6 +1,11 @@
 //! The parent's side of a data stream: feeds a child.
 
-use std::{future::poll_fn, pin::pin, sync::Arc, time::Instant};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_proto::relay::{
     Decoder, Feed, Frame, Mode, Opening, feed,
@@ -13,13 +18,21 @@ use banyan_system::{
 };
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::{task::yield_now, time::timeout};
+use tokio::{
+    task::yield_now,
+    time::{sleep_until, timeout},
+};
 
 use super::{
     DataError, LEAVE_TIMEOUT,
     feeder::{Feeder, Fill, Sent},
     line::Line,
 };
+
+/// A child with a rate limit gets this many batches a second. Each passes the queue of a slow link without a loss.
+const PACED_BATCHES_PER_S: u64 = 40;
+/// The least size of such a batch: one packet. It also bounds the wait if a row claims an absurdly slow link.
+const PACED_BYTES_MIN: u64 = 1_400;
 
 /// A child to be fed, registered as a reader of the line.
 pub(crate) struct Child {
@@ -63,9 +76,9 @@ pub(crate) async fn feed(
     // A child on this machine does not use the uplink, so it need not yield to live tracks.
     let live = line.lock().mode() == Mode::Live;
     let yields = (!live && remote).then(|| pace.clone());
-    let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace), remote));
+    let feeder = Arc::new(Feeder::new(feed, to_child, Arc::clone(&sent), live.then_some(pace), remote));
     let _offered = line.offer_to(feeder.clone());
-    let writing = write_frames(&line, &feeder, yields);
+    let writing = write_frames(&line, &feeder, &sent, yields);
     let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, &feeder));
     let error = tokio::select! {
         Err(error) = &mut reading => error,
@@ -102,18 +115,32 @@ impl Drop for Reader {
 async fn write_frames(
     line: &Line,
     feeder: &Feeder<impl AsyncWrite + Unpin>,
+    sent: &Sent,
     yields: Option<SharedPace>,
 ) -> Result<(), DataError> {
+    let mut paced_until = Instant::now();
     loop {
         // Under load, yielding to other tasks lets more objects accumulate for one write. On a quiet track the delay is
         // harmless, because the task that appends an object writes it directly.
         yield_now().await;
         let times = feeder.bell.times();
-        match feeder.fill(line, yields.as_ref().map_or(BATCH_BYTES, SharedPace::batch_bytes)) {
+        let rate_max = sent.rate_max().map(|rate| rate.max(PACED_BYTES_MIN));
+        let budget_bytes = match (&yields, rate_max) {
+            (Some(pace), _) => pace.batch_bytes(),
+            (None, Some(rate)) => (rate / PACED_BATCHES_PER_S).clamp(PACED_BYTES_MIN, BATCH_BYTES as u64) as usize,
+            (None, None) => BATCH_BYTES,
+        };
+        match feeder.fill(line, budget_bytes) {
             Fill::Some(bytes) => {
                 if let Some(pace) = &yields {
                     feeder.note_yielding();
                     pace.wait_for_live(bytes as u64).await;
+                } else if let Some(rate) = rate_max {
+                    feeder.note_yielding();
+                    sleep_until(paced_until.into()).await;
+                    // The time by which a timer is late counts towards the next batch, but that of a longer pause does not.
+                    let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
+                    paced_until = (paced_until + takes).max(Instant::now());
                 }
                 while !unless_stalled(poll_fn(|cx| feeder.poll_send(cx))).await? {}
             }

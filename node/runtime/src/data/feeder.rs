@@ -56,9 +56,20 @@ pub(crate) struct Sent {
     unsent: Stopwatch,
     /// Measures the time during which the child's connection is full, or a batch waits because live tracks have priority.
     pub(crate) blocked: Stopwatch,
+    /// The most bytes a second of a live track that the child's link carries; 0 without a limit.
+    rate_max: AtomicU64,
 }
 
 impl Sent {
+    /// Limits a live track to `rate` bytes a second, or ends the limit.
+    pub(crate) fn limit(&self, rate: Option<u64>) {
+        self.rate_max.store(rate.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn rate_max(&self) -> Option<u64> {
+        Some(self.rate_max.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
+    }
+
     fn count(&self, frame: &Frame) {
         if let Frame::Chunk(chunk) = frame {
             self.objects.fetch_add(u64::from(chunk.completed()), Ordering::Relaxed);
@@ -182,7 +193,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
         sent
     }
 
-    /// Records that the batch waits because live tracks have priority. The child counts as blocked until
+    /// Records that the batch waits for a rate limit. The child counts as blocked until
     /// [`Feeder::poll_send`] is called.
     pub(crate) fn note_yielding(&self) {
         self.lock().sent.blocked.start(Instant::now());
@@ -194,6 +205,7 @@ impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
         let done = self.sending.try_lock().is_ok_and(|mut sending| {
             if !sending.is_idle()
                 || sending.filled_bytes == 0
+                || sending.sent.rate_max().is_some()
                 || now.saturating_duration_since(sending.filled) < DIRECT_WRITE_GAP
             {
                 return false;

@@ -94,6 +94,7 @@ pub struct Builder {
     pub(crate) tags: BTreeMap<String, String>,
     pub(crate) site: Option<String>,
     pub(crate) learns_sites: bool,
+    probes: bool,
     pub(crate) uplink: Option<NonZeroU64>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) data_dir: Option<PathBuf>,
@@ -155,10 +156,17 @@ impl Builder {
         self
     }
 
-    /// The bytes a second that the node's uplink carries. No measurement replaces this rate. Default: measured when needed.
+    /// The bytes a second that the node's uplink carries. No measurement replaces this rate. Default: measured while the link is idle.
     #[must_use]
     pub const fn uplink(mut self, bytes_per_s: NonZeroU64) -> Self {
         self.uplink = Some(bytes_per_s);
+        self
+    }
+
+    /// Whether the node measures its link while it is idle, and is a partner for the probes of others. Default: `true`.
+    #[must_use]
+    pub const fn probes(mut self, probes: bool) -> Self {
+        self.probes = probes;
         self
     }
 
@@ -398,6 +406,9 @@ impl Builder {
         if let Some(rate) = self.uplink {
             mesh.set_uplink(Instant::now(), rate.get());
         }
+        if self.probes {
+            mesh.enable_probes(Instant::now());
+        }
         if !self.learns_sites {
             mesh.keep_declared_site();
         }
@@ -551,6 +562,7 @@ impl Default for Builder {
             tags: BTreeMap::new(),
             site: None,
             learns_sites: true,
+            probes: true,
             uplink: None,
             heartbeat: None,
             data_dir: None,

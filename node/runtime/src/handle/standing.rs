@@ -39,6 +39,7 @@ impl Node {
             cameras: self.cameras().states(),
             viewers: self.video.viewers(),
             recorders: self.video.recorders(),
+            link: Some(standing.link),
         })
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub(crate) mod graph;
 pub(crate) mod lag;
 pub(crate) mod library;
+mod link;
 pub(crate) mod offload;
 pub(crate) mod peers;
 pub(crate) mod repairs;

@@ -3,7 +3,7 @@
 use banyan_system::text::is_unprintable;
 
 use super::{
-    Labels, bit_rate, seconds, slots,
+    Labels, bit_rate, link, seconds, slots,
     style::{Paint, Style},
     table::{pairs, table},
 };
@@ -29,15 +29,17 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
         ("up", seconds(status.uptime_s)),
         ("addresses", list(&status.addresses)),
         ("slots", format!("{} used", slots(status.slots_free, status.capacity))),
-        (
-            "uplink",
-            status.uplink_bytes_per_s.map_or("not measured".to_owned(), |bytes| format!("carries {}", bit_rate(bytes))),
-        ),
+        ("uplink", link::uplink(status.uplink_bytes_per_s, report.link.as_ref())),
+    ];
+    lines.extend(
+        report.link.as_ref().and_then(|link| link.downlink_bytes_per_s).map(|rate| ("downlink", bit_rate(rate))),
+    );
+    lines.extend([
         ("relay", status.relay.clone()),
         ("links", status.links.to_string()),
         ("peers", peer_counts(report)),
         ("tracks", list(&status.tracks)),
-    ];
+    ]);
     lines.extend(report.viewers.iter().map(|(track, count)| ("viewers", format!("{count} of {track}"))));
     lines.extend(report.cameras.iter().map(|(track, sends)| ("camera", format!("{track} {}", camera(*sends)))));
     lines.extend(report.recorders.iter().map(|recorder| ("recording", recording(recorder))));

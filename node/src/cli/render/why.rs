@@ -21,6 +21,7 @@ use crate::views::{
     checkup::Ping,
     peers::PeerName,
     sites::Sites,
+    standing::LinkSpeed,
     why::{Candidate, LinkDetail, NoLink, PeerDetail, PeerTrack, Search, Why, WhyTrack},
 };
 
@@ -31,6 +32,7 @@ pub(crate) struct Context {
     /// The slots of each peer, formatted, by its id.
     pub(crate) slots: BTreeMap<String, String>,
     pub(crate) clock: Clock,
+    pub(crate) link: Option<LinkSpeed>,
 }
 
 impl Context {
@@ -73,7 +75,7 @@ fn track(style: Style, why: &WhyTrack, context: &Context, sites: &Sites) -> Stri
         lines.push(("backups", context.list(&why.backups, ", ")));
         lines.push(("children", context.list(&why.children, ", ")));
     }
-    if let Some(uplink) = uplink(why) {
+    if let Some(uplink) = uplink(why, context) {
         lines.push(("uplink", uplink));
     }
     if let Some(search) = &why.search {
@@ -100,8 +102,10 @@ fn track(style: Style, why: &WhyTrack, context: &Context, sites: &Sites) -> Stri
 }
 
 /// The uplink's capacity, the track's rate, and the number of children that fit.
-fn uplink(why: &WhyTrack) -> Option<String> {
-    let carries = why.uplink_bytes_per_s.map(|carries| format!("carries {}", bit_rate(carries)));
+fn uplink(why: &WhyTrack, context: &Context) -> Option<String> {
+    // That an uplink is not measured is worth a line only where it limits the children.
+    let is_relevant = why.uplink_bytes_per_s.is_some() || why.children_max.is_some();
+    let carries = is_relevant.then(|| super::link::uplink(why.uplink_bytes_per_s, context.link.as_ref()));
     let needs = Some(why.needs_bytes_per_s).filter(|needs| *needs > 0);
     let needs = needs.map(|needs| format!("a child takes {}", bit_rate(needs)));
     let fit = why.children_max.map(|most| if most == 1 { "1 fits".to_owned() } else { format!("{most} fit") });
@@ -180,7 +184,7 @@ fn peer_in(style: Style, peer: &PeerDetail, context: &Context, sites: &Sites) ->
     ];
     lines.extend(nearness(sites, &peer.peer_id).map(|near| ("site", near)));
     if let Some(carries) = peer.uplink_bytes_per_s {
-        lines.push(("uplink", format!("carries {}", bit_rate(carries))));
+        lines.push(("uplink", bit_rate(carries)));
     }
     if !peer.tags.is_empty() {
         let tags: Vec<String> = peer.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -287,7 +291,7 @@ mod tests {
 
     fn context() -> Context {
         let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
-        Context { labels, slots: [(name("b").peer_id, slots(2, 8))].into(), clock: Clock::sample() }
+        Context { labels, slots: [(name("b").peer_id, slots(2, 8))].into(), clock: Clock::sample(), link: None }
     }
 
     fn sample() -> WhyTrack {
@@ -343,7 +347,7 @@ parent    a for 1 min 1 s (joined, 1 try, 3.0 ms)
 path      a → here
 backups   b
 children  -
-uplink    carries 100 Mbit/s, a child takes 20 Mbit/s, 3 fit
+uplink    100 Mbit/s, a child takes 20 Mbit/s, 3 fit
 
 CANDIDATE  VERDICT  DEPTH  SLOTS  RTT     WHY
 b          refused  1      6/8    0.5 ms  it refused: full, retry in 1500 ms; a backup

@@ -88,9 +88,12 @@ pub(crate) struct Run {
     /// The maximum number of children to relay to (slots), across all tracks; 0 never relays
     #[arg(long, value_name = "N", help_heading = TRACKS)]
     pub(crate) capacity: Option<u16>,
-    /// This node's upload bandwidth in bits per second: 800kbit, 20mbit, 2.5gbit [default: measured when needed]
+    /// This node's upload bandwidth in bits per second: 800kbit, 20mbit, 2.5gbit [default: measured while the link is idle]
     #[arg(long, value_name = "RATE", value_parser = parse_uplink, help_heading = TRACKS)]
     pub(crate) uplink: Option<NonZeroU64>,
+    /// Do not measure this node's link, and refuse the probes of other nodes. For metered links
+    #[arg(long, help_heading = TRACKS)]
+    pub(crate) no_probes: bool,
     /// Whether to relay for others: tracks that this node does not subscribe to, when nodes find no free slot, and
     /// connections between nodes that cannot reach each other
     #[arg(long, value_name = "POLICY", default_value = "when-asked", ignore_case = true, help_heading = TRACKS)]

@@ -91,7 +91,10 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     builder =
         builder.library_inbox(args.library_inbox.as_deref().map(|folder| inbox(folder, &args.library)).transpose()?);
     builder = args.site.iter().fold(builder, |builder, name| builder.site(name));
-    builder = args.uplink.into_iter().fold(builder.learn_sites(!args.no_site_learning), Builder::uplink);
+    builder = args
+        .uplink
+        .into_iter()
+        .fold(builder.learn_sites(!args.no_site_learning).probes(!args.no_probes), Builder::uplink);
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));
     builder = args.advertise.iter().fold(builder, |builder, address| builder.advertise(address));
     builder = args.library.iter().fold(builder, |builder, path| builder.library(path));

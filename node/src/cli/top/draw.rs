@@ -529,7 +529,7 @@ impl Canvas<'_, '_> {
             }
             facts.extend(self.lag_of(id).and_then(MemberLag::summary).map(|summary| ("progress", summary)));
             facts.push(("children", format!("{} on this track", node.children)));
-            facts.extend(node.uplink_bytes_per_s.map(|carries| ("uplink", format!("carries {}", bit_rate(carries)))));
+            facts.extend(node.uplink_bytes_per_s.map(|carries| ("uplink", bit_rate(carries))));
         }
         if let Some(peer) = app.peers().iter().find(|peer| peer.peer_id == id) {
             facts.push(("state", peer.state.clone()));

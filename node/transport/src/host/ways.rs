@@ -130,7 +130,7 @@ impl Ways {
         let (quality, _) = self.interface_with(ip_of(address)?)?;
         let is_unwired = quality.medium != Medium::Wired;
         let speed = quality.speed_mbit.0.filter(|_| !is_unwired).map(|mbit| mbit.saturating_mul(125_000));
-        Some(Card { is_unwired, speed })
+        Some(Card { is_unwired, is_tunnel: quality.medium == Medium::Tunnel, speed })
     }
 
     /// The interface that has the local address `ip`.
@@ -267,8 +267,11 @@ mod tests {
     fn only_a_wired_card_has_a_speed() {
         let ways =
             machine(&[(Medium::Wired, Some(100), &["10.0.0.1/24"]), (Medium::Wireless, Some(866), &["10.0.1.1/24"])]);
-        let [cable, air] =
-            [(false, Some(12_500_000)), (true, None)].map(|(is_unwired, speed)| Card { is_unwired, speed });
+        let [cable, air] = [(false, Some(12_500_000)), (true, None)].map(|(is_unwired, speed)| Card {
+            is_unwired,
+            is_tunnel: false,
+            speed,
+        });
         assert_eq!(
             ["10.0.0.1", "10.0.1.1", "192.0.2.1"].map(|ip| ways.card_of(&tcp(ip))),
             [Some(cable), Some(air), None]

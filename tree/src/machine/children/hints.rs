@@ -14,6 +14,7 @@ struct Suggestion {
     site_crossings: u8,
     is_poor_relay: bool,
     is_full: bool,
+    is_unmeasured: bool,
     is_only_reserved: bool,
     /// Spreads the seekers over equal children.
     lot: u32,
@@ -70,6 +71,7 @@ impl Tree {
             site_crossings,
             is_poor_relay: !child.is_good_relay,
             is_full: free == Some(0),
+            is_unmeasured: cx.peers.known_uplink(&peer).is_none(),
             is_only_reserved: !child.is_open(),
             lot,
             peer,

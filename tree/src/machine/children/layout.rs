@@ -14,6 +14,12 @@ impl Tree {
     /// each node feeds as many children as its uplink is expected to carry.
     pub(crate) fn shed_to_planned_places(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked_children(now, cx);
+        // Stations get no children while a wired child can take them.
+        if ranked.iter().any(|child| child.wired && child.fits > 0) {
+            for station in ranked.iter_mut().filter(|child| !child.wired) {
+                station.fits = 0;
+            }
+        }
         let mut going = ranked.split_off(ranked.len().saturating_sub(over));
         sort::by_key(&mut going, |child| cx.peers.is_far(&self.me, &child.peer));
         let mut places = Places::default();

@@ -35,6 +35,8 @@ pub(super) struct Ranked {
     keeps_up: bool,
     /// Whether the child's stream is open. A reservation may never be used.
     pub(super) open: bool,
+    /// Whether the child is no Wi-Fi station. A station that relays takes airtime from its own children.
+    pub(super) wired: bool,
     /// Whether the child has measured its uplink.
     known: bool,
     /// Larger subtrees stay, so that the fewest nodes move.
@@ -126,9 +128,11 @@ impl Tree {
         let feeds = self.may_feed(now, cx, &peer).unwrap_or(true);
         Ranked {
             feeds,
-            keeps_up: !self.is_slow(now, &peer),
+            keeps_up: !self.is_slow(now, &peer)
+                && cx.peers.downlink(&peer).is_none_or(|link| self.shape.load.fits_alone(link)),
             open: child.is_open(),
-            known: row.is_some_and(|row| row.uplink.is_some()),
+            wired: !cx.peers.is_station(&peer),
+            known: cx.peers.known_uplink(&peer).is_some(),
             height: child.height,
             fed: self.listed(cx, &peer).map_or(0, |entry| entry.children),
             fits: if feeds { self.expected_children_max(row) } else { 0 },
@@ -171,7 +175,6 @@ impl Tree {
 
     /// Whether the uplink of `peer` can carry one child of this track, as far as is known.
     fn uplink_carries_child(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
-        let uplink = cx.peers.live(peer).and_then(|row| row.uplink);
-        uplink.is_none_or(|uplink| self.shape.load.fits_alone(uplink)) && !self.is_slow(now, peer)
+        !self.has_slow_link(cx, peer) && !self.is_slow(now, peer)
     }
 }

@@ -20,7 +20,7 @@ impl Tree {
             return;
         }
         child.stage = Stage::Open;
-        let is_surplus = child.is_surplus;
+        let (is_surplus, is_good_relay) = (child.is_surplus, child.is_good_relay);
         if let Some(outranked) = child.instead_of.take()
             && self.children.all.get(&outranked).is_some_and(|child| !child.stays())
         {
@@ -31,6 +31,8 @@ impl Tree {
         self.event(Event::ChildJoined { child: peer });
         if is_surplus {
             self.fit_children(now, cx);
+        } else if is_good_relay {
+            self.pass_slow_children_to(now, cx, peer);
         }
     }
 

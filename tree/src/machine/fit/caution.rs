@@ -7,9 +7,18 @@
 //! - the driver [raises the limit](crate::directive::Directive::ProvenChildren): the uplink is known to carry more, or a follower has no place;
 //! - none of its children is a good relay, so that a refused peer would find no better place below.
 //!
-//! The limit only admits children. It never sheds any.
+//! Until the track's rate is known, nobody can tell whether a link carries it. A node whose link is much slower than the
+//! others is a leaf until then. Only such a node sheds children, or is shed, for the sake of this limit.
 
-use crate::machine::Tree;
+use std::time::Instant;
+
+use banyan_gossip::PeerId;
+
+use crate::{
+    Context, ShedFor,
+    directive::Effect,
+    machine::{Part, Tree},
+};
 
 impl Tree {
     /// Whether the track's rate is known, is too low to load a link, and can be expected to stay so.
@@ -30,6 +39,52 @@ impl Tree {
 
     /// The limit for new children that follows from the lack of evidence.
     pub(super) fn cautious_max(&self) -> u16 {
-        if self.is_cautious() && self.children.has_good_relay() { self.fit.proven } else { u16::MAX }
+        match self.fit.proven {
+            _ if !self.is_cautious() => u16::MAX,
+            proven if self.is_slow_member() => proven,
+            // A slow node is no leaf in a tree of its own.
+            proven if self.children.has_good_relay() => proven.max(1),
+            _ => u16::MAX,
+        }
+    }
+
+    /// Whether the track has no rate yet, or a low one that may rise.
+    fn is_weight_unknown(&self) -> bool {
+        self.shape.is_light() && !self.is_proved_light()
+    }
+
+    fn is_slow_member(&self) -> bool {
+        self.fit.slow_links.1 && self.part == Part::Member && self.is_weight_unknown()
+    }
+
+    /// Whether the link of `peer` is measured, and too slow for a relay: by the track's rate, or else compared with the others.
+    pub(crate) fn has_slow_link(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
+        let uplink = cx.peers.live(peer).and_then(|row| row.uplink);
+        let Some(speed) = uplink.into_iter().chain(cx.peers.downlink(peer)).min() else { return false };
+        if self.is_weight_unknown() { speed < self.fit.slow_links.0 } else { !self.shape.load.fits_alone(speed) }
+    }
+
+    /// Records which links are slow. A node that has joined before it knew its own to be slow gives its children away.
+    pub(crate) fn on_slow_links(&mut self, now: Instant, cx: &mut Context<'_>, below: u64, is_own: bool) -> Effect {
+        let (_, was_own) = std::mem::replace(&mut self.fit.slow_links, (below, is_own));
+        if was_own == is_own {
+            return Effect::None;
+        }
+        if self.is_slow_member() {
+            self.shed_to_planned_places(now, cx, self.children.staying().into());
+        }
+        Effect::Acted
+    }
+
+    /// Sends slow children beyond the limit to the new child `relay`. They were admitted because nobody else had room.
+    pub(crate) fn pass_slow_children_to(&mut self, now: Instant, cx: &mut Context<'_>, relay: PeerId) {
+        if !self.is_weight_unknown() || self.is_slow_member() {
+            return;
+        }
+        let surplus = self.children.staying().saturating_sub(self.cautious_max());
+        let slow = self.children.peers().filter(|peer| self.children.stays(peer) && self.has_slow_link(cx, peer));
+        for peer in slow.take(surplus.into()).collect::<Vec<_>>() {
+            self.shed_child(now, cx, peer, vec![relay], ShedFor::Newcomer);
+        }
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct Fit {
     fitting: u16,
     /// The number of children that the uplink is known to carry; `u16::MAX` without a limit.
     proven: u16,
+    /// Links below this many bytes a second are much slower than the others, and whether this node's is one of them.
+    slow_links: (u64, bool),
     /// The children whose links are too slow for the track, each with the time until which it may not relay.
     slow_until: BTreeMap<PeerId, Instant>,
     /// The parent that has last forbidden this node to relay because of its slow link, and the time of that pulse.
@@ -42,6 +44,7 @@ impl Fit {
         Self {
             fitting: u16::MAX,
             proven: u16::MAX,
+            slow_links: (0, false),
             slow_until: BTreeMap::new(),
             banned: None,
             spurs: BTreeSet::new(),

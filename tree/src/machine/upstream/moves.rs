@@ -202,10 +202,8 @@ impl Tree {
         if self.shape.is_unpaced() {
             return None;
         }
-        let feeds_many = match self.shape.load.uplink {
-            Some(uplink) => self.shape.load.fitting_into(uplink) > FEW_CHILDREN,
-            None => !self.is_cautious(),
-        };
+        let fits_many = self.shape.load.uplink.is_none_or(|uplink| self.shape.load.fitting_into(uplink) > FEW_CHILDREN);
+        let feeds_many = fits_many && !self.is_cautious();
         if feeds_many {
             return Some(u8::MAX);
         }

@@ -44,6 +44,7 @@ impl Tree {
             allow_doubtful: constraints.allow_doubtful,
             linked_only: constraints.linked_only,
             site: constraints.site,
+            prefers_measured: !self.is_proved_light(),
             eligibility: &|row| self.eligibility(now, cx, row.peer),
         })
     }

@@ -30,6 +30,15 @@ impl Mesh {
         }
     }
 
+    /// Dials `peer` for a probe or a survey. The link is released like any other once it is surplus.
+    pub(in crate::mesh) fn dial_for_measurement(&mut self, now: Instant, peer: PeerId) {
+        if !self.connector.is_dialling(&peer)
+            && let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer)
+        {
+            self.outputs.push_back(Output::Dial { peer, addresses });
+        }
+    }
+
     /// Whether the link to `peer`, which is being dialled, is worth a circuit. It is if the local user holds it, or if a
     /// tree has asked for it while one has no parent. A tree with a parent only looks for a backup or a better place.
     #[doc(hidden)]

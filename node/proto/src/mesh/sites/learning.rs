@@ -133,9 +133,12 @@ impl Sites {
     pub(super) fn on_echo(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, round: u32, hops: u8) {
         let current = self.survey.as_ref().and_then(|(survey, _)| survey.floor());
         let recent = self.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
+        // The asker allows for twice the floor, so half of a stall in the floor explains all of it.
+        let stall = self.stalls.watch(now);
+        let floor = current.or(recent).map(|floor| floor + stall / 2);
         let idle = if cx.table.is_far(&cx.me, &from) { cx.idle_rtt_to_site_of(&from) } else { None };
         let [floor, idle] =
-            [current.or(recent), idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
+            [floor, idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
         self.actions.push(Action::Send(from, Extension::Echoed(round, floor, idle, None)));
         let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.may_join(now) {
@@ -157,6 +160,11 @@ impl Sites {
     }
 
     pub(super) fn on_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+        self.stalls.on_timeout(now);
+        if self.expires_at().is_some_and(|at| at <= now) {
+            (self.learned, self.last, self.far) = Default::default();
+            self.actions.push(Action::Announce);
+        }
         if self.survey.as_ref().and_then(|(survey, _)| survey.deadline()).is_some_and(|at| at <= now) {
             self.step_survey(now, cx);
         }
@@ -164,13 +172,14 @@ impl Sites {
             // Jitter, so that neighbours do not swap their sites in step.
             let next = now + VOTE_INTERVAL.mul_f64(0.5 + cx.rng.f64());
             self.vote = if next < until { Some((next, until)) } else { None };
-            self.vote(cx, now + VOTE_DURATION / 2 < until);
+            self.vote(now, cx, now + VOTE_DURATION / 2 < until);
         }
     }
 
     /// Sends the next round of echoes, or ends the survey.
     fn step_survey(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some((mut survey, reach)) = self.survey.take() else { return };
+        survey.stall = survey.stall.max(self.stalls.watch(now));
         let late = survey.late_peers(now);
         if let Some(late) = &late {
             self.late = Some((late.clone(), now));
@@ -222,7 +231,7 @@ impl Sites {
     }
 
     /// Runs one step of the vote on this node's site. New sites are founded only in the first half of a vote (`may_found`).
-    fn vote(&mut self, cx: &Context<'_>, may_found: bool) {
+    fn vote(&mut self, now: Instant, cx: &Context<'_>, may_found: bool) {
         let table = cx.table;
         let Some(SurveyResult { findings, .. }) = &self.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(self.far.iter()).collect();
@@ -239,6 +248,7 @@ impl Sites {
         if let Some(site) = chosen {
             self.notify(Notice::SiteLearned(site.clone()));
             self.learned = Some(site);
+            self.used_at = Some(now);
             self.actions.push(Action::Announce);
         }
     }

@@ -7,6 +7,7 @@
 mod far;
 mod learning;
 mod paths;
+mod stalls;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -21,14 +22,17 @@ use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use far::FarPeers;
 use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
 pub(super) use paths::Paths;
+use stalls::Stalls;
 use survey::{Distance, Findings, Survey};
 
-use super::{Mesh, Output, links::connector::Dial};
+use super::Mesh;
 
 /// A late answer counts for this long, so that the answer outlasts the vote after its survey.
 const LATE_FOR: Duration = VOTE_DURATION.saturating_mul(2);
 /// A node that finds fewer near peers than this dials more peers for the next survey.
 const NEAR_MIN: usize = 2;
+/// A learned site is forgotten after this long without heavy traffic. The next saturated link shows it again within seconds.
+const LEARNED_FOR: Duration = Duration::from_secs(600);
 /// Maximum number of notices queued for [`Mesh::poll_notice`]. When the queue is full, the oldest is dropped.
 const NOTICES_MAX: usize = 64;
 
@@ -66,6 +70,9 @@ struct SurveyResult {
 pub(super) struct Sites {
     declared: Option<String>,
     learned: Option<String>,
+    /// When this node last saw heavy traffic, or learned its site.
+    used_at: Option<Instant>,
+    stalls: Stalls,
     /// Whether surveys may correct the declared site.
     learns: bool,
     survey: Option<(Survey, Reach)>,
@@ -93,6 +100,8 @@ impl Default for Sites {
         Self {
             declared: None,
             learned: None,
+            used_at: None,
+            stalls: Stalls::default(),
             learns: true,
             survey: None,
             last: None,
@@ -117,7 +126,16 @@ impl Sites {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let survey = self.survey.as_ref().and_then(|(survey, _)| survey.deadline());
-        survey.into_iter().chain(self.vote.map(|(at, _)| at)).min()
+        [survey, self.vote.map(|(at, _)| at), self.stalls.deadline(), self.expires_at()].into_iter().flatten().min()
+    }
+
+    /// Keeps the learned site alive.
+    pub(super) const fn note_heavy_traffic(&mut self, now: Instant) {
+        self.used_at = Some(now);
+    }
+
+    fn expires_at(&self) -> Option<Instant> {
+        Some(self.used_at.filter(|_| self.learned.is_some())? + LEARNED_FOR)
     }
 
     fn is_found_far(&self, peer: &PeerId) -> bool {
@@ -216,11 +234,7 @@ impl Mesh {
         for action in std::mem::take(&mut self.sites.actions) {
             match action {
                 Action::Send(to, message) => self.send_extension(to, message),
-                Action::Dial(peer) => {
-                    if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
-                        self.outputs.push_back(Output::Dial { peer, addresses });
-                    }
-                }
+                Action::Dial(peer) => self.dial_for_measurement(now, peer),
                 Action::Announce => {
                     self.row_changed = true;
                     self.uplink.on_site_changed();

@@ -29,11 +29,6 @@ impl<'a> Paths<'a> {
         self.table.is_far(&self.me, peer) || self.sites.is_voted_far(peer)
     }
 
-    /// Whether `peer` is far, or the survey in progress suggests that the path to it has a queue.
-    pub(in crate::mesh) fn seems_far(&self, peer: &PeerId) -> bool {
-        self.is_far(peer) || self.sites.survey.as_ref().is_some_and(|(survey, _)| survey.is_late(peer))
-    }
-
     /// Whether the last survey has found `peer` far.
     pub(in crate::mesh) fn is_found_far(&self, peer: &PeerId) -> bool {
         self.sites.is_found_far(peer)

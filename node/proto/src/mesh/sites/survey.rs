@@ -53,6 +53,8 @@ pub(super) struct Survey {
     /// The part of the contention window for which the next round waits, from 0 to 1.
     window_part: f64,
     peers: BTreeMap<PeerId, Answers>,
+    /// The longest time for which this node has stood still. Any answer may have waited that long to be read.
+    pub(super) stall: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +101,7 @@ pub(super) type Findings = BTreeMap<PeerId, Finding>;
 impl Survey {
     pub(super) fn new(first_round: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
-        Self { first_round, sent: Vec::new(), window_part: 0.0, peers }
+        Self { first_round, sent: Vec::new(), window_part: 0.0, peers, stall: Duration::ZERO }
     }
 
     /// The time of the next round, or of the end; `None` before the first round.
@@ -164,16 +166,6 @@ impl Survey {
         delays
     }
 
-    /// Whether a peer answers clearly later than the quickest one, by the rounds so far.
-    pub(super) fn is_late(&self, peer: &PeerId) -> bool {
-        let Some(answers) = self.peers.get(peer) else { return false };
-        let Some(floor) = self.floor() else { return false };
-        match answers.rtts.iter().flatten().min() {
-            Some(least) => indicates_queue(*least, floor),
-            None => true,
-        }
-    }
-
     /// The peers that have answered each round clearly later than the quickest peer; `None` while there are too few rounds.
     /// A queue at this node's own link delays all answers alike, and makes no peer late.
     pub(super) fn late_peers(&self, now: Instant) -> Option<Vec<PeerId>> {
@@ -200,7 +192,7 @@ impl Survey {
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, self.finding(now, answers)?))).collect();
         let noise = noise_max(findings.values().map(|finding| finding.delay).collect(), usual);
         for Finding { distance, delay, floor, .. } in findings.values_mut() {
-            if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN) {
+            if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN).max(self.stall) {
                 *distance = Distance::Far;
             }
         }

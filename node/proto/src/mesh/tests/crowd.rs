@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     mesh::{
-        Control, Input, Output,
+        Control, Input,
         census::{CENSUSES_MAX, Question},
         explain::{inspect, why},
         rows::budget::ENTRIES_MAX,
@@ -233,14 +233,14 @@ pub(super) fn former_row(world: &mut World, body: RowBody) -> Control {
 
 /// All children of the origin lag for five seconds. A chain would hold the whole mesh, so nobody need be counted.
 #[test]
-fn only_a_heavy_track_causes_probes_and_neither_causes_a_roll_call() {
-    for (rate, is_heavy) in [(300, false), (500_000, true)] {
+fn lagging_children_cause_no_roll_call() {
+    for rate in [300, 500_000] {
         let nodes = ENTRIES_MAX + 2;
         let mut world = formed(0, nodes);
         world.follow(1..nodes);
         world.begin(0);
         world.run(2 * SECOND);
-        let (mut probes, origin) = (0, world.order[0]);
+        let origin = world.order[0];
         for tenth in 1..=50 {
             let flow = |child| Flow { child, bytes: rate / 20, behind: SECOND * tenth / 10, reach: None };
             let children = world.mesh(0).tree(&track()).expect("it publishes").children().map(|(child, _)| flow(child));
@@ -252,14 +252,13 @@ fn only_a_heavy_track_causes_probes_and_neither_causes_a_roll_call() {
             for node in 1..nodes {
                 world.mesh(node).handle_input(now, Input::Traffic(Traffic::default()));
                 while let Some(output) = world.mesh(node).poll_output() {
-                    probes += usize::from(matches!(output, Output::Send { message: Control::Probe(_), .. }));
                     world.carry_out(world.order[node], output);
                 }
             }
         }
         let table = world.mesh(0).table();
         let listed = table.iter_live().filter(|row| table.lists(&row.peer, &track())).count();
-        assert_eq!((probes > 0, listed == nodes), (is_heavy, false), "{rate}: {probes} probes, {listed} rows");
+        assert!(listed < nodes, "{rate}: {listed} rows");
     }
 }
 

@@ -1,27 +1,15 @@
 //! Detects that this node's uplink is the bottleneck of an *unpaced* (full-speed) track, and need not be.
 //!
-//! A relay in a chain sends what it receives. Its uplink fills before its downlink for one of these reasons, and the unpaced
-//! track is then slowed for everybody:
-//!
-//! - A probe has measured too much, so the node feeds too many children. The node corrects its estimate.
-//! - The node also publishes, or its link is narrower outwards. The node says in its row that it *prefers to be a leaf*, and
-//!   stops relaying heavy tracks until no unpaced track flows.
+//! A relay in a chain sends what it receives. Its uplink fills before its downlink if it also publishes, or if its link is
+//! slower outwards. The track is then slowed for everybody. Such a node says in its row that it *prefers to be a leaf*, and stops
+//! relaying heavy tracks until no unpaced track flows.
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{
-    PeerId, TrackName,
-    unstable::{Backoff, RowExtension},
-};
+use banyan_gossip::{TrackName, unstable::Backoff};
 use banyan_tree::{SHARE, State};
 
-use super::{
-    Action, Context, Flow, Traffic, Uplink,
-    backlog::BACKLOG_FOR,
-    estimate::{PROBE_RAISE_FACTOR, Source},
-    lag::LATE,
-    shape,
-};
+use super::{Action, Context, Traffic, Uplink, backlog::BACKLOG_FOR, lag::LATE, shape};
 
 /// Published or relayed traffic is worth a move if it is at least this part of the node's traffic.
 const PART_MIN: f64 = 0.125;
@@ -58,33 +46,8 @@ impl Bottleneck {
 }
 
 impl Uplink {
-    /// Replaces a probed estimate by the traffic, if an unpaced track waits at a node that could shed children.
-    ///
-    /// The paced children of such a node do not lag, because the unpaced track gives way. So the gauge finds no full uplink.
-    pub(super) fn watch_backlog(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic, could_shed: bool) {
-        let probed = match self.capacity.estimate() {
-            Some(estimate) if could_shed && estimate.source == Source::Probed => estimate,
-            _ => {
-                self.backlog.note(now, None);
-                return;
-            }
-        };
-        let is_behind = cx.unpaced_flows(traffic).any(|flow| blames_uplink(cx, flow));
-        if let Some(sent) = self.backlog.note(now, Some((self.gauge.last_sent(), is_behind)))
-            && may_fill(sent, probed.rate)
-        {
-            self.update_estimate(now, sent, Source::Saturated);
-        }
-    }
-
     /// Updates the preference from a traffic sample of `tracks`, and acts on it.
-    pub(super) fn watch_bottleneck(
-        &mut self,
-        now: Instant,
-        cx: &mut Context<'_>,
-        traffic: &Traffic,
-        tracks: &[TrackName],
-    ) {
+    pub(super) fn watch_bottleneck(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
         if !cx.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
             self.bottleneck = Bottleneck::No;
             return;
@@ -97,12 +60,11 @@ impl Uplink {
             Bottleneck::Confirmed(..) => false,
         };
         let sent = self.gauge.total_rate_if_unpaced(now);
-        let may_measure = self.capacity.rate().is_none() && sent > 0 && self.prober.may_measure(now);
-        if may_measure && (matters && self.gains_as_leaf(now, cx, tracks, sent) || feeds_a_leaf(cx, tracks)) {
-            self.probe_capacity(now, cx, sent.saturating_mul(2));
-        }
         let is_full = matters
-            && self.capacity.rate().is_some_and(|own| may_fill(sent, own) && self.gains_as_leaf(now, cx, tracks, own));
+            && self
+                .capacity
+                .rate()
+                .is_some_and(|own| sent as f64 >= SHARE * own as f64 && self.gains_as_leaf(now, cx, tracks, own));
         self.bottleneck.note(now, is_full, has_backlog);
         let branching = cx.trees.of(tracks).filter(|(_, tree)| has_backlog && tree.staying() > 1);
         self.actions.extend(branching.map(|(track, _)| Action::ReviewSpurs(track.clone())));
@@ -135,29 +97,8 @@ impl Uplink {
             return true;
         }
         // A node that publishes little gains only if its uplink is narrow.
-        shape::usual_uplink(cx.table.iter_live()).is_some_and(|usual| uplink <= usual / 2)
+        shape::usual_uplink(cx.table).is_some_and(|usual| uplink <= usual / 2)
     }
-}
-
-/// Whether `flow` has a backlog that this node's uplink may cause. The link of a far child, or of one that prefers to be a
-/// leaf, is the more likely cause of that child's backlog.
-fn blames_uplink(cx: &Context<'_>, flow: &Flow) -> bool {
-    !flow.behind.is_zero() && !cx.paths.is_far(&flow.child) && !prefers_leaf(cx, &flow.child)
-}
-
-/// Whether a child prefers to be a leaf. This node's uplink then decides whether it can feed that child beside the chain.
-fn feeds_a_leaf(cx: &Context<'_>, tracks: &[TrackName]) -> bool {
-    let mut children = cx.trees.of(tracks).flat_map(|(_, tree)| tree.children());
-    children.any(|(child, _)| prefers_leaf(cx, &child))
-}
-
-fn prefers_leaf(cx: &Context<'_>, peer: &PeerId) -> bool {
-    cx.table.extension(peer).is_some_and(RowExtension::prefers_leaf)
-}
-
-/// Whether `sent` bytes a second may fill an uplink of this `estimate`, within the error of a probe.
-fn may_fill(sent: u64, estimate: u64) -> bool {
-    sent as f64 * PROBE_RAISE_FACTOR >= SHARE * estimate as f64
 }
 
 #[cfg(test)]

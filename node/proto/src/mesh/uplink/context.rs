@@ -8,7 +8,7 @@ use banyan_tree::{Input, Tree};
 use super::{Flow, Traffic, gauge::SlowPath};
 use crate::{
     mesh::{
-        Control, Event, Links,
+        Event, Links,
         deeds::{DatedDeed, Deeds, signed_terms},
         extension::Extension,
         sites::{Notice, Paths},
@@ -25,8 +25,6 @@ pub(super) struct Context<'a> {
     pub(super) paths: Paths<'a>,
     pub(super) trees: &'a Trees,
     pub(super) deeds: &'a BTreeMap<TrackName, Deeds>,
-    /// Whether the node has any slot.
-    pub(super) may_relay: bool,
     pub(super) max_depth: u8,
     pub(super) rng: &'a mut fastrand::Rng,
 }
@@ -51,12 +49,6 @@ impl Context<'_> {
         tree.is_deferred(child) && self.mode(tree) == Some(Mode::Live)
     }
 
-    /// Whether all children are on Wi-Fi or behind a tunnel.
-    pub(super) fn are_all_unwired(&self, traffic: &Traffic) -> bool {
-        let mut flows = traffic.tracks.iter().flat_map(|carried| &carried.flows);
-        flows.all(|flow| self.table.is_unwired(&flow.child))
-    }
-
     /// The flows of unpaced tracks.
     pub(super) fn unpaced_flows<'t>(&self, traffic: &'t Traffic) -> impl Iterator<Item = &'t Flow> {
         let unpaced = traffic
@@ -70,7 +62,7 @@ impl Context<'_> {
 /// What the node must do after a step.
 #[derive(Debug)]
 pub(super) enum Action {
-    Send(PeerId, Control),
+    Dial(PeerId),
     Extension(PeerId, Extension),
     Event(Event),
     Notice(Notice),

@@ -5,52 +5,104 @@ use std::time::{Duration, Instant};
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{
     Input, State, Tree,
-    unstable::{Directive, Effect},
+    unstable::{Directive, Effect, LIGHT_BYTES_PER_S},
 };
 
 use super::{
-    Action, Card, Context, Traffic, Uplink, estimate::Source, load::Members, relief::NARROW_AFTER,
+    Action, Card, Context, Traffic, Uplink,
+    estimate::Source,
+    load::Members,
+    probe::{ProbeMessage, Prober},
+    relief::NARROW_AFTER,
     widening::UNPROVEN_CHILDREN,
 };
 use crate::{
-    mesh::{Event, Mesh, Output, message::Probed, sites::Paths},
+    mesh::{Event, Mesh, Output, sites::Paths},
     relay::epochs::YOUNG,
+    views::standing::{LinkSpeed, UplinkSource},
 };
 
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
     #[must_use]
     pub const fn uplink(&self) -> Option<u64> {
-        match self.uplink.capacity.estimate() {
-            Some(estimate) => Some(estimate.rate),
-            None => None,
+        self.uplink.rate()
+    }
+
+    /// What this node knows of its link, and from where.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn link_speed(&self) -> LinkSpeed {
+        let Uplink { capacity, congestion, prober, .. } = &self.uplink;
+        let uplink_source = match capacity.source() {
+            Some(Source::Measured) => Some(UplinkSource::Measured),
+            Some(Source::Carried) => Some(UplinkSource::Traffic),
+            Some(Source::Remembered) => Some(UplinkSource::Remembered),
+            Some(Source::Configured) => Some(UplinkSource::Configured),
+            None => congestion.rate().map(|_| UplinkSource::Congestion),
+        };
+        LinkSpeed {
+            uplink_source,
+            uplink_at_least_bytes_per_s: Some(capacity.known()).filter(|known| *known > 0 && uplink_source.is_none()),
+            congested_bytes_per_s: congestion.rate(),
+            downlink_bytes_per_s: capacity.downlink(),
+            probes: prober.is_on,
         }
     }
 
     /// Fixes the uplink at `rate` bytes a second. No measurement replaces that rate.
     #[doc(hidden)]
     pub fn set_uplink(&mut self, now: Instant, rate: u64) {
-        self.step_uplink(now, |uplink, _| uplink.update_estimate(now, rate, Source::Configured));
+        self.step_uplink(now, |uplink, _| uplink.capacity.configure(rate));
         self.settle(now);
     }
 
-    /// The estimate of the uplink, unless it is doubtful or configured. A driver stores it for [`Mesh::recall_uplink`].
+    /// The speed of the uplink, unless it is configured. A driver stores it for [`Mesh::recall_uplink`].
     #[doc(hidden)]
     #[must_use]
     pub fn lasting_uplink(&self) -> Option<u64> {
-        self.uplink.capacity.lasting()
+        self.uplink.capacity.rate().filter(|_| !self.uplink.capacity.is_configured())
     }
 
     /// Called when this node has come to a network: forgets the estimate, and assumes the `rate` that it has measured there before.
     #[doc(hidden)]
     pub fn recall_uplink(&mut self, now: Instant, rate: Option<u64>) {
-        self.step_uplink(now, |uplink, _| {
-            uplink.capacity.forget();
-            if let Some(rate) = rate {
-                uplink.update_estimate(now, rate, Source::Remembered);
-            }
+        self.step_uplink(now, |uplink, cx| {
+            uplink.capacity.enter_network(rate);
+            uplink.congestion.end();
+            uplink.step_prober(now, cx, Prober::restart);
         });
         self.settle(now);
+    }
+
+    /// Lets this node measure its link while it is idle, and be a partner for the probes of others. Only for a driver that reports
+    /// all heavy [traffic](crate::mesh::Input::Traffic).
+    #[doc(hidden)]
+    pub fn enable_probes(&mut self, now: Instant) {
+        if !std::mem::replace(&mut self.uplink.prober.is_on, true) {
+            self.row_changed = true;
+            self.step_uplink(now, |uplink, cx| uplink.step_prober(now, cx, Prober::restart));
+            self.settle(now);
+        }
+    }
+
+    /// Reports `bytes` that packages have sent or received. Unlike a traffic sample, this needs no track.
+    #[doc(hidden)]
+    pub fn note_package_traffic(&mut self, now: Instant, bytes: u64) {
+        self.sites.note_heavy_traffic(now);
+        self.step_uplink(now, |uplink, cx| uplink.step_prober(now, cx, |prober, step| prober.on_traffic(step, bytes)));
+    }
+
+    /// The most bytes a second to send to `child` on a live track: its measured downlink, if that is too slow for the track. More
+    /// would only be dropped on the way, and be sent again. The child must have lagged, so that a wrong figure alone costs nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rate_max_for(&self, now: Instant, track: &TrackName, child: &PeerId) -> Option<u64> {
+        let tree = self.trees.get(track).filter(|tree| tree.is_slow(now, child))?;
+        // The speed of a station changes as it moves.
+        self.table()
+            .downlink(child)
+            .filter(|downlink| !tree.load().fits_alone(*downlink) && !self.table().is_station(child))
     }
 
     /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
@@ -60,7 +112,7 @@ impl Mesh {
         self.uplink.widening.is_on = true;
     }
 
-    /// Whether a follower of `track` has no place, while this node admits no more children for lack of evidence. The driver
+    /// Whether a follower of `track` has no place, while this node admits no more children. The driver
     /// must then report the track, also if it is idle.
     #[doc(hidden)]
     #[must_use]
@@ -72,7 +124,7 @@ impl Mesh {
     /// Describes the network interface through which this node reaches its peers.
     #[doc(hidden)]
     pub fn set_card(&mut self, now: Instant, card: Card) {
-        if std::mem::replace(&mut self.uplink.widening.card, card) != card {
+        if std::mem::replace(&mut self.uplink.capacity.card, card) != card {
             self.row_changed = true;
             self.settle(now);
         }
@@ -88,9 +140,31 @@ impl Mesh {
 
     /// Gives the new tree of `track` its first limit.
     pub(in crate::mesh) fn narrow_tree(&mut self, now: Instant, track: &TrackName) {
-        if self.uplink.widening.is_on {
-            self.carry_out(now, Action::Admit(track.clone(), UNPROVEN_CHILDREN));
+        if !self.uplink.widening.is_on {
+            return;
         }
+        let (below, is_own) = self.uplink.widening.slow;
+        self.carry_out(now, Action::Admit(track.clone(), if is_own { 0 } else { UNPROVEN_CHILDREN }));
+        self.direct_tree(now, track, Directive::SlowLinks { below, is_own });
+    }
+
+    /// Tells the trees which links are much slower than the others, if that has changed.
+    fn compare_links(&mut self, now: Instant) {
+        let own = self.uplink.rate().into_iter().chain(self.uplink.capacity.downlink()).min();
+        if !self.uplink.widening.compare(now, self.gossip.table(), own) {
+            return;
+        }
+        let (below, is_own) = self.uplink.widening.slow;
+        let tracks: Vec<TrackName> = self.trees.iter().map(|(track, _)| track.clone()).collect();
+        self.widen_trees(now, &tracks);
+        for track in &tracks {
+            self.direct_tree(now, track, Directive::SlowLinks { below, is_own });
+        }
+    }
+
+    fn widen_trees(&mut self, now: Instant, tracks: &[TrackName]) {
+        let awaited: Vec<TrackName> = tracks.iter().filter(|track| self.lacks_places(track)).cloned().collect();
+        self.step_uplink(now, |uplink, cx| uplink.widen_trees(now, cx, tracks, &awaited));
     }
 
     /// Handles a traffic sample, and fits the trees to the uplink. Each step sees the effects of the steps before.
@@ -98,7 +172,10 @@ impl Mesh {
         // A track that is absent from the sample is idle and uses no bandwidth.
         let sampled = traffic.tracks.iter().map(|carried| &carried.track);
         let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
-        self.step_uplink(now, |uplink, cx| uplink.measure(now, cx, traffic, &tracks));
+        self.step_uplink(now, |uplink, cx| uplink.diagnose(now, cx, traffic, &tracks));
+        if traffic.tracks.iter().any(|carried| self.uplink.gauge.rate_of(&carried.track) >= LIGHT_BYTES_PER_S) {
+            self.sites.note_heavy_traffic(now);
+        }
         for track in &tracks {
             self.shape_tree(now, track);
         }
@@ -107,13 +184,12 @@ impl Mesh {
         let moved = before.saturating_sub(self.staying_children(&tracks));
         if is_cut
             && moved > 0
-            && let Some(carries) = self.uplink()
+            && let Some(carries) = self.uplink.usable_rate()
         {
             self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
         }
         if self.uplink.widening.is_on {
-            let awaited: Vec<TrackName> = tracks.iter().filter(|track| self.lacks_places(track)).cloned().collect();
-            self.step_uplink(now, |uplink, cx| uplink.widen_trees(now, cx, &tracks, &awaited));
+            self.widen_trees(now, &tracks);
         }
         self.step_uplink(now, |uplink, cx| uplink.warn_of_overload(now, cx));
     }
@@ -123,12 +199,28 @@ impl Mesh {
         self.trees.of(tracks).map(|(_, tree)| usize::from(tree.staying())).sum()
     }
 
-    pub(in crate::mesh) fn on_probed(&mut self, now: Instant, from: PeerId, answer: &Probed) {
-        self.step_uplink(now, |uplink, cx| uplink.on_probed(now, cx, from, answer));
+    pub(in crate::mesh) fn on_probe_message(&mut self, now: Instant, from: PeerId, message: ProbeMessage) {
+        self.step_uplink(now, |uplink, cx| {
+            uplink.step_prober(now, cx, |prober, step| prober.on_message(step, from, message))
+        });
+    }
+
+    /// Called when the peer table has changed.
+    pub(in crate::mesh) fn review_links(&mut self, now: Instant) {
+        self.uplink.widening.on_table_changed(now);
+        self.step_uplink(now, |uplink, cx| uplink.step_prober(now, cx, Prober::on_table_changed));
     }
 
     pub(in crate::mesh) fn on_uplink_timeout(&mut self, now: Instant) {
-        self.step_uplink(now, |uplink, cx| uplink.on_timeout(now, cx));
+        self.step_uplink(now, |uplink, cx| {
+            uplink.expire_limit(now, cx);
+            // No sample follows the end of the last track.
+            uplink.is_downlink_doubtful &= !cx.trees.is_empty();
+            uplink.step_prober(now, cx, Prober::on_timeout);
+        });
+        if self.uplink.widening.compare_at.is_some_and(|at| at <= now) {
+            self.compare_links(now);
+        }
     }
 
     /// Handles a child's report of a narrow link between two `ends` in its subtree.
@@ -160,14 +252,13 @@ impl Mesh {
 
     /// Runs a step of [`Uplink`], and carries out its actions.
     fn step_uplink<T>(&mut self, now: Instant, step: impl FnOnce(&mut Uplink, &mut Context<'_>) -> T) -> T {
-        let Self { me, config, gossip, links, trees, deeds, slots, sites, rng, uplink, .. } = self;
+        let Self { me, config, gossip, links, trees, deeds, sites, rng, uplink, .. } = self;
         let me = *me;
         let table = gossip.table();
         let before = uplink.findings();
         let paths = Paths::new(me, table, links, sites);
-        let may_relay = slots.capacity() > 0;
         let max_depth = config.tree.max_depth;
-        let result = step(uplink, &mut Context { me, table, links, paths, trees, deeds, may_relay, max_depth, rng });
+        let result = step(uplink, &mut Context { me, table, links, paths, trees, deeds, max_depth, rng });
         self.row_changed |= self.uplink.findings() != before;
         for action in std::mem::take(&mut self.uplink.actions) {
             self.carry_out(now, action);
@@ -177,7 +268,7 @@ impl Mesh {
 
     fn carry_out(&mut self, now: Instant, action: Action) {
         match action {
-            Action::Send(to, message) => self.send(to, message),
+            Action::Dial(peer) => self.dial_for_measurement(now, peer),
             Action::Extension(to, message) => self.send_extension(to, message),
             Action::Event(event) => self.outputs.push_back(Output::Event(event)),
             Action::Notice(notice) => self.sites.notify(notice),

@@ -1,174 +1,141 @@
-//! The estimate of the uplink: a rate with its source and its age, and the time at which it is probed again.
+//! What this node knows of its link: the measured speed in each direction, or lower bounds until there is a measurement.
 //!
-//! Noise usually makes an uplink look slower than it is. So while tracks flow, only a full uplink lowers the estimate, and a
-//! doubtful estimate is probed again. After the last track that needs the estimate, a probe of the idle links corrects it.
+//! Only an idle probe lowers a figure. Traffic that exceeds it proves it wrong, and raises it.
 
-use std::time::{Duration, Instant};
+use super::probe::agree;
 
-use banyan_gossip::unstable::Backoff;
+/// Traffic refutes a figure only if it exceeds that by this factor. Socket buffers make traffic look faster than it is.
+const REFUTING_FACTOR: f64 = 1.25;
 
-/// Observed traffic, or a probe of idle links, raises the estimate only if it exceeds the estimate by this factor. Probes beside
-/// tracks are less precise, so they need the greater `PROBE_RAISE_FACTOR`.
-const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
-pub(super) const PROBE_RAISE_FACTOR: f64 = 1.5;
-/// Initial and maximum backoff before a doubtful estimate is probed again.
-const REPROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
-/// After this many probes have confirmed a lowered estimate, the earlier peak is forgotten.
-const AGREEING_MAX: u32 = 8;
+/// The network interface through which this node reaches its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Card {
+    /// Whether the interface is wireless or a tunnel.
+    pub is_unwired: bool,
+    /// Whether the interface is a tunnel.
+    pub is_tunnel: bool,
+    /// Bytes a second of a wired card that reports its speed.
+    pub speed: Option<u64>,
+}
 
-/// The evidence for an estimate.
+/// Where the figure for the uplink comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The rate of a probe, plus the concurrent traffic.
-    Probed,
-    /// The rate of a probe while the links are nearly idle.
-    Idle,
-    /// The traffic of a full uplink.
-    Saturated,
-    /// Traffic that has exceeded the former estimate: a lower bound.
+    /// An idle probe.
+    Measured,
+    /// Traffic that has exceeded the former figure.
     Carried,
-    /// An estimate from before a restart. It limits the children, but is no evidence for more, and the next probe replaces it.
+    /// A measurement in this network before a restart.
     Remembered,
     /// The setting `uplink`, which nothing replaces.
     Configured,
 }
 
-impl Source {
-    const fn is_probe(self) -> bool {
-        matches!(self, Self::Probed | Self::Idle)
-    }
-}
-
-/// Bytes a second that the uplink carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Estimate {
-    pub(super) rate: u64,
-    pub(super) source: Source,
-    /// The time of the last measurement that made or confirmed the estimate.
-    pub(super) at: Instant,
-}
-
-/// The estimate, and the reasons to doubt it.
-#[derive(Debug)]
+/// The speed of this node's link, in bytes a second.
+#[derive(Debug, Default)]
 pub(super) struct Capacity {
-    estimate: Option<Estimate>,
-    /// The greatest rate that the uplink has carried.
-    peak: u64,
-    /// Probes in a row that have agreed with the estimate.
-    agreeing_probes: u32,
-    retry: Backoff,
-}
-
-impl Default for Capacity {
-    fn default() -> Self {
-        Self { estimate: None, peak: 0, agreeing_probes: 0, retry: Backoff::new(REPROBE_BACKOFF) }
-    }
+    pub(super) card: Card,
+    uplink: Option<(u64, Source)>,
+    downlink: Option<u64>,
+    /// The highest rates that traffic or trains have reached since the last measurement.
+    sent_max: u64,
+    received_max: u64,
+    /// The lower bound of the uplink that the row shows while there is no figure.
+    bound: Option<u64>,
 }
 
 impl Capacity {
-    pub(super) const fn estimate(&self) -> Option<Estimate> {
-        self.estimate
-    }
-
-    pub(super) fn rate(&self) -> Option<u64> {
-        self.estimate.map(|estimate| estimate.rate)
-    }
-
-    /// The greatest rate that the uplink has carried.
-    pub(super) const fn peak(&self) -> u64 {
-        self.peak
-    }
-
-    fn is_configured(&self) -> bool {
-        self.estimate.is_some_and(|known| known.source == Source::Configured)
-    }
-
-    pub(super) fn is_remembered(&self) -> bool {
-        self.estimate.is_some_and(|known| known.source == Source::Remembered)
-    }
-
-    /// The estimate, if it is worth keeping across a restart.
-    pub(super) fn lasting(&self) -> Option<u64> {
-        if self.is_configured() || self.is_below_peak() { None } else { self.rate() }
-    }
-
-    /// Forgets everything but a configured rate.
-    pub(super) fn forget(&mut self) {
-        if !self.is_configured() {
-            *self = Self::default();
+    /// The speed of the uplink.
+    pub(super) const fn rate(&self) -> Option<u64> {
+        match self.uplink {
+            Some((rate, _)) => Some(rate),
+            None => None,
         }
     }
 
-    /// Records a measurement. Returns whether it replaced the estimate.
-    pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
-        let corrects_probe =
-            self.estimate.is_some_and(|known| known.source == Source::Probed && self.is_plausible(rate, known.rate));
-        let is_taken = match source {
-            Source::Configured => true,
-            _ if self.is_configured() => false,
-            Source::Saturated => true,
-            Source::Remembered => self.estimate.is_none(),
-            Source::Probed | Source::Idle if self.is_remembered() => rate > 0,
-            Source::Carried => self.exceeds(rate, TRAFFIC_RAISE_FACTOR) == Some(true),
-            Source::Probed => rate > 0 && self.exceeds(rate, PROBE_RAISE_FACTOR) != Some(false),
-            Source::Idle => corrects_probe || self.exceeds(rate, TRAFFIC_RAISE_FACTOR) == Some(true),
-        };
-        if !source.is_probe() && source != Source::Remembered {
-            self.peak = self.peak.max(rate);
+    pub(super) fn source(&self) -> Option<Source> {
+        self.uplink.map(|(_, source)| source)
+    }
+
+    pub(super) const fn downlink(&self) -> Option<u64> {
+        self.downlink
+    }
+
+    /// The speed of the uplink, or else a lower bound of it.
+    pub(super) fn known(&self) -> u64 {
+        self.rate().unwrap_or(self.sent_max)
+    }
+
+    /// The speed of the downlink, or else a lower bound of it.
+    pub(super) fn known_downlink(&self) -> u64 {
+        self.downlink.unwrap_or(self.received_max)
+    }
+
+    pub(super) fn is_configured(&self) -> bool {
+        self.source() == Some(Source::Configured)
+    }
+
+    pub(super) const fn configure(&mut self, rate: u64) {
+        self.uplink = Some((rate, Source::Configured));
+    }
+
+    /// Forgets all measurements, and assumes the `remembered` uplink of the network that this node has come to.
+    pub(super) fn enter_network(&mut self, remembered: Option<u64>) {
+        let uplink = if self.is_configured() { self.uplink } else { remembered.map(|rate| (rate, Source::Remembered)) };
+        *self = Self { card: self.card, uplink, ..Self::default() };
+    }
+
+    /// Records the result of an idle probe. Returns whether it is news. A result that agrees with the last keeps that figure,
+    /// because each change is gossiped to all nodes.
+    pub(super) fn on_measured(&mut self, rate: u64) -> bool {
+        let kept = self.rate().filter(|known| self.source() == Some(Source::Measured) && agree(*known, rate));
+        self.uplink = Some((kept.unwrap_or(rate), Source::Measured));
+        self.sent_max = 0;
+        kept.is_none()
+    }
+
+    pub(super) fn on_downlink_measured(&mut self, rate: u64) {
+        self.downlink = self.downlink.filter(|known| agree(*known, rate)).or(Some(rate));
+        self.received_max = 0;
+    }
+
+    /// Records a train that was too fast to find the limit of the uplink, or else of the downlink.
+    pub(super) fn on_fast(&mut self, rate: u64, is_uplink: bool) {
+        self.downlink = None;
+        if is_uplink {
+            self.uplink = None;
+            self.sent_max = self.sent_max.max(rate);
         }
-        if is_taken {
-            self.estimate = Some(Estimate { rate, source, at: now });
-            self.agreeing_probes = 0;
-            if !self.is_below_peak() {
-                self.retry.reset();
-            }
-        } else if source.is_probe()
-            && let Some(estimate) = self.estimate.as_mut()
-        {
-            estimate.at = now;
-            self.agreeing_probes += 1;
-            self.retry.fail();
-            if self.agreeing_probes >= AGREEING_MAX {
-                self.peak = estimate.rate;
-            }
+    }
+
+    /// The lower bound of the uplink for the row; `None` if there is a figure.
+    pub(super) fn bound(&self) -> Option<u64> {
+        self.bound.filter(|_| self.uplink.is_none())
+    }
+
+    /// Updates that bound when a series of trains has ended. It changes seldom, because each change is gossiped to all nodes.
+    pub(super) fn publish_bound(&mut self) {
+        if self.sent_max / 2 > self.bound.unwrap_or(0) {
+            self.bound = Some(self.sent_max);
         }
-        is_taken
     }
 
-    /// Whether `rate` is more than `factor` times the estimate; `None` without an estimate.
-    fn exceeds(&self, rate: u64, factor: f64) -> Option<bool> {
-        self.estimate.map(|known| rate as f64 > factor * known.rate as f64)
-    }
-
-    /// Whether `rate` may correct the probed estimate `known`.
-    /// A probe beside tracks can measure twice the link. A fall to a third, or far below past traffic, is a bad moment.
-    fn is_plausible(&self, rate: u64, known: u64) -> bool {
-        rate > known / 3 && self.peak as f64 <= TRAFFIC_RAISE_FACTOR * rate as f64
-    }
-
-    /// Whether the estimate is doubtful: the uplink has carried much more.
-    fn is_below_peak(&self) -> bool {
-        self.rate().is_some_and(|rate| self.peak as f64 > PROBE_RAISE_FACTOR * rate as f64)
-    }
-
-    /// Whether a probe has agreed with the estimate, and the uplink has never carried much more. Two probes beside tracks do
-    /// not confirm each other.
-    pub(super) fn is_confirmed(&self) -> bool {
-        let is_exact = self.estimate.is_some_and(|known| known.source != Source::Probed);
-        self.is_configured() || self.agreeing_probes > 0 && !self.is_below_peak() && is_exact
-    }
-
-    /// Whether a probe is due while a track needs the estimate.
-    pub(super) fn is_due(&self, now: Instant) -> bool {
-        if self.is_configured() {
-            return false;
+    /// Records that the uplink has carried `rate`.
+    pub(super) fn note_sent(&mut self, rate: u64) {
+        self.sent_max = self.sent_max.max(rate);
+        if !self.is_configured() && self.rate().is_some_and(|known| refutes(rate, known)) {
+            self.uplink = Some((rate, Source::Carried));
         }
-        let Some(known) = self.estimate else { return true };
-        self.is_remembered() || self.is_below_peak() && now >= known.at + self.retry.wait()
     }
 
-    /// The rate that a probe should test for; `None` if there is no estimate.
-    pub(super) fn expected(&self) -> Option<u64> {
-        Some(self.rate()?.saturating_mul(2).max(self.peak))
+    /// Records that the downlink has carried `rate`.
+    pub(super) fn note_received(&mut self, rate: u64) {
+        self.received_max = self.received_max.max(rate);
+        self.downlink.take_if(|known| refutes(rate, *known));
     }
+}
+
+/// Whether traffic of `rate` proves that a link is faster than `known`.
+pub(super) fn refutes(rate: u64, known: u64) -> bool {
+    rate as f64 > REFUTING_FACTOR * known as f64
 }

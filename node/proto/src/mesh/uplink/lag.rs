@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Flow, recent::Recent};
+use super::{Flow, gauge::Standing, recent::Recent};
 use crate::relay::allowance::Allowance;
 
 /// A child that is this far behind is late. A key frame or a retransmission causes less delay than this.
@@ -36,8 +36,7 @@ pub(super) struct Lag {
     sent: Recent<u64, 1_000>,
     /// The time since which the child has been late without catching up.
     pub(super) since: Option<Instant>,
-    /// Whether the child is in another site. A link between the sites may then cause its lag.
-    pub(super) is_far: bool,
+    pub(super) standing: Standing,
     /// The time since which objects wait for the connection, and the bytes that it has taken since.
     blocked: Option<(Instant, u64)>,
     /// Whether the child is [starved](STARVED_AFTER).
@@ -137,11 +136,6 @@ impl Lag {
     /// How far behind the child was at the last sample.
     pub(super) fn behind(&self) -> Duration {
         self.behind.iter().next_back().map_or(Duration::ZERO, |(_, behind)| behind)
-    }
-
-    /// Whether the child is late, even if it catches up.
-    pub(super) fn is_late(&self) -> bool {
-        self.behind() >= LATE
     }
 
     /// Whether the child has lagged for `time`.

@@ -8,12 +8,6 @@ use std::time::{Duration, Instant};
 use banyan_tree::{Load, Tree, unstable::LIGHT_BYTES_PER_S};
 
 use super::{Action, Context, Uplink, shape::Followers};
-use crate::mesh::CAPACITY_CEILING;
-
-/// Whether a track with a fixed rate is so heavy that an `uplink`, rather than a node's slots, limits its children.
-pub(super) fn is_limited_by(load: &Load, uplink: Option<u64>) -> bool {
-    !load.is_light() && uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING)
-}
 
 /// What the origin knows of the members of its track.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +41,7 @@ impl Uplink {
             return if is_new && before.is_light() { Some(Load::default()) } else { None };
         };
         let mut load = Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() };
-        if self.capacity.rate().is_some_and(|own| load.fitting_into(own) <= 1) {
+        if self.rate().is_some_and(|own| load.fitting_into(own) <= 1) {
             load.full = Followers::of(cx, tree.track(), members.are_listed).are_within_depth();
             if !load.full {
                 self.actions.push(Action::CallRoll(tree.track().clone()));

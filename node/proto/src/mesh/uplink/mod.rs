@@ -1,31 +1,29 @@
 //! The model of bandwidth: what this node's uplink carries, and how many children of each track fit.
 //!
 //! ```text
-//! samples ─▶ lags ─▶ verdict ─▶ estimate ─▶ shares ─▶ the trees shed children
-//!                     │   ▲        │  ▲
-//!                     ▼   │        ▼  │
-//!                     └─── prober ────┘
+//! idle probe ─▶ speed of the link ─┐
+//!                                  ├─▶ shares ─▶ the trees admit or shed children
+//! samples ─▶ lags ─▶ congestion ───┘
 //! ```
 //!
-//! A tree begins narrow, and most trees never fill an uplink. Ten times a second the driver reports how far behind each child
-//! is. The gauge finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate.
-//! The children that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
-//! `docs/decisions/0013-trees-fit-uplinks.md`.
+//! A node [measures](probe) its link while it is idle, and the number of its children follows by [arithmetic](share). Ten times a
+//! second the driver reports how far behind each child is. The gauge finds the cause of a lag: a full uplink, a slow child, or a
+//! slow link between sites. A full uplink [limits](congestion) the node for a minute. The children that fit stay, and the others
+//! move below them ([`banyan_tree::Input::Fit`]). See `docs/decisions/0013-trees-fit-uplinks.md`.
 //!
 //! Each step of the model reads the node through a context, and returns actions. `driving.rs` connects the steps to the mesh.
 
 mod backlog;
 mod bottleneck;
+mod congestion;
 mod context;
 mod driving;
-mod echoes;
 mod egress;
 mod estimate;
 mod gauge;
 pub(super) mod lag;
 mod load;
-mod prober;
-mod probing;
+pub(super) mod probe;
 mod recent;
 mod relief;
 mod shape;
@@ -34,8 +32,6 @@ mod surge;
 #[cfg(test)]
 mod tests;
 mod track_meter;
-mod train;
-mod trouble;
 mod warnings;
 mod widening;
 
@@ -44,22 +40,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use backlog::BacklogMeter;
 use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
 use banyan_tree::{Input, State, Tree, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
+use congestion::Congestion;
 use context::{Action, Context};
-use echoes::Echoes;
 use egress::Egress;
-use estimate::{Capacity, Source};
+use estimate::Capacity;
+#[doc(hidden)]
+pub use estimate::Card;
 use gauge::{Gauge, Standing, Verdict};
-use prober::Prober;
-use probing::FinalProbe;
-use share::{Shares, Use};
+use probe::{Prober, Step};
+use share::Use;
 use surge::Surges;
 use warnings::Warnings;
-#[doc(hidden)]
-pub use widening::Card;
 use widening::Widening;
 
 use super::Link;
@@ -112,21 +106,16 @@ pub(super) struct Uplink {
     gauge: Gauge,
     capacity: Capacity,
     prober: Prober,
-    final_probe: FinalProbe,
-    /// Since when this node has been in the chain of a paced track.
-    chained_since: Option<Instant>,
-    /// Since when a parent has barred this node from relaying, for its slow link.
-    barred_since: Option<Instant>,
-    shares: Shares,
+    congestion: Congestion,
+    /// Whether a parent has found this node too slow for a track that its measured downlink carries. The row then omits that
+    /// figure, so that the next parent does not suspect its own uplink.
+    is_downlink_doubtful: bool,
+    /// Whether the next division of the uplink sheds the children that do not fit.
+    must_cut: bool,
     warnings: Warnings,
     egress: Egress,
-    /// The backlog of unpaced tracks for which this uplink may be to blame.
-    backlog: BacklogMeter,
     bottleneck: Bottleneck,
-    echoes: Echoes,
-    /// The end of this node's [resignation](trouble).
-    resigned_until: Option<Instant>,
-    /// The child limit and the uplink estimate last given to each tree.
+    /// The child limit and the figure for the uplink last given to each tree.
     last_fits: BTreeMap<TrackName, (u16, Option<u64>)>,
     /// The actions of the current step.
     actions: Vec<Action>,
@@ -140,90 +129,107 @@ impl Uplink {
             gauge: Gauge::new(now),
             capacity: Capacity::default(),
             prober: Prober::default(),
-            final_probe: FinalProbe::default(),
-            chained_since: None,
-            barred_since: None,
-            shares: Shares::new(now),
+            congestion: Congestion::default(),
+            is_downlink_doubtful: false,
+            must_cut: false,
             warnings: Warnings::default(),
             egress: Egress::default(),
-            backlog: BacklogMeter::default(),
             bottleneck: Bottleneck::No,
-            echoes: Echoes::default(),
-            resigned_until: None,
             last_fits: BTreeMap::new(),
             actions: Vec::new(),
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.prober.deadline().into_iter().chain(self.final_probe.at).min()
+        [self.prober.deadline(), self.congestion.deadline(), self.widening.compare_at].into_iter().flatten().min()
     }
 
-    /// Forgets the egress limit, which belonged to the former site, and the pauses of the prober.
+    /// Forgets the egress limit, which belonged to the former site.
     pub(super) fn on_site_changed(&mut self) {
-        (self.egress, self.prober) = Default::default();
+        self.egress = Egress::default();
     }
 
-    /// Adds the bottlenecks that this node has found to the `extension` of its row.
+    /// The figure for the uplink that this node publishes: its speed, or else what it has carried when it was full.
+    const fn rate(&self) -> Option<u64> {
+        match self.capacity.rate() {
+            None => self.congestion.rate(),
+            rate => rate,
+        }
+    }
+
+    /// The bytes a second that the children may use now.
+    fn usable_rate(&self) -> Option<u64> {
+        self.capacity.rate().into_iter().chain(self.congestion.rate()).min()
+    }
+
+    fn published_downlink(&self) -> Option<u64> {
+        self.capacity.downlink().filter(|_| !self.is_downlink_doubtful)
+    }
+
+    /// Adds what this node knows of its link to the `extension` of its row.
     pub(super) fn describe(&self, extension: RowExtension) -> RowExtension {
         extension
-            .with_unwired(self.widening.card.is_unwired)
+            .with_unwired(self.capacity.card.is_unwired)
+            .with_tunnel(self.capacity.card.is_tunnel)
+            .with_probes(self.prober.is_on)
+            .with_uplink_bound(self.capacity.bound())
+            .with_downlink(self.published_downlink())
             .with_egress(self.egress.limit())
             .with_prefers_leaf(self.bottleneck.is_confirmed())
     }
 
     /// The findings that the row shows.
-    fn findings(&self) -> (Option<u64>, Option<u64>, bool) {
-        (self.capacity.rate(), self.egress.limit(), self.bottleneck.is_confirmed())
+    fn findings(&self) -> ([Option<u64>; 4], bool) {
+        (
+            [self.rate(), self.capacity.bound(), self.published_downlink(), self.egress.limit()],
+            self.bottleneck.is_confirmed(),
+        )
     }
 
-    /// Diagnoses a traffic sample of `tracks`, and updates the estimate.
-    fn measure(&mut self, now: Instant, cx: &mut Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
-        self.note_sample(now, cx, traffic);
-        self.egress.watch(now, cx, traffic);
-        let uses = self.uses(now, cx, tracks);
-        let is_crowded = share::crowd_out_unpaced(&uses);
-        let branches_unpaced = uses.iter().any(|of| of.unpaced > 0 && of.staying > 1);
-        self.watch_backlog(now, cx, traffic, is_crowded || branches_unpaced);
-        self.watch_bottleneck(now, cx, traffic, tracks);
-        self.update_estimate(now, self.gauge.carried(now), Source::Carried);
-        self.send_echoes(now, cx);
-        // The trouble says nothing about what the uplink carries.
-        if self.resign_if_in_trouble(now, cx) {
-            return;
+    /// Runs a step of the prober. A new measurement ends the limit that a full uplink has set.
+    fn step_prober(&mut self, now: Instant, cx: &mut Context<'_>, run: impl FnOnce(&mut Prober, &mut Step<'_, '_>)) {
+        let before = self.capacity.rate();
+        run(&mut self.prober, &mut Step { now, cx, capacity: &mut self.capacity, actions: &mut self.actions });
+        if self.capacity.rate() != before {
+            self.congestion.end();
         }
-        self.note_places(now, cx);
-        match self.judge(now, cx, traffic) {
-            // A headroom probe makes more children lag on a full uplink. The probe must outlast that.
-            Verdict::Clear if self.gauge.lagged_at == now => {}
-            Verdict::Clear => self.prober.on_no_lag(now),
-            Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
-            // A light track is not worth a probe.
-            Verdict::Ambiguous(laggards) => {
-                let is_heavy = cx.trees.values().any(|tree| !tree.load().is_light());
-                if is_heavy && self.prober.is_idle() && !self.is_in_new_chain(now) {
-                    self.probe_headroom(now, cx, laggards);
-                }
-            }
+    }
+
+    /// Diagnoses a traffic sample of `tracks`.
+    fn diagnose(&mut self, now: Instant, cx: &mut Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
+        self.note_sample(now, cx, traffic);
+        let bytes = bytes_on_link(cx, traffic);
+        self.step_prober(now, cx, |prober, step| prober.on_traffic(step, bytes));
+        self.egress.watch(now, cx, traffic);
+        self.watch_bottleneck(now, cx, traffic, tracks);
+        self.capacity.note_sent(self.gauge.carried(now));
+        self.congestion.note_sent(self.gauge.carried(now));
+        self.is_downlink_doubtful = self.capacity.downlink().is_some_and(|downlink| {
+            cx.trees.of(tracks).any(|(_, tree)| is_barred(tree) && tree.load().fits_alone(downlink))
+        });
+        let is_chain_new = self.congestion.note_chain(now, cx);
+        match self.gauge.judge(now, |suspect| !is_chain_new && self.is_cause_of(now, cx, suspect)) {
+            Verdict::Clear => {}
+            Verdict::Full(rate) => self.on_full(now, cx, rate),
             Verdict::SlowPaths(paths) => {
-                for path in paths {
+                for path in paths.into_iter().filter(|path| path.is_far || !is_chain_new) {
                     self.on_slow_path(now, cx, path);
                 }
             }
         }
-        self.probe_if_due(now, cx, is_crowded);
     }
 
-    /// The cause of the present lags.
-    fn judge(&self, now: Instant, cx: &Context<'_>, traffic: &Traffic) -> Verdict {
-        // Such children may share the air, where a probe or a relay makes a passing shortage a lasting one.
-        if cx.are_all_unwired(traffic) && self.gauge.may_be_passing(now) {
-            return Verdict::Clear;
+    /// Limits this node to `rate`, at which its uplink holds up its children.
+    fn on_full(&mut self, now: Instant, cx: &mut Context<'_>, rate: u64) {
+        if !self.gauge.has_several_near_children() {
+            // The child's link may be the cause after all. The ban makes the child withdraw its figure for that link.
+            let held_up = self.gauge.held_up().into_iter();
+            self.actions.extend(held_up.map(|(track, peer)| Action::Tree(track, Input::SlowChild { peer })));
         }
-        match self.rate_if_queued(now, cx) {
-            Some(rate) => Verdict::Full(rate),
-            None => self.gauge.judge(now, self.prober.room(now)),
-        }
+        self.congestion.on_full(now, rate, self.capacity.known());
+        self.gauge.on_cut();
+        self.must_cut = true;
+        self.step_prober(now, cx, Prober::restart);
     }
 
     /// Gives the sample to the gauge, and asks for a survey of the links between sites if some link seems saturated.
@@ -248,35 +254,25 @@ impl Uplink {
         !tree.load().is_light() || self.gauge.rate_of(track) >= LIGHT_BYTES_PER_S
     }
 
-    /// Records a measurement of the uplink. A new estimate changes the shares.
-    fn update_estimate(&mut self, now: Instant, rate: u64, source: Source) {
-        if !self.capacity.update(now, rate, source) {
-            return;
-        }
-        if source == Source::Saturated {
-            self.gauge.on_cut();
-            self.shares.on_full();
-            self.prober.on_full();
-        } else {
-            self.shares.on_raised();
-        }
-    }
-
     /// Divides the uplink among `tracks`, and notifies each tree whose share has changed. Returns whether a full uplink has
     /// caused this division.
     fn fit_trees(&mut self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> bool {
         let uses = self.uses(now, cx, tracks);
-        let uplink = self.capacity.rate();
-        let (fitting, is_cut) = self.shares.divide(now, &uses, uplink, self.gauge.lagged_at);
+        let uplink = self.rate();
+        let is_cut = std::mem::take(&mut self.must_cut);
+        let fitting = share::fitting(&uses, self.usable_rate(), is_cut);
         // A parent's verdict of a slow link concerns all paced tracks, since they arrive through that link too.
         let is_slow = cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && is_barred(tree));
         for (((track, tree), of), fitting) in cx.trees.of(tracks).zip(&uses).zip(fitting) {
             let is_heavy_paced_relay =
                 tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
             // For a peer without a parent, a slow relay is better than none.
-            let may_be_limited = is_heavy_paced_relay && !of.wanted;
-            let children_max = if may_be_limited && (is_slow || self.has_resigned_from(now, tree)) {
+            let may_be_limited = is_heavy_paced_relay && !of.wanted && !of.is_needed;
+            let cannot_receive = self.capacity.downlink().is_some_and(|downlink| !tree.load().fits_alone(downlink));
+            let children_max = if may_be_limited && (is_slow || cannot_receive || self.congestion.keeps_leaf(tree)) {
                 0
+            } else if shares_air_with_children(cx, tree) {
+                u16::MAX
             } else if may_be_limited && self.bottleneck.is_confirmed() {
                 fitting.min(1)
             } else {
@@ -299,7 +295,11 @@ impl Uplink {
     }
 
     fn uses(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> Vec<Use> {
-        cx.trees.of(tracks).map(|(track, tree)| Use::of(now, cx, tree, self.gauge.rate_of(track))).collect()
+        let demand = |(track, tree)| Use {
+            is_needed: self.widening.is_needed(now, track),
+            ..Use::of(now, cx, tree, self.gauge.rate_of(track))
+        };
+        cx.trees.of(tracks).map(demand).collect()
     }
 }
 
@@ -319,8 +319,32 @@ fn standing(cx: &Context<'_>, track: &TrackName, child: &PeerId) -> Standing {
     match cx.trees.get(track) {
         Some(tree) if cx.is_waiting(tree, child) => Standing::Deferred,
         _ if cx.paths.is_far(child) => Standing::Far,
+        _ if cx.table.is_station(child) => Standing::Excused,
+        Some(tree) if cx.table.downlink(child).is_some_and(|downlink| !tree.load().fits_alone(downlink)) => {
+            Standing::Excused
+        }
         _ => Standing::Near,
     }
+}
+
+/// Whether this node publishes over Wi-Fi, and all its children are stations too. Each copy takes the same airtime, whichever
+/// station sends it.
+fn shares_air_with_children(cx: &Context<'_>, tree: &Tree) -> bool {
+    tree.state() == State::Origin
+        && cx.table.is_station(&cx.me)
+        && tree.children().all(|(child, _)| cx.table.is_station(&child))
+}
+
+/// The bytes of a sample's tracks that have passed this node's link, in either direction.
+fn bytes_on_link(cx: &Context<'_>, traffic: &Traffic) -> u64 {
+    let mut bytes = 0;
+    for carried in &traffic.tracks {
+        bytes += carried.flows.iter().map(|flow| flow.bytes).sum::<u64>();
+        if cx.trees.get(&carried.track).is_some_and(|tree| tree.state() != State::Origin) {
+            bytes += carried.arrived;
+        }
+    }
+    bytes
 }
 
 /// Whether an unpaced track has a backlog here. That backlog stands at the relay before the track's narrowest link,

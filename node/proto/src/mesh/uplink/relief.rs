@@ -4,7 +4,11 @@ use std::time::{Duration, Instant};
 
 use banyan_tree::{Input, Tree};
 
-use super::{Action, Context, Uplink, gauge::SlowPath};
+use super::{
+    Action, Context, Uplink,
+    gauge::{SlowPath, Standing},
+    standing,
+};
 use crate::mesh::Event;
 
 /// A link between sites counts as narrow once a far child has lagged for this long: two redirects have failed to put the sites
@@ -23,6 +27,9 @@ impl Uplink {
         }
         if path.is_far {
             return self.actions.push(Action::Redirect(path));
+        }
+        if standing(cx, track, &peer) == Standing::Near && !self.gauge.has_several_near_children() {
+            self.congestion.on_slow_child(now, peer);
         }
         if !tree.is_slow(now, &peer) {
             self.actions.push(Action::Event(Event::SlowChild(track.clone(), peer)));

@@ -1,13 +1,13 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, or several children each.
 
-use banyan_gossip::{Role, Row, TrackName, unstable::sort};
+use banyan_gossip::{Role, TrackName, table::PeerTable, unstable::sort};
 use banyan_tree::unstable::path_max_of;
 
 use super::Context;
 
-/// The upper quartile of the estimates in `rows`. Most errors make an uplink look narrower than it is.
-pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u64> {
-    let mut uplinks: Vec<u64> = rows.filter_map(|row| row.uplink).collect();
+/// The upper quartile of the uplinks in `table`. Most errors make an uplink look narrower than it is.
+pub(super) fn usual_uplink(table: &PeerTable) -> Option<u64> {
+    let mut uplinks: Vec<u64> = table.iter_live().filter_map(|row| table.known_uplink(&row.peer)).collect();
     sort::ascending(&mut uplinks);
     uplinks.get(uplinks.len() * 3 / 4).copied()
 }

@@ -12,7 +12,6 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::unstable::Backoff;
 use banyan_tree::{Load, SHARE, SHARE_ALONE, State, Tree, unstable::SHARE_OF_TWO};
 
 use super::Context;
@@ -20,8 +19,6 @@ use crate::relay::Mode;
 
 /// How long a peer that was refused for lack of room counts as unmet demand.
 const WANTED_FOR: Duration = Duration::from_secs(2);
-/// Initial and maximum time without lag, after which a node tries one more child than its estimate allows.
-const EXTRA_CHILD_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
 
 /// A track that needs less than this fraction of the uplink per child is not counted when the uplink is divided.
 const HEAVY_FRACTION: f64 = 0.01;
@@ -49,10 +46,12 @@ pub(super) struct Use {
     pub(super) inherited: Option<u64>,
     /// Whether a peer was recently refused for lack of room.
     pub(super) wanted: bool,
+    /// Whether a subscriber has had no place for a while.
+    pub(super) is_needed: bool,
 }
 
 /// Whether `tree` has just refused a peer for lack of room.
-pub(super) fn is_wanted(now: Instant, tree: &Tree) -> bool {
+fn is_wanted(now: Instant, tree: &Tree) -> bool {
     now.checked_sub(WANTED_FOR).is_some_and(|then| tree.turned_away_since(then))
 }
 
@@ -70,6 +69,7 @@ impl Use {
             reliable: cx.mode(tree) == Some(Mode::Reliable),
             inherited: load.uplink,
             wanted: is_wanted(now, tree),
+            is_needed: false,
         }
     }
 
@@ -86,13 +86,6 @@ impl Use {
     fn is_heavy(&self, carries: f64) -> bool {
         self.rate as f64 >= HEAVY_FRACTION * carries
     }
-}
-
-/// Whether paced tracks use enough bandwidth to slow an unpaced track. The first child of each paced track is not counted.
-pub(super) fn crowd_out_unpaced(uses: &[Use]) -> bool {
-    let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
-    let further: f64 = uses.iter().map(|of| of.rate as f64 * f64::from(of.staying.saturating_sub(1))).sum();
-    unpaced > 0.0 && further > BESIDE_UNPACED * unpaced
 }
 
 /// The combined demand of some tracks: their bytes a second, and how many of them reach [`HEAVY_FRACTION`].
@@ -112,112 +105,49 @@ impl Demand {
     }
 }
 
-/// The state of the division of the uplink among tracks.
-#[derive(Debug)]
-pub(super) struct Shares {
-    /// Whether the next division sheds the children that do not fit.
-    must_cut: bool,
-    /// Number of children allowed beyond the estimate, as an experiment after peers were refused.
-    extra_children: u16,
-    /// When `extra_children` last grew.
-    extra_child_at: Instant,
-    extra_child_backoff: Backoff,
-}
-
-impl Shares {
-    pub(super) const fn new(now: Instant) -> Self {
-        Self {
-            must_cut: false,
-            extra_children: 0,
-            extra_child_at: now,
-            extra_child_backoff: Backoff::new(EXTRA_CHILD_BACKOFF),
-        }
+/// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
+/// the children need more than [`SHARE_OF_TWO`] of the estimate, which may be too high.
+pub(super) fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
+    let inherited = uses.iter().filter_map(|of| of.inherited).min();
+    let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
+        return vec![u16::MAX; uses.len()];
+    };
+    let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
+    let mut room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
+    if unpaced == 0.0 {
+        room = room.max(room_for_two(uses, carries));
     }
-
-    /// Handles a full uplink: stops allowing extra children, backs off, and requests that surplus children be shed.
-    pub(super) const fn on_full(&mut self) {
-        if std::mem::replace(&mut self.extra_children, 0) > 0 {
-            self.extra_child_backoff.fail();
-        }
-        self.must_cut = true;
+    let mut uses = uses.to_vec();
+    let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
+    let is_overbooked = fed.total_rate > room * SHARE_OF_TWO / SHARE;
+    if is_cut || is_overbooked && estimate.is_some() {
+        cut(&mut uses, carries, room);
     }
-
-    /// Handles a raised estimate, which now covers the extra children. Resets their number and the backoff.
-    pub(super) const fn on_raised(&mut self) {
-        self.extra_children = 0;
-        self.extra_child_backoff.reset();
-    }
-
-    /// Returns the child limit of each track for an uplink of `estimate`, and whether this is a cut (children may be shed).
-    /// `lagged_at` is the last time at which a child lagged.
-    pub(super) fn divide(
-        &mut self,
-        now: Instant,
-        uses: &[Use],
-        estimate: Option<u64>,
-        lagged_at: Instant,
-    ) -> (Vec<u16>, bool) {
-        // A track without a rate refuses peers for lack of evidence, which says nothing against the estimate.
-        if uses.iter().any(|of| of.wanted && of.rate == 0) {
-            self.extra_children = 0;
-            self.extra_child_at = now;
-        }
-        let calm = self.extra_child_backoff.wait();
-        if uses.iter().any(|of| of.wanted) && now >= lagged_at.max(self.extra_child_at) + calm {
-            if self.extra_children > 0 {
-                self.extra_child_backoff.reset();
-            }
-            self.extra_children = self.extra_children.saturating_add(1);
-            self.extra_child_at = now;
-        }
-        let is_cut = std::mem::take(&mut self.must_cut);
-        (self.fitting(uses, estimate, is_cut), is_cut)
-    }
-
-    /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
-    /// the children need more than [`SHARE_OF_TWO`] of the estimate, which may be too high.
-    pub(super) fn fitting(&self, uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
-        let inherited = uses.iter().filter_map(|of| of.inherited).min();
-        let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
-            return vec![u16::MAX; uses.len()];
+    let all = Demand::of(uses.iter(), carries);
+    let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
+    let mut children_max = Vec::with_capacity(uses.len());
+    for of in &uses {
+        let rivals = if of.reliable { all } else { live };
+        let others = rivals.total_rate - of.takes() as f64;
+        let part = match (of.is_heavy(carries), of.reliable) {
+            (false, _) => LIGHT_TRACK_FRACTION * carries,
+            (true, false) => room / live.heavy as f64,
+            (true, true) => (room - live.total_rate) / (all.heavy - live.heavy) as f64,
         };
-        let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
-        let mut room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
-        if unpaced == 0.0 {
-            room = room.max(room_for_two(uses, carries));
-        }
-        let mut uses = uses.to_vec();
-        let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
-        let is_overbooked = fed.total_rate > room * SHARE_OF_TWO / SHARE;
-        if is_cut || is_overbooked && estimate.is_some() && self.extra_children == 0 {
-            cut(&mut uses, carries, room);
-        }
-        let all = Demand::of(uses.iter(), carries);
-        let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
-        // Only a peer in need gets a place beyond the estimate.
-        let extra = if uses.iter().any(|of| of.wanted) { self.extra_children } else { 0 };
-        let mut children_max = Vec::with_capacity(uses.len());
-        for of in &uses {
-            let rivals = if of.reliable { all } else { live };
-            let others = rivals.total_rate - of.takes() as f64;
-            let part = match (of.is_heavy(carries), of.reliable) {
-                (false, _) => LIGHT_TRACK_FRACTION * carries,
-                (true, false) => room / live.heavy as f64,
-                (true, true) => (room - live.total_rate) / (all.heavy - live.heavy) as f64,
-            };
-            // A first child may displace the further children of other tracks, unless those are live and this track is not.
-            let kept = rivals.firsts + if of.reliable { live.total_rate - live.firsts } else { 0.0 };
-            let left = SHARE_ALONE * carries - (kept - of.first() as f64);
-            // The equal parts of all tracks must fit beside the first children.
-            let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
-            let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
-            let fitting = Load::fitting(of.rate, part.max(room - others), left);
-            // An ancestor's uplink that carries no child says nothing about this one.
-            let least = of.least.max(u16::from(estimate.is_none()));
-            children_max.push(fitting.saturating_add(extra).max(of.staying).max(least));
-        }
-        children_max
+        // A first child may displace the further children of other tracks, unless those are live and this track is not.
+        let kept = rivals.firsts + if of.reliable { live.total_rate - live.firsts } else { 0.0 };
+        let left = SHARE_ALONE * carries - (kept - of.first() as f64);
+        // The equal parts of all tracks must fit beside the first children.
+        let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
+        let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
+        let fitting = Load::fitting(of.rate, part.max(room - others), left);
+        // An ancestor's uplink that carries no child says nothing about this one.
+        let least = of.least.max(u16::from(estimate.is_none()));
+        // A subscriber without any place may have the headroom, and a slow parent is better than none.
+        let spare = if of.is_needed { Load::fitting(of.rate, SHARE_OF_TWO * carries - others, left).max(1) } else { 0 };
+        children_max.push(fitting.max(spare.min(of.staying.saturating_add(1))).max(of.staying).max(least));
     }
+    children_max
 }
 
 /// The bandwidth for two children of the only heavy track and for all light tracks, if the uplink carries that; otherwise 0. See

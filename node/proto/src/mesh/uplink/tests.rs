@@ -1,4 +1,4 @@
-use super::{gauge::Room, track_meter::TrackMeter, *};
+use super::{estimate::Source, track_meter::TrackMeter, *};
 
 const MBIT: u64 = 125_000;
 
@@ -20,7 +20,8 @@ struct Star {
     far: u8,
     deferred: Option<PeerId>,
     silent: Option<PeerId>,
-    room: Room,
+    /// The number of children, from the first on, whose links are known to be too slow.
+    excused: u8,
     /// Whether each child also gets a light track, which never lags.
     has_light_track: bool,
 }
@@ -35,7 +36,7 @@ impl Star {
             far: 0,
             deferred: None,
             silent: None,
-            room: Room::Unknown,
+            excused: 0,
             has_light_track: false,
         }
     }
@@ -67,10 +68,11 @@ impl Star {
             let standing = |_: &TrackName, child: &PeerId| match *child {
                 child if child < peer(self.far) => Standing::Far,
                 child if self.deferred == Some(child) => Standing::Deferred,
+                child if child < peer(self.excused) => Standing::Excused,
                 _ => Standing::Near,
             };
             self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing, heard);
-            match self.gauge.judge(self.now, self.room) {
+            match self.gauge.judge(self.now, |_| false) {
                 Verdict::Clear => {}
                 verdict => return Some((verdict, self.now - begun)),
             }
@@ -89,24 +91,33 @@ impl Star {
 }
 
 const fn uses(mbit: u64, staying: u16) -> Use {
-    Use { rate: mbit * MBIT, unpaced: 0, staying, least: 0, reliable: false, inherited: None, wanted: false }
+    Use {
+        rate: mbit * MBIT,
+        unpaced: 0,
+        staying,
+        least: 0,
+        reliable: false,
+        inherited: None,
+        wanted: false,
+        is_needed: false,
+    }
 }
 
 fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
-    Shares::new(Instant::now()).fitting(uses, estimate.map(|mbit| mbit * MBIT), is_cut)
+    share::fitting(uses, estimate.map(|mbit| mbit * MBIT), is_cut)
 }
 
 // --- Verdicts --------------------------------------------------------------------------------
 
 #[test]
 fn a_child_that_waits_for_a_slow_sibling_is_no_sign_of_a_full_uplink() {
-    let mut star = Star { deferred: Some(peer(1)), room: Room::Found(true), ..Star::new(2) };
+    let mut star = Star { deferred: Some(peer(1)), ..Star::new(2) };
     assert_eq!(star.slow(10, 100, &[5, 0]), [(peer(0), false)]);
 }
 
 #[test]
 fn a_child_that_takes_nothing_and_says_nothing_is_no_evidence() {
-    let slow = |silent, path| Star { silent, room: Room::Found(true), ..Star::new(2) }.slow(10, 100, &[path]).len();
+    let slow = |silent, path| Star { silent, ..Star::new(2) }.slow(10, 100, &[path]).len();
     assert_eq!([slow(Some(peer(0)), 0), slow(None, 0), slow(Some(peer(0)), 5)], [0, 1, 1]);
 }
 
@@ -119,7 +130,7 @@ fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
         let found = Star::new(11).run(5, need, 100, &[]);
         let Some((Verdict::Full(rate), after)) = found else { panic!("{need}: {found:?}") };
         assert!(after <= Duration::from_millis(millis) && rate.abs_diff(100 * MBIT) < 5 * MBIT, "{need}: {found:?}");
-        assert_eq!(Shares::new(Instant::now()).fitting(&[uses(need, 11)], Some(rate), true), [fit], "{need}");
+        assert_eq!(share::fitting(&[uses(need, 11)], Some(rate), true), [fit], "{need}");
     }
 }
 
@@ -129,7 +140,8 @@ fn an_uplink_that_starves_all_children_is_found_within_a_second_but_an_only_chil
     assert!(matches!(found, Some((Verdict::Full(_), after)) if after < Duration::from_millis(700)), "{found:?}");
     let mut star = Star::new(1);
     assert!(!matches!(star.run(1, 10, 100, &[6]), Some((Verdict::Full(_), _))));
-    assert_eq!((star.gauge.held_up(), star.gauge.rate_if_all_starve(star.now).is_some()), (vec![peer(0)], true));
+    assert_eq!(star.gauge.held_up(), [(track("cam"), peer(0))]);
+    assert!(matches!(star.gauge.judge(star.now, |suspect| suspect.is_alone), Verdict::Full(_)));
 }
 
 #[test]
@@ -146,17 +158,8 @@ fn a_starved_child_lags_without_a_break_although_its_connection_takes_bytes_in_b
 }
 
 #[test]
-fn a_remembered_estimate_stands_only_until_the_first_measurement() {
-    let (mut capacity, now) = (Capacity::default(), Instant::now());
-    assert!(capacity.update(now, 100 * MBIT, Source::Remembered));
-    assert!(capacity.update(now, 2 * MBIT, Source::Probed), "a probe lowers it, which it does to no other estimate");
-    assert!(!capacity.update(now, 100 * MBIT, Source::Remembered));
-    assert_eq!(capacity.lasting(), Some(2 * MBIT));
-}
-
-#[test]
 fn a_full_uplink_is_found_although_starved_children_leave() {
-    let mut star = Star { room: Room::Found(false), ..Star::new(12) };
+    let mut star = Star::new(12);
     assert_eq!(star.run(1, 10, 1_000, &[5; 6]), None);
     star.behind[4..].fill(0.0);
     star.behind.truncate(10);
@@ -170,21 +173,6 @@ fn a_light_track_to_the_same_children_does_not_hide_a_full_uplink() {
         let found = Star { has_light_track: true, ..Star::new(children) }.run(5, 80, 100, &[]);
         assert!(matches!(found, Some((Verdict::Full(_), _))), "{children}: {found:?}");
     }
-}
-
-#[test]
-fn a_lag_is_not_passing_if_all_have_it_or_one_keeps_it() {
-    let is_passing = |seconds, uplink, paths: &[u64]| {
-        let mut star = Star { has_light_track: true, ..Star::new(12) };
-        let end = star.now + Duration::from_secs(seconds);
-        while star.now < end {
-            star.run(1, 10, uplink, paths);
-        }
-        star.gauge.may_be_passing(star.now)
-    };
-    assert!(is_passing(2, 1_000, &[5]));
-    assert!(!is_passing(6, 1_000, &[5]));
-    assert!(!is_passing(1, 40, &[]));
 }
 
 #[test]
@@ -204,15 +192,7 @@ fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
         |_, _| Standing::Near,
         |_| now,
     );
-    let mut capacity = saturated(star.now, uplink, uplink);
-    assert!(!capacity.update(star.now, star.gauge.carried(star.now), Source::Carried));
-}
-
-#[test]
-fn lagging_children_add_no_more_to_a_probe_than_the_uplink_has_carried() {
-    let mut star = Star::new(12);
-    star.run(5, 30, 100, &[]);
-    assert!(star.gauge.traffic_during_probe(25 * MBIT) < 115 * MBIT);
+    assert!(!estimate::refutes(star.gauge.carried(star.now), uplink * MBIT));
 }
 
 #[test]
@@ -222,28 +202,16 @@ fn an_uplink_with_room_has_no_verdict_and_no_limit() {
 }
 
 #[test]
-fn a_child_is_called_slow_only_after_a_probe_has_had_its_turn() {
-    for children in [1, 4, 24] {
-        let mut star = Star::new(children);
-        let found = star.run(3, 4, 200, &[1]);
-        let Some((Verdict::Ambiguous(laggards), _)) = found else { panic!("{children}: {found:?}") };
-        assert_eq!((laggards.late, laggards.in_time.len()), ([peer(0)].into(), children - 1));
-        star.room = Room::Found(true);
-        assert_eq!(star.slow(4, 200, &[1]), [(peer(0), false)]);
-    }
-}
-
-#[test]
-fn an_only_child_is_not_blamed_for_an_uplink_without_room() {
-    let mut star = Star { room: Room::Found(false), ..Star::new(1) };
-    assert_eq!(star.slow(20, 5, &[]), []);
+fn children_that_are_known_to_be_slow_are_no_evidence_against_the_uplink() {
+    assert!(matches!(Star::new(2).run(5, 2, 8, &[1, 1]), Some((Verdict::Full(_), _))), "if nobody knows");
+    assert_eq!(Star { excused: 2, ..Star::new(2) }.slow(2, 8, &[1, 1]), [(peer(0), false), (peer(1), false)]);
 }
 
 #[test]
 fn far_children_that_lag_together_show_a_narrow_link_and_no_full_uplink() {
     let trunk = [8; 6];
     assert!(matches!(Star::new(11).run(5, 15, 1_000, &trunk), Some((Verdict::Full(_), _))), "without sites");
-    let mut star = Star { far: 6, room: Room::Found(true), ..Star::new(11) };
+    let mut star = Star { far: 6, ..Star::new(11) };
     assert_eq!(star.slow(15, 1_000, &trunk), (0..6).map(|child| (peer(child), true)).collect::<Vec<_>>());
 }
 
@@ -254,85 +222,36 @@ fn an_uplink_that_has_carried_nothing_yet_is_not_measured() {
 
 // --- Estimates -------------------------------------------------------------------------------
 
-/// The seconds, of the `span` from `start`, at which probes are due that each find `mbit`.
-fn probes(capacity: &mut Capacity, start: Instant, span: u64, mbit: u64) -> Vec<u64> {
-    let is_probed = |second: &u64| {
-        let now = start + Duration::from_secs(*second);
-        let is_due = capacity.is_due(now);
-        if is_due {
-            capacity.update(now, mbit * MBIT, Source::Probed);
-        }
-        is_due
-    };
-    (0..span).filter(is_probed).collect()
-}
-
-fn saturated(now: Instant, carried: u64, mbit: u64) -> Capacity {
+#[test]
+fn only_a_probe_lowers_the_figure_and_traffic_beyond_it_raises_it() {
     let mut capacity = Capacity::default();
-    assert!(!capacity.update(now, carried * MBIT, Source::Carried), "a lower bound is no estimate");
-    assert!(capacity.update(now, mbit * MBIT, Source::Saturated));
-    capacity
-}
-
-#[test]
-fn an_estimate_without_a_reason_for_doubt_is_never_probed() {
-    let now = Instant::now();
-    assert_eq!(probes(&mut saturated(now, 60, 95), now, 3_600, 100), [0_u64; 0]);
-}
-
-#[test]
-fn a_fallen_estimate_is_probed_until_it_recovers_or_proves_right() {
-    let now = Instant::now();
-    let mut capacity = saturated(now, 18, 3);
-    assert_eq!(probes(&mut capacity, now, 60, 3), [4, 12, 28, 48]);
-    assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, 100), [8]);
-    assert_eq!(capacity.rate(), Some(100 * MBIT));
-    let mut capacity = saturated(now, 18, 3);
-    assert!(probes(&mut capacity, now, 3_600, 3).len() < 10 && capacity.is_confirmed());
-}
-
-#[test]
-fn links_are_idle_beside_little_traffic_or_soon_after_the_last_sample() {
-    let mut star = Star::new(2);
-    star.run(2, 1, 100, &[]);
-    assert_eq!([10, 100].map(|mbit| star.gauge.is_idle(star.now, mbit * MBIT)), [false, true]);
-    assert!(star.gauge.is_idle(star.now + Duration::from_millis(1_500), MBIT));
-}
-
-#[test]
-fn a_probe_of_idle_links_corrects_a_rough_estimate_once() {
-    use Source::{Carried, Idle, Probed, Saturated};
-    for (history, estimate, is_confirmed) in [
-        (&[(190, Probed), (90, Probed)][..], 190, false),
-        (&[(190, Probed), (90, Idle)], 90, false),
-        (&[(80, Probed), (90, Idle), (50, Idle)], 90, true),
-        (&[(100, Probed), (60, Idle), (90, Idle)], 90, false),
-        (&[(100, Probed), (3, Idle)], 100, false),
-        (&[(100, Probed), (80, Carried), (50, Idle)], 100, false),
-        (&[(100, Saturated), (60, Idle)], 100, true),
-    ] {
-        let (mut capacity, now) = (Capacity::default(), Instant::now());
-        for (mbit, source) in history {
-            capacity.update(now, mbit * MBIT, *source);
-        }
-        assert_eq!((capacity.rate(), capacity.is_confirmed()), (Some(estimate * MBIT), is_confirmed), "{history:?}");
+    capacity.note_sent(60);
+    assert_eq!((capacity.rate(), capacity.known()), (None, 60), "a lower bound is no figure");
+    capacity.enter_network(Some(100));
+    assert!(capacity.on_measured(20) && !capacity.on_measured(21));
+    for (sent, rate, source) in [(5, 20, Source::Measured), (24, 20, Source::Measured), (40, 40, Source::Carried)] {
+        capacity.note_sent(sent);
+        assert_eq!((capacity.rate(), capacity.source()), (Some(rate), Some(source)), "{sent}");
     }
 }
 
 #[test]
-fn while_tracks_flow_only_a_full_uplink_lowers_the_estimate() {
+fn a_configured_uplink_outlasts_traffic_and_a_new_network() {
+    let mut capacity = Capacity::default();
+    capacity.configure(20);
+    capacity.note_sent(500);
+    capacity.enter_network(Some(5));
+    assert_eq!(capacity.rate(), Some(20));
+}
+
+#[test]
+fn a_full_uplink_limits_the_children_and_leaves_the_measurement_alone() {
     let now = Instant::now();
-    let mut capacity = saturated(now, 0, 100);
-    for (mbit, source, estimate) in [
-        (50, Source::Probed, 100),
-        (140, Source::Probed, 100),
-        (130, Source::Carried, 130),
-        (200, Source::Probed, 200),
-        (90, Source::Saturated, 90),
-    ] {
-        capacity.update(now, mbit * MBIT, source);
-        assert_eq!(capacity.rate(), Some(estimate * MBIT), "{mbit} {source:?}");
-    }
+    let mut uplink = Uplink::new(now);
+    uplink.capacity.on_measured(100);
+    uplink.congestion.on_full(now, 30, 100);
+    assert_eq!((uplink.rate(), uplink.usable_rate()), (Some(100), Some(30)));
+    assert!(uplink.deadline().is_some(), "the limit expires");
 }
 
 // --- Shares ----------------------------------------------------------------------------------
@@ -386,33 +305,6 @@ fn the_first_child_of_a_track_comes_before_further_children_of_others() {
 }
 
 #[test]
-fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failures() {
-    let start = Instant::now();
-    let mut shares = Shares::new(start);
-    let fit = |shares: &mut Shares, second, wanted| {
-        let now = start + Duration::from_secs(second);
-        shares.divide(now, &[Use { wanted, ..uses(20, 3) }], Some(100 * MBIT), start).0[0]
-    };
-    assert_eq!([fit(&mut shares, 100, false), fit(&mut shares, 100, true)], [3, 4]);
-    shares.on_full();
-    assert_eq!([115, 125].map(|second| fit(&mut shares, second, true)), [3, 4]);
-    // A bonus that has held ends the backoff.
-    assert_eq!([145, 155].map(|second| fit(&mut shares, second, true)), [5, 6]);
-}
-
-#[test]
-fn refusals_before_a_track_has_a_rate_do_not_keep_a_child_that_does_not_fit() {
-    let start = Instant::now();
-    let mut shares = Shares::new(start);
-    let mut fit = |second, mbit| {
-        let now = start + Duration::from_secs(second);
-        shares.divide(now, &[Use { wanted: true, ..uses(mbit, 2) }], Some(100 * MBIT), start).0[0]
-    };
-    fit(100, 0);
-    assert_eq!(fit(101, 52), 1);
-}
-
-#[test]
 fn without_a_full_uplink_children_stay_unless_an_error_of_the_estimate_would_overload_it() {
     assert_eq!([28, 30].map(|mbit| fitting(&[uses(mbit, 3)], Some(100), false)[0]), [3, 2]);
     assert_eq!(fitting(&[uses(28, 3)], Some(100), true), [2]);
@@ -422,27 +314,24 @@ fn without_a_full_uplink_children_stay_unless_an_error_of_the_estimate_would_ove
 }
 
 #[test]
-fn without_an_estimate_only_the_card_and_past_traffic_admit_more_children() {
-    let now = Instant::now();
-    let mut uplink = Uplink::new(now);
-    let proven = |uplink: &Uplink| [0, 10].map(|mbit| uplink.proven_children(&[uses(mbit, 0)])[0]);
-    assert_eq!(proven(&uplink), [2, 2]);
-    uplink.capacity.update(now, 60 * MBIT, Source::Carried);
-    assert_eq!(proven(&uplink), [2, 4]);
-    uplink.widening.card.speed = Some(105 * MBIT);
-    assert_eq!(proven(&uplink), [2, 7]);
-    uplink.capacity.update(now, 30 * MBIT, Source::Saturated);
-    assert_eq!(proven(&uplink), [2, u16::MAX], "the estimate limits the children");
+fn a_subscriber_without_a_place_gets_the_headroom_or_a_slow_parent() {
+    let fit = |mbit, staying, is_needed| fitting(&[Use { is_needed, ..uses(mbit, staying) }], Some(100), false)[0];
+    assert_eq!([fit(20, 3, false), fit(20, 3, true), fit(20, 4, true)], [3, 4, 4]);
+    assert_eq!([fit(150, 0, false), fit(150, 0, true)], [0, 1]);
 }
 
 #[test]
-fn a_configured_uplink_is_neither_probed_nor_replaced() {
-    let (mut capacity, now) = (Capacity::default(), Instant::now());
-    assert!(capacity.update(now, 20 * MBIT, Source::Configured));
-    for source in [Source::Saturated, Source::Carried, Source::Probed, Source::Idle] {
-        assert!(![5, 500].iter().any(|mbit| capacity.update(now, mbit * MBIT, source)), "{source:?}");
-    }
-    assert!(capacity.is_confirmed() && probes(&mut capacity, now, 600, 5).is_empty());
+fn more_than_two_children_need_a_rate_and_evidence_about_the_uplink() {
+    let mut uplink = Uplink::new(Instant::now());
+    let slide = Use { rate: 5_000, ..uses(0, 0) };
+    let proven = |uplink: &Uplink| [uses(0, 0), slide, uses(10, 0)].map(|demand| uplink.proven_children(demand));
+    assert_eq!(proven(&uplink), [2, 2, 2]);
+    uplink.capacity.note_sent(60 * MBIT);
+    assert_eq!(proven(&uplink), [2, 5, 4]);
+    uplink.capacity.card.speed = Some(105 * MBIT);
+    assert_eq!(proven(&uplink), [2, 9, 7]);
+    uplink.capacity.on_measured(8 * MBIT);
+    assert_eq!(proven(&uplink), [2, 2, u16::MAX], "the figure limits the children of a heavy track");
 }
 
 // --- Paces -----------------------------------------------------------------------------------

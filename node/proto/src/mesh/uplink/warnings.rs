@@ -63,7 +63,7 @@ impl Uplink {
         }
         let mut overloaded = BTreeMap::new();
         for (track, tree) in cx.trees.iter().filter(|(_, tree)| tree.state() == State::Origin) {
-            let Some(own) = self.capacity.rate() else { continue };
+            let Some(own) = self.usable_rate() else { continue };
             if !is_short_of_bandwidth(cx, tree, own) {
                 continue;
             }

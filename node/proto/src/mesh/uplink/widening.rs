@@ -1,82 +1,123 @@
-//! The number of children that a node admits while it has no estimate of its uplink.
+//! The number of children that a node admits before arithmetic can tell: the track's rate or the uplink is unknown.
 //!
-//! A track that may be heavy gets [`UNPROVEN_CHILDREN`]. The speed of the card and past traffic prove room for more. While a
-//! follower finds no place, a node admits one more child at a time, and its traffic shows whether that child fits.
+//! Such a node admits [`UNPROVEN_CHILDREN`], and none if its link is much slower than the others'. While a subscriber finds no
+//! place at all, each full node offers one more.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use banyan_gossip::TrackName;
-use banyan_tree::Tree;
+use banyan_gossip::{TrackName, table::PeerTable};
+use banyan_tree::{State, Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{Action, Context, Uplink, share::Use};
+use super::{
+    Action, Context, Uplink,
+    shape::usual_uplink,
+    share::{self, Use},
+};
 use crate::mesh::CAPACITY_CEILING;
 
-/// If some follower has had no place for this long, each full node offers one more.
+/// If some subscriber has had no place for this long, each full node offers one more.
 const UNPLACED_FOR: Duration = Duration::from_secs(2);
 
 /// The children of a track of unknown weight that a node admits without evidence about its uplink. A third child saves one or two
 /// levels, but leaves no room to catch up where a link carries just three.
 pub(super) const UNPROVEN_CHILDREN: u16 = 2;
 
-/// The network interface through which this node reaches its peers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Card {
-    /// Whether the interface is wireless or a tunnel.
-    pub is_unwired: bool,
-    /// Bytes a second of a wired card that reports its speed.
-    pub speed: Option<u64>,
-}
+/// A light track that is not proved to stay so may be a slide before a film. It counts with this rate, that of HD video.
+const FILM_BYTES_PER_S: u64 = 1_000_000;
 
-/// The evidence for more children, apart from traffic.
+/// A link is much slower than the others if the [usual](usual_uplink) one is this many times as fast.
+const SLOW_FACTOR: u64 = 3;
+/// Least interval between two comparisons of all links, each of which reads the whole table.
+const COMPARE_EVERY: Duration = Duration::from_millis(500);
+
+/// The state of the limits that do not follow from arithmetic.
 #[derive(Debug, Default)]
 pub(super) struct Widening {
     /// See [`Mesh::begin_trees_narrow`](crate::mesh::Mesh::begin_trees_narrow).
     pub(super) is_on: bool,
-    pub(super) card: Card,
-    /// For each full tree with a follower that has no place: since when, and the number of this node's children then.
+    /// For each full tree with a subscriber that has no place: since when, and the number of this node's children then.
     unplaced: BTreeMap<TrackName, (Instant, u16)>,
+    /// Links below this many bytes a second are much slower than the others, and whether this node's is one of them.
+    pub(super) slow: (u64, bool),
+    /// The time of the last comparison, and of the next if the table has changed since.
+    compared_at: Option<Instant>,
+    pub(super) compare_at: Option<Instant>,
 }
 
 impl Widening {
-    /// Whether `tree` admits no more children for lack of evidence, or offers one more to a follower without a place.
+    /// Whether `tree` admits no more children, or offers one more to a subscriber without a place.
     pub(super) fn is_at_limit(&self, tree: &Tree) -> bool {
-        !tree.is_proved_light() && tree.staying() >= tree.proven_children() || self.unplaced.contains_key(tree.track())
+        !tree.is_proved_light() && is_full(tree, tree.proven_children()) || self.unplaced.contains_key(tree.track())
+    }
+
+    /// Whether a subscriber of `track` has had no place for so long that this node should offer one more.
+    pub(super) fn is_needed(&self, now: Instant, track: &TrackName) -> bool {
+        self.unplaced.get(track).is_some_and(|(since, _)| now >= *since + UNPLACED_FOR)
+    }
+
+    /// Schedules a comparison of the links.
+    pub(super) fn on_table_changed(&mut self, now: Instant) {
+        if self.is_on && self.compare_at.is_none() {
+            self.compare_at = Some(self.compared_at.map_or(now, |at| now.max(at + COMPARE_EVERY)));
+        }
+    }
+
+    /// Compares the links in `table` with this node's `own`. Returns whether the trees must be told.
+    pub(super) fn compare(&mut self, now: Instant, table: &PeerTable, own: Option<u64>) -> bool {
+        (self.compared_at, self.compare_at) = (Some(now), None);
+        let below = usual_uplink(table).unwrap_or(0) / SLOW_FACTOR;
+        let slow = (below, own.is_some_and(|own| own < below));
+        std::mem::replace(&mut self.slow, slow) != slow
     }
 }
 
+/// Whether `tree` has as many children as are `proven`, or as fit.
+fn is_full(tree: &Tree, proven: u16) -> bool {
+    tree.staying() >= proven.min(tree.children_max())
+}
+
 impl Uplink {
-    /// For each track, the number of children that the uplink is known to carry. An estimate sets its own limit.
-    pub(super) fn proven_children(&self, uses: &[Use]) -> Vec<u16> {
-        let known = self.capacity.peak().max(self.widening.card.speed.unwrap_or(0));
-        let fitting = self.shares.fitting(uses, Some(known.max(1)), false);
-        let mut proven = Vec::with_capacity(uses.len());
-        for (of, fitting) in uses.iter().zip(fitting) {
-            proven.push(match self.capacity.rate() {
-                _ if of.rate == 0 => UNPROVEN_CHILDREN,
-                Some(_) if !self.capacity.is_remembered() => u16::MAX,
-                _ if fitting >= CAPACITY_CEILING => u16::MAX,
-                _ => fitting.max(UNPROVEN_CHILDREN),
-            });
+    /// The number of children that this node may admit to a track of this `demand`, apart from the limit that a figure for the
+    /// uplink sets.
+    pub(super) fn proven_children(&self, demand: Use) -> u16 {
+        if demand.rate == 0 {
+            return UNPROVEN_CHILDREN;
         }
-        proven
+        let is_light = demand.rate < LIGHT_BYTES_PER_S;
+        if !is_light && self.rate().is_some() {
+            return u16::MAX;
+        }
+        let known = self.rate().unwrap_or_else(|| self.capacity.known().max(self.capacity.card.speed.unwrap_or(0)));
+        let rate = if is_light { FILM_BYTES_PER_S } else { demand.rate };
+        match share::fitting(&[Use { rate, staying: 0, is_needed: false, ..demand }], Some(known.max(1)), false)[0] {
+            CAPACITY_CEILING.. => u16::MAX,
+            fitting => fitting.max(UNPROVEN_CHILDREN),
+        }
     }
 
-    /// Tells the trees of `tracks` how many children they may admit. The tracks in `awaited` have a follower without a place.
+    /// Tells the trees of `tracks` how many children they may admit. The tracks in `awaited` have a subscriber without a place.
     pub(super) fn widen_trees(&mut self, now: Instant, cx: &Context<'_>, tracks: &[TrackName], awaited: &[TrackName]) {
+        let uses = self.uses(now, cx, tracks);
         let mut before = std::mem::take(&mut self.widening.unplaced);
-        for ((track, tree), mut proven) in cx.trees.of(tracks).zip(self.proven_children(&self.uses(now, cx, tracks))) {
+        for ((track, tree), demand) in cx.trees.of(tracks).zip(uses) {
             // The limit does not apply to a light track.
             if tree.is_proved_light() {
                 continue;
             }
+            let is_leaf = self.widening.slow.1 && tree.load().is_light() && tree.state() != State::Origin;
+            let mut proven = if is_leaf { 0 } else { self.proven_children(demand) };
             let staying = tree.staying();
-            if staying >= proven && awaited.contains(track) {
-                let wait = before.remove(track).filter(|(_, children)| *children == staying).unwrap_or((now, staying));
-                proven = if now >= wait.0 + UNPLACED_FOR { staying.saturating_add(1) } else { proven };
-                self.widening.unplaced.insert(track.clone(), wait);
+            if awaited.contains(track) {
+                let wait = before.remove(track).filter(|(_, children)| *children == staying);
+                if let Some(wait) = wait.or(is_full(tree, proven).then_some((now, staying))) {
+                    self.widening.unplaced.insert(track.clone(), wait);
+                }
+            }
+            if self.widening.is_needed(now, track) {
+                proven = proven.max(staying.saturating_add(1));
             }
             if tree.proven_children() != proven {
                 self.actions.push(Action::Admit(track.clone(), proven));

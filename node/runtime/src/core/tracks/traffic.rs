@@ -43,8 +43,13 @@ impl Core {
         let mesh = &self.mesh;
         let busy =
             self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
-        let tracks: Vec<Carried> =
-            busy.map(|(track, local)| local.sample(now, period, track, mesh.tree(track))).collect();
+        let mut tracks: Vec<Carried> = Vec::new();
+        for (track, local) in busy {
+            tracks.push(local.sample(now, period, track, mesh.tree(track)));
+            for (child, sent) in &local.sent {
+                sent.limit(mesh.rate_max_for(now, track, child));
+            }
+        }
         self.meters.track_egress.inc_by(tracks.iter().map(|carried| self.bytes_to_other_sites(carried)).sum());
         let packages = self.bulk_pace.take_sent();
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));

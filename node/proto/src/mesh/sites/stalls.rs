@@ -1,0 +1,67 @@
+//! Measures for how long this process stands still while a survey runs.
+//!
+//! Echoes are timed in user space, so a node that waits for a processor looks like one behind a queue. The node itself can tell
+//! the two apart: its own timers are late too.
+
+use std::time::{Duration, Instant};
+
+/// The interval of the timer. Lateness below this is ordinary scheduling.
+const TICK: Duration = Duration::from_millis(20);
+/// The timer runs for this long after the last echo, and a stall counts for as long.
+const WATCH_FOR: Duration = Duration::from_secs(1);
+
+/// The timer, and its longest recent delay.
+#[derive(Debug, Default)]
+pub(super) struct Stalls {
+    /// The next tick, and the time at which the timer stops.
+    timer: Option<(Instant, Instant)>,
+    /// The longest recent stall, and when it ended.
+    longest: Option<(Duration, Instant)>,
+}
+
+impl Stalls {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.timer.map(|(tick, _)| tick)
+    }
+
+    /// Keeps the timer running. Returns the longest recent stall.
+    pub(super) fn watch(&mut self, now: Instant) -> Duration {
+        // After a stall, the messages that have arrived meanwhile are handled before the timer.
+        self.on_timeout(now);
+        self.timer = Some((self.deadline().unwrap_or(now + TICK), now + WATCH_FOR));
+        self.recent(now)
+    }
+
+    pub(super) fn on_timeout(&mut self, now: Instant) {
+        let Some((tick, until)) = self.timer.take_if(|(tick, _)| *tick <= now) else { return };
+        let late = now.saturating_duration_since(tick);
+        if late >= TICK && late >= self.recent(now) / 2 {
+            // The stall may have begun right after the tick before.
+            self.longest = Some(((late + TICK).max(self.recent(now)), now));
+        }
+        if now < until {
+            self.timer = Some((now + TICK, until));
+        }
+    }
+
+    fn recent(&self, now: Instant) -> Duration {
+        self.longest.filter(|(_, ended)| now < *ended + WATCH_FOR).map_or(Duration::ZERO, |(stall, _)| stall)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_timer_shows_a_stall_for_a_second() {
+        let (mut stalls, start) = (Stalls::default(), Instant::now());
+        assert_eq!(stalls.watch(start), Duration::ZERO);
+        assert_eq!(stalls.watch(start + TICK + TICK / 2), Duration::ZERO);
+        assert!(stalls.watch(start + 6 * TICK) >= 4 * TICK);
+        while let Some(tick) = stalls.deadline() {
+            stalls.on_timeout(tick);
+        }
+        assert_eq!(stalls.watch(start + 2 * WATCH_FOR), Duration::ZERO);
+    }
+}
