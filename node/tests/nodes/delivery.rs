@@ -174,6 +174,12 @@ async fn a_node_that_has_heard_of_a_publication_gives_no_new_subscriber_the_one_
                 let mut subscriber = subscribe(reader, &name, from).await;
                 assert_eq!(receive_all(&mut subscriber).await, [word], "{name}");
                 subscribers.push(subscriber);
+                // An epoch is the time in microseconds plus a random step. Of two publishers that do not know of each
+                // other, either may win within that step.
+                eventually("the clock has passed the epoch", async || {
+                    (std::time::UNIX_EPOCH.elapsed().ok()?.as_micros() > epoch.into()).then_some(())
+                })
+                .await;
             }
         }
     }
