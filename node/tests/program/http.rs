@@ -211,7 +211,8 @@ async fn health_follows_the_node() {
     until("it listens", async || port.get("/readyz").await.0 == 200).await;
     let (status, _, body) = port.get("/readyz?min_peers=1").await;
     assert_eq!((status, code(&body).as_str()), (503, "not_ready"));
-    let address = served.node.status().await.expect("it runs").addresses[0].clone();
+    let first = async || served.node.status().await.expect("it runs").addresses.into_iter().next();
+    let address = banyan_testkit::asynchronous::eventually("the node listens", first).await;
     let other = Node::builder().mdns(false).listen(listen_address()).bootstrap(address).start().await;
     until("it knows a peer", async || port.get("/readyz?min_peers=1").await.0 == 200).await;
     other.expect("it starts").shutdown().await;
@@ -270,7 +271,8 @@ async fn measured() -> (Metrics, Metrics) {
     let served = Served::start().await;
     let port = Port::open(&served.node).await;
     until("it listens", async || port.get("/readyz").await.0 == 200).await;
-    let address = served.node.status().await.expect("it runs").addresses[0].clone();
+    let first = async || served.node.status().await.expect("it runs").addresses.into_iter().next();
+    let address = banyan_testkit::asynchronous::eventually("the node listens", first).await;
     let other = Node::builder().mdns(false).listen(listen_address()).bootstrap(address).start().await;
     let other = other.expect("it starts");
     until("it knows a peer", async || port.get("/readyz?min_peers=1").await.0 == 200).await;

@@ -40,7 +40,8 @@ impl Pair {
         fs::create_dir(&to).expect("makes it");
         package(&from, "tools", "1.0", 3 << 20);
         let source = Served::start_with(|builder| builder.library(from)).await;
-        let address = source.node.status().await.expect("it runs").addresses[0].clone();
+        let first = async || source.node.status().await.expect("it runs").addresses.into_iter().next();
+        let address = eventually("the node listens", first).await;
         let here = Served::start_with(|builder| builder.library(to).bootstrap(address)).await;
         Self { folder, source, here }
     }

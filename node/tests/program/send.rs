@@ -30,7 +30,8 @@ async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
         fs::write(at(path), text).expect("writes");
     }
     let sender = Served::start().await;
-    let address = sender.node.status().await.expect("it runs").addresses[0].clone();
+    let first = async || sender.node.status().await.expect("it runs").addresses.into_iter().next();
+    let address = eventually("the node listens", first).await;
     let mut others = Vec::new();
     for label in ["taker", "closed", "bare"] {
         let (address, library) = (address.clone(), at(label));

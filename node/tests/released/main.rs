@@ -67,7 +67,8 @@ async fn start(dir: &Path, name: &str, bootstrap: Option<&Node>) -> Node {
         .data_dir(dir.join(format!("{name}.state")))
         .library(dir.join(name));
     if let Some(other) = bootstrap {
-        let address = other.status().await.expect("it runs").addresses.remove(0);
+        let first = async || other.status().await.expect("it runs").addresses.into_iter().next();
+        let address = banyan_testkit::asynchronous::eventually("the node listens", first).await;
         builder = builder.bootstrap(address);
     }
     builder.start().await.expect("it starts")
