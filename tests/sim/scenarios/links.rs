@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::TrackName;
-use banyan_node::{mesh::Config, relay::Mode};
+use banyan_node::{
+    mesh::{Config, uplink::Card},
+    relay::Mode,
+};
 
 use super::{Params, setup};
 use crate::{
     check::Settling,
     measure::{Report, percentile},
     queue::{MS, Nanos, SECOND},
+    sites::REST_S,
     world::World,
 };
 
@@ -28,6 +32,19 @@ const MOVES_MAX: f64 = 8.0;
 
 /// Hosts with the program's settings that know each other, and have had time to measure their links of these rates.
 pub(super) fn mesh(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u64; 2]) {
+    start(world, params, rate);
+    world.run(REST_S * SECOND);
+}
+
+/// The same, but all hosts except host 0 are stations of one Wi-Fi channel that carries `medium` bytes a second.
+pub(super) fn stations(world: &mut World, params: &Params, medium: u64) {
+    start(world, params, |_| EQUAL);
+    world.share_medium(1..world.hosts.len() as u32, medium);
+    world.with_mesh(0, |mesh, now| mesh.set_card(now, Card { speed: Some(LINK), ..Card::default() }));
+    world.run(REST_S * SECOND);
+}
+
+fn start(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u64; 2]) {
     let rows = params.table_rows;
     let configure = move |config: &mut Config| {
         config.tree.doubts = true;
@@ -41,7 +58,6 @@ pub(super) fn mesh(world: &mut World, params: &Params, rate: impl Fn(u32) -> [u6
         let [up, down] = rate(host);
         world.set_rate(host, up, down);
     }
-    world.run(crate::sites::REST_S * SECOND);
 }
 
 /// Every link carries as much, up and down.

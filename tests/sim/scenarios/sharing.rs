@@ -36,7 +36,7 @@ pub(super) const MEDIUM: Scenario = Scenario {
 
 pub(super) const WIDE_MEDIUM: Scenario = Scenario {
     name: "wide-medium",
-    claim: "a publisher whose own uplink is the limit sheds stations within seconds",
+    claim: "a publisher whose own wired card is the limit sheds stations within seconds",
     nodes: 8,
     run: wide_medium,
 };
@@ -54,10 +54,9 @@ fn second_track(world: &mut World, params: &Params, report: &mut Report, first: 
 }
 
 fn medium(world: &mut World, params: &Params, report: &mut Report) {
-    links::mesh(world, params, |_| links::EQUAL);
+    links::stations(world, params, links::LINK);
     let stations = 1..world.hosts.len() as u32;
     let percent = (75 / stations.len().max(1) as u64).max(1);
-    world.share_medium(stations, links::LINK);
     let mut flow = links::begin(world, params).taking(percent);
     flow.settle(world, report);
     // The uplink of any station is the medium.
@@ -71,8 +70,7 @@ fn medium(world: &mut World, params: &Params, report: &mut Report) {
 }
 
 fn wide_medium(world: &mut World, params: &Params, report: &mut Report) {
-    links::mesh(world, params, |_| links::EQUAL);
-    world.share_medium(1..world.hosts.len() as u32, 10 * links::LINK);
+    links::stations(world, params, 10 * links::LINK);
     let mut flow = links::begin(world, params).taking(25);
     flow.run(world, 3 * SECOND);
     let tree = world.mesh(0).and_then(|mesh| mesh.tree(&setup::track())).expect("host 0 publishes");

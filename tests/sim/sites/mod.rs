@@ -126,7 +126,7 @@ pub struct Plan {
 /// The values of `--capacity` with which the defaults are compared.
 pub const FIXED_CAPACITIES: [u16; 4] = [1, 2, 3, 30];
 /// The seconds for which a mesh is idle at first.
-pub const REST_S: u64 = 12;
+pub const REST_S: u64 = 20;
 /// Hosts subscribe so long before a track begins.
 pub const FOLLOW_AHEAD: f64 = 1.5;
 /// An object that has not arrived so long after the end counts as lost. The slowest network takes half of that for a full

@@ -6,9 +6,9 @@
 //! samples ─▶ lags ─▶ congestion ───┘
 //! ```
 //!
-//! A node [measures](probe) its link while it is idle, and the number of its children follows by [arithmetic](share). Ten times a
+//! A node measures its link while it is idle, and the number of its children follows by arithmetic. Ten times a
 //! second the driver reports how far behind each child is. The gauge finds the cause of a lag: a full uplink, a slow child, or a
-//! slow link between sites. A full uplink [limits](congestion) the node for a minute. The children that fit stay, and the others
+//! slow link between sites. A full uplink limits the node for a minute. The children that fit stay, and the others
 //! move below them ([`banyan_tree::Input::Fit`]). See `docs/decisions/0013-trees-fit-uplinks.md`.
 //!
 //! Each step of the model reads the node through a context, and returns actions. `driving.rs` connects the steps to the mesh.
@@ -41,7 +41,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
-use banyan_tree::{Input, State, Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{Input, Load, SHARE_ALONE, State, Tree, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
 use congestion::Congestion;
 use context::{Action, Context};
@@ -188,9 +188,9 @@ impl Uplink {
 
     /// Runs a step of the prober. A new measurement ends the limit that a full uplink has set.
     fn step_prober(&mut self, now: Instant, cx: &mut Context<'_>, run: impl FnOnce(&mut Prober, &mut Step<'_, '_>)) {
-        let before = self.capacity.rate();
-        run(&mut self.prober, &mut Step { now, cx, capacity: &mut self.capacity, actions: &mut self.actions });
-        if self.capacity.rate() != before {
+        let mut step = Step { now, cx, capacity: &mut self.capacity, actions: &mut self.actions, has_result: false };
+        run(&mut self.prober, &mut step);
+        if step.has_result {
             self.congestion.end();
         }
     }
@@ -271,8 +271,11 @@ impl Uplink {
             let cannot_receive = self.capacity.downlink().is_some_and(|downlink| !tree.load().fits_alone(downlink));
             let children_max = if may_be_limited && (is_slow || cannot_receive || self.congestion.keeps_leaf(tree)) {
                 0
-            } else if shares_air_with_children(cx, tree) {
-                u16::MAX
+            } else if tree.state() == State::Origin && has_only_stations(cx, tree) {
+                // A station that relays takes airtime twice, so it is no way to gain headroom. If this node is a station too, each
+                // copy takes the same airtime whoever sends it.
+                let wire = self.usable_rate().filter(|_| !cx.table.is_station(&cx.me));
+                fitting.max(wire.map_or(u16::MAX, |rate| Load::fitting(of.rate, SHARE_ALONE * rate as f64, 0.0)))
             } else if may_be_limited && self.bottleneck.is_confirmed() {
                 fitting.min(1)
             } else {
@@ -327,12 +330,9 @@ fn standing(cx: &Context<'_>, track: &TrackName, child: &PeerId) -> Standing {
     }
 }
 
-/// Whether this node publishes over Wi-Fi, and all its children are stations too. Each copy takes the same airtime, whichever
-/// station sends it.
-fn shares_air_with_children(cx: &Context<'_>, tree: &Tree) -> bool {
-    tree.state() == State::Origin
-        && cx.table.is_station(&cx.me)
-        && tree.children().all(|(child, _)| cx.table.is_station(&child))
+/// Whether this node has children in `tree`, and all of them are Wi-Fi stations.
+fn has_only_stations(cx: &Context<'_>, tree: &Tree) -> bool {
+    tree.children().next().is_some() && tree.children().all(|(child, _)| cx.table.is_station(&child))
 }
 
 /// The bytes of a sample's tracks that have passed this node's link, in either direction.

@@ -42,6 +42,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(150);
 /// The wait for the next series doubles from the first to the second of these, while the result stays the same.
 const RECHECK: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(6 * 3_600));
+/// A new result below the peers' is checked this soon. It may stem from the gossip of a forming mesh, above all at a bootstrap node.
+const EARLY_RECHECK: Duration = Duration::from_secs(4);
 /// Maximum number of peers in a query. A node with fewer possible partners among its links may dial one more.
 const ASKED_MAX: usize = 16;
 /// A link is idle if its traffic is below this part of its speed.
@@ -69,6 +71,8 @@ pub(super) struct Step<'s, 'c> {
     pub(super) cx: &'s mut Context<'c>,
     pub(super) capacity: &'s mut Capacity,
     pub(super) actions: &'s mut Vec<Action>,
+    /// Set if the step has measured the uplink.
+    pub(super) has_result: bool,
 }
 
 impl Step<'_, '_> {
@@ -93,6 +97,8 @@ pub(super) struct Prober {
     recheck: Backoff,
     /// Whether a series has had a result in this network.
     has_measured: bool,
+    /// Whether the next series follows after [`EARLY_RECHECK`].
+    is_doubtful: bool,
     /// The number of live nodes at the last change of the table, and the time up to which new ones postpone a series.
     members: (usize, Option<Instant>),
     traffic: RecentBytes,
@@ -107,6 +113,7 @@ impl Default for Prober {
             responder: Responder::default(),
             recheck: Backoff::new(RECHECK),
             has_measured: false,
+            is_doubtful: false,
             members: (1, None),
             traffic: RecentBytes::default(),
         }
@@ -337,14 +344,18 @@ impl Prober {
         match (series.direction, series.result(peers::possible(step.cx).len())) {
             (direction, _) if rate >= FAST => {
                 self.has_measured = true;
+                step.has_result = direction == Direction::Up;
                 step.capacity.on_fast(rate, direction == Direction::Up);
                 self.rest(step);
             }
             (Direction::Up, None) => step.capacity.note_sent(rate),
             (Direction::Down, None) => step.capacity.note_received(rate),
             (Direction::Up, Some(rate)) => {
-                self.has_measured = true;
+                let is_first = !std::mem::replace(&mut self.has_measured, true);
+                step.has_result = true;
                 if step.capacity.on_measured(rate) {
+                    // Only a first result counts, so that a link whose speed varies is not probed all the time.
+                    self.is_doubtful = is_first && series.is_below_typical(rate);
                     self.recheck.reset();
                 } else if step.capacity.downlink().is_some() {
                     return self.rest(step);
@@ -363,7 +374,8 @@ impl Prober {
     fn rest(&mut self, step: &mut Step<'_, '_>) {
         self.series = None;
         step.capacity.publish_bound();
-        self.stage = Stage::Waiting(Some(step.now + self.recheck.wait().mul_f64(1.0 + step.cx.rng.f64() / 2.0)));
+        let wait = if std::mem::take(&mut self.is_doubtful) { EARLY_RECHECK } else { self.recheck.wait() };
+        self.stage = Stage::Waiting(Some(step.now + wait.mul_f64(1.0 + step.cx.rng.f64() / 2.0)));
         self.recheck.fail();
     }
 }

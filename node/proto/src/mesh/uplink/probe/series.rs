@@ -49,7 +49,7 @@ pub(in crate::mesh::uplink) fn agree(one: u64, other: u64) -> bool {
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     rate: u64,
-    /// The [capacity](capacity_of) of its partners.
+    /// The [capacity](capacity_of) of its wired partners.
     capacity: u64,
 }
 
@@ -120,6 +120,11 @@ impl Series {
         self.typical = known.get(known.len() / 2).copied().unwrap_or(0);
     }
 
+    /// Whether `rate` is clearly less than most peers have.
+    pub(super) fn is_below_typical(&self, rate: u64) -> bool {
+        rate < self.typical && !agree(rate, self.typical)
+    }
+
     /// Whether `partner` is one of the others that a slow link needs.
     pub(super) fn is_worth_trying(&self, partner: &Partner) -> bool {
         !self.has_tried(&partner.peer) && partner.capacity >= self.aim()
@@ -154,7 +159,9 @@ impl Series {
     pub(super) fn note(&mut self, rate: Option<u64>, partners: &[Partner]) {
         self.trains += 1;
         let Some(rate) = rate else { return };
-        self.trials.push(Trial { rate, capacity: capacity_of(partners) });
+        // The trains of other nodes may have shared a station's channel with this one, so a station proves nothing.
+        let wired: Vec<Partner> = partners.iter().filter(|partner| !partner.is_station).copied().collect();
+        self.trials.push(Trial { rate, capacity: capacity_of(&wired) });
         self.tried.extend(partners.iter().map(|partner| partner.peer));
     }
 
