@@ -2,7 +2,7 @@
 
 use std::{io::BufRead, process::Child};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
 use crate::wait::eventually;
@@ -60,6 +60,10 @@ pub fn signal(process_id: u32, name: &str) {
     };
     let pid = process_id.try_into().ok().and_then(Pid::from_raw).expect("it is the id of a process");
     kill_process(pid, signal).expect("the process exists");
+    if signal == Signal::STOP {
+        // The other threads run on until the one that takes the signal gets a processor. Only a child can be waited for.
+        let _ = waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
+    }
 }
 
 /// Reads lines of JSON up to the first that is `wanted`, and returns that.
