@@ -1,51 +1,42 @@
-//! Answers the [questions](Question) of peers.
+//! Passes the requests of peers to the part of the library that they concern.
 
 use banyan_gossip::PeerId;
-use banyan_library::{unstable::Question, wire::Answer};
-use tokio::sync::mpsc;
+use banyan_library::{unstable::Question, wire::Offer};
+use futures::future::BoxFuture;
 
-use super::{Shared, follows::send_blob};
+use super::{
+    Library,
+    transfer::{Handler, PushReceiver},
+};
 
-impl Shared {
-    /// Answers the request `id` of `peer` by the first of its `readings` that this node knows and may tell, or else by `Gone`.
-    pub(super) async fn answer(
-        &self,
-        peer: &PeerId,
-        id: u64,
-        readings: Vec<Question>,
-        answers: &mpsc::Sender<Vec<u8>>,
-    ) {
-        for question in readings {
-            if let Some(bytes) = self.answer_to(peer, question).await {
-                return send_blob(id, &bytes, answers).await;
+impl Handler for Library {
+    fn answer(&self, peer: PeerId, question: Question) -> BoxFuture<'_, Option<Vec<u8>>> {
+        let Self { packages, receiver, .. } = self;
+        Box::pin(async move {
+            match question {
+                Question::Catalog(digest) => packages.own_catalog(digest),
+                Question::KnowsLinks if cfg!(unix) => Some(Vec::new()),
+                Question::KnowsLinks => None,
+                Question::KnowsQuestions | Question::KnowsMirrors => Some(Vec::new()),
+                Question::Manifest(package) => {
+                    let held = packages.held(package)?;
+                    self.cx.spawn_blocking(move || held.manifest().encode()).await.ok()
+                }
+                Question::Authors(package) => packages.authors_blob(package),
+                Question::Anchors(package) => packages.anchors_blob(package).await,
+                Question::Attributes(package) => packages.attributes_blob(package, false).await,
+                Question::ExactAttributes(package) => packages.attributes_blob(package, true).await,
+                Question::Wishes(package) => receiver.wishes_blob(&peer, package),
+                Question::Sendings => receiver.summaries_blob(&peer),
+                Question::Place(_) | Question::Remark(_) | Question::Outcome(_) if !receiver.accepts(&peer) => None,
+                Question::Place(package) => receiver.place_blob(package),
+                Question::Remark(package) => receiver.remark_blob(package),
+                Question::Outcome(package) => receiver.outcome_blob(package),
             }
-        }
-        let mut out = Vec::new();
-        Answer::Gone(id).put(&mut out);
-        // A failed send means that the stream has ended.
-        let _ = answers.send(out).await;
+        })
     }
 
-    async fn answer_to(&self, peer: &PeerId, question: Question) -> Option<Vec<u8>> {
-        match question {
-            Question::Catalog(digest) => self.own_catalog(digest),
-            Question::KnowsLinks if cfg!(unix) => Some(Vec::new()),
-            Question::KnowsLinks => None,
-            Question::KnowsQuestions | Question::KnowsMirrors => Some(Vec::new()),
-            Question::Manifest(package) => {
-                let held = self.held(package)?;
-                self.spawn_blocking(move || held.manifest().encode()).await.ok()
-            }
-            Question::Authors(package) => self.authors_blob(package),
-            Question::Anchors(package) => self.anchors_blob(package).await,
-            Question::Attributes(package) => self.attributes_blob(package, false).await,
-            Question::ExactAttributes(package) => self.attributes_blob(package, true).await,
-            Question::Wishes(package) => self.wishes_blob(peer, package),
-            Question::Sendings => self.summaries_blob(peer),
-            Question::Place(_) | Question::Remark(_) | Question::Outcome(_) if !self.accept.permits(peer) => None,
-            Question::Place(package) => self.place_blob(package),
-            Question::Remark(package) => self.remark_blob(package),
-            Question::Outcome(package) => self.outcome_blob(package),
-        }
+    fn receive(&self, peer: PeerId, offer: Offer) -> Box<dyn PushReceiver> {
+        Box::new(self.receiver.accept_push(peer, offer))
     }
 }

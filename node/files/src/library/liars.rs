@@ -20,7 +20,7 @@ use banyan_system::lock;
 use futures::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
-use super::{Library, batch::Batch};
+use super::{Library, transfer::Batch};
 
 /// What a node does to its answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -95,7 +95,7 @@ impl Drop for Ends<'_> {
 impl Liar {
     /// The liar of a library.
     pub fn of(library: &Library) -> &Self {
-        &library.shared.liar
+        &library.cx.liar
     }
 
     /// What it has sent since its lie was set.
@@ -113,7 +113,7 @@ impl Liar {
         *lock(&self.lie) = Lie::Nothing;
     }
 
-    pub(super) fn has_caught_another(&self) {
+    pub(crate) fn has_caught_another(&self) {
         self.caught.store(true, Ordering::Relaxed);
     }
 
@@ -125,7 +125,7 @@ impl Liar {
     }
 
     /// What is written to who asks in place of these frames.
-    pub(super) async fn change(&self, out: Batch, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<Batch> {
+    pub(crate) async fn change(&self, out: Batch, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<Batch> {
         if *lock(&self.lie) == Lie::Nothing {
             return Ok(out);
         }
@@ -261,19 +261,13 @@ fn manifest(bytes: &[u8]) -> Manifest {
 
 /// Announces each package of `library` as one byte larger than it is, and returns the manifest of the first.
 pub fn misstate_sizes(library: &Library) -> Arc<Manifest> {
-    let liar = &library.shared;
-    let package = {
-        let mut state = lock(&liar.state);
-        let entry = |entry: &Entry| Entry { bytes: entry.bytes + 1, ..entry.clone() };
-        let entries = state.announced.entries().iter().map(entry).collect();
-        state.announced = Catalog::new(state.announced.revision() + 1, entries).expect("valid");
-        state.announced.entries()[0].package
-    };
-    liar.catalog_changed.notify_one();
-    Arc::clone(liar.held(package).expect("it is there").manifest())
+    let announced = &library.packages.inventory().announced;
+    let entries = announced.entries().iter().map(|entry| Entry { bytes: entry.bytes + 1, ..entry.clone() }).collect();
+    library.packages.announce(Catalog::new(announced.revision() + 1, entries).expect("valid"));
+    Arc::clone(library.packages.held(announced.entries()[0].package).expect("it is there").manifest())
 }
 
 /// Whether `library` knows a peer that announces a wrong size for `manifest`.
 pub fn knows_misstated_size(library: &Library, manifest: &Manifest) -> bool {
-    lock(&library.shared.state).merged.misstating(manifest).next().is_some()
+    !library.packages.misstating(manifest).is_empty()
 }

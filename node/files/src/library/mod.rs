@@ -1,215 +1,75 @@
 //! The library's I/O layer: carries out the decisions of [`banyan_library`] with real links, disks and clocks.
 //!
-//! All tasks of a node's library share one `Shared`. One task fetches the peers' catalogs (`service`), and one checks
-//! which shared folders exist (`folders`). There is also a task for each watched folder (`watching`), each peer that
-//! this node fetches from (`source`), each peer that it serves (`serving`), and each job (`fetch`, `operations`, `push`).
+//! Four parts each own their state, and call only the parts below them. [`Library`] passes each request to one of them.
+//!
+//! ```text
+//!   sender      receiver     what is sent to whom; what is fetched, and where it goes
+//!        \      /
+//!        transfer            streams, catalogs, manifests and pieces between peers
+//!           |
+//!        packages            what lies on this node, and what peers offer
+//! ```
+//!
+//! All of them report through `jobs`, and reach the node through `context`. The path of a file is in
+//! `docs/internals/files.md`.
 
 mod answering;
-mod arrival;
-mod attributes;
-mod batch;
-mod buffers;
-mod checking;
-mod disk;
+mod context;
 mod error;
-mod fetch;
-mod folders;
-mod follows;
-mod held;
-mod inbox;
 mod jobs;
 #[cfg(feature = "liars")]
 pub mod liars;
-mod manifests;
-mod operations;
-mod passing;
-mod placing;
+mod packages;
 pub mod port;
-mod push;
-mod pushed;
-mod receiving;
-mod record;
-mod reuse;
-mod room;
-mod root;
-mod selector;
-mod send;
-mod service;
-mod serving;
-mod shifted;
-mod source;
-mod targets;
-mod titles;
+mod receiver;
+mod sender;
 mod transfer;
-mod update;
-mod watching;
-mod withdrawn;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Instant,
+    sync::Arc,
 };
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    catalog::{AllowList, Catalog, merged::MergedCatalog},
-    manifest::PackageId,
-    push::{Accept, Offers, Targets},
-    unstable::Sender,
+    catalog::AllowList,
+    push::{Accept, Targets},
 };
 use banyan_proto::views::{
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
     sending::JobReport,
 };
-use banyan_system::{BlockingHandle, lock, pace::SharedPace};
 use futures::future::BoxFuture;
-use tokio::{
-    runtime::Handle,
-    sync::{Notify, Semaphore, mpsc, watch},
+use tokio::sync::{mpsc, watch};
+
+use self::{
+    context::Context,
+    jobs::{Job, Jobs},
+    packages::{Packages, PeerCatalogs},
+    port::{Asking, LibraryHandle, Port},
+    receiver::Receiver,
+    sender::Sender,
+    transfer::Transfers,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
-
-pub use error::LibraryError;
-pub use operations::RemoveRecording;
-pub use selector::{ID_DIGITS_MIN, Selector};
-pub use send::{Errand, Links, Listing, Order, Unread};
-
-use arrival::Turns;
-use buffers::Buffers;
-use folders::Folder;
-pub use folders::{FolderState, Memory};
-use held::{Held, Partial};
-use inbox::Inbox;
-pub use jobs::Kind;
-use jobs::{Job, Jobs, Phase};
-use port::{LibraryHandle, Port};
-use root::Root;
-use send::{Hashes, Ledger, Roster, Sending};
-use serving::Serving;
-use source::Sources;
+pub use self::{
+    error::LibraryError,
+    jobs::Kind,
+    packages::{Errand, FolderState, ID_DIGITS_MIN, Links, Listing, Memory, Selector, Unread},
+    receiver::RemoveRecording,
+    sender::Order,
+};
 
 /// Capacity of the queue of incoming streams that wait to be served.
 const INCOMING_STREAMS_MAX: usize = 64;
 
-/// Maximum number of sendings that are pushed at the same time. A receiver runs twice as many jobs.
-const ROUNDS_MAX: usize = 32;
-
-/// The state that all tasks of a library share.
-#[derive(Debug)]
-struct Shared {
-    me: PeerId,
-    port: Port,
-    allow: AllowList,
-    accept: Accept,
-    /// The program to run when something that was pushed is in place.
-    on_arrival: Option<PathBuf>,
-    turns: Turns,
-    recorder: operations::Recorder,
-    inbox: Option<Inbox>,
-    stop: CancellationToken,
-    tasks: TaskTracker,
-    runtime: Handle,
-    state: Mutex<State>,
-    memory: tokio::sync::Mutex<Memory>,
-    data_dir: Option<PathBuf>,
-    sent_hashes: Hashes,
-    /// Limits the sendings that are pushed at the same time.
-    rounds: Semaphore,
-    roster: Mutex<Roster>,
-    ledger: Mutex<Ledger>,
-    started: Instant,
-    sources: Sources,
-    serving: Serving,
-    buffers: Buffers,
-    pace: SharedPace,
-    /// In tests: tampers with the responses to peers.
-    #[cfg(feature = "liars")]
-    liar: liars::Liar,
-    /// Notified when this node's catalog has changed.
-    catalog_changed: Notify,
-    /// Signals that peers have news which should not wait for the next periodic notification.
-    news: watch::Sender<()>,
-    /// Whether any folder has been shared, or anything sent, since the start. Once this is set, the catalogs of peers are fetched.
-    used: AtomicBool,
-}
-
-#[derive(Debug)]
-struct State {
-    folders: Vec<Folder>,
-    /// Downloads that are under way.
-    partials: BTreeMap<PackageId, Arc<Partial>>,
-    /// The catalog of all packages on this node.
-    own: Catalog,
-    /// The catalog that other nodes see.
-    announced: Catalog,
-    /// The packages in `own` whose files no longer match what was fetched.
-    damaged: BTreeSet<PackageId>,
-    /// The files of the saved sendings that have yet to go on.
-    resumable: BTreeSet<PathBuf>,
-    /// The sendings of this node.
-    sendings: BTreeMap<PackageId, Arc<Sending>>,
-    /// The packages that were sent to some nodes only. They are in no catalog, and are served to those who know their ids.
-    unlisted: BTreeSet<PackageId>,
-    /// The senders of the local packages that are sendings.
-    senders: BTreeMap<PackageId, Sender>,
-    /// Whether `announced` has been built from the local packages at least once.
-    has_announced: bool,
-    merged: MergedCatalog,
-    /// The locations of the packages that can be served.
-    held: BTreeMap<PackageId, Held>,
-    /// Whether a change has yet to be reported to the node's user.
-    has_unreported_change: bool,
-    /// The packages that this node is pushing, each with the pieces offered to each target.
-    pushes: BTreeMap<PackageId, Offers>,
-    /// Peers that share folders.
-    members: BTreeSet<PeerId>,
-    /// The labels of the peers.
-    labels: BTreeMap<String, String>,
-    jobs: Jobs,
-}
-
-impl Shared {
-    /// Starts a task on the node's runtime. The library waits for it when it stops.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_on(Box::pin(task) as BoxFuture<'static, ()>, &self.runtime);
-    }
-
-    /// Starts the background tasks, unless they run already.
-    fn activate(self: &Arc<Self>) {
-        if !self.used.swap(true, Ordering::Relaxed) {
-            self.spawn(Arc::clone(self).follow_catalogs());
-            self.spawn(Arc::clone(self).restore_receipts());
-            self.spawn(Arc::clone(self).follow_folders());
-            let catching_up = self.stop.clone().run_until_cancelled_owned(Arc::clone(self).catch_up_after_absences());
-            self.spawn(async move {
-                catching_up.await;
-            });
-        }
-    }
-
-    fn spawn_blocking<T: Send + 'static>(&self, act: impl FnOnce() -> T + Send + 'static) -> BlockingHandle<T> {
-        BlockingHandle::new(act, |work| self.tasks.spawn_blocking_on(work, &self.runtime))
-    }
-
-    /// Runs `act` on a blocking thread, and returns its result.
-    async fn blocking<T: Send + 'static>(
-        &self,
-        act: impl FnOnce() -> Result<T, LibraryError> + Send + 'static,
-    ) -> Result<T, LibraryError> {
-        let done = self.spawn_blocking(act).await;
-        done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-    }
-}
-
 /// A handle to the library of a running node. Progress is reported through the node's events. Clones share the library.
 #[derive(Debug, Clone)]
 pub struct Library {
-    shared: Arc<Shared>,
+    cx: Arc<Context>,
+    jobs: Arc<Jobs>,
+    packages: Arc<Packages>,
+    sender: Arc<Sender>,
+    receiver: Arc<Receiver>,
 }
 
 impl Library {
@@ -232,104 +92,72 @@ impl Library {
         port: Port,
         (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
-        (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
+        arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
     ) -> Result<(Self, LibraryHandle), (PathBuf, LibraryError)> {
-        let empty = Catalog::new(0, Vec::new()).expect("no packages are not too many");
-        let state = State {
-            folders: Vec::new(),
-            partials: BTreeMap::new(),
-            own: empty.clone(),
-            announced: empty,
-            damaged: BTreeSet::new(),
-            resumable: BTreeSet::new(),
-            sendings: BTreeMap::new(),
-            unlisted: BTreeSet::new(),
-            senders: BTreeMap::new(),
-            has_announced: false,
-            merged: MergedCatalog::new(me),
-            held: BTreeMap::new(),
-            has_unreported_change: false,
-            pushes: BTreeMap::new(),
-            members: BTreeSet::new(),
-            labels: BTreeMap::new(),
-            jobs: Jobs::default(),
-        };
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let (asking, mut asked) = mpsc::channel(INCOMING_STREAMS_MAX);
-        let pace = SharedPace::new(Instant::now());
-        let handle = LibraryHandle::new(asking, stop.clone(), tasks.clone(), pace.clone());
-        let shared = Arc::new(Shared {
-            me,
-            port,
-            allow,
-            accept,
-            on_arrival,
-            turns: Turns::default(),
-            recorder: operations::Recorder::default(),
-            inbox: inbox.map(Inbox::new),
-            stop,
-            tasks,
-            runtime: Handle::current(),
-            state: Mutex::new(state),
-            memory: Memory::load(data_dir).into(),
-            data_dir: data_dir.map(Path::to_owned),
-            sent_hashes: Hashes::new(data_dir),
-            rounds: Semaphore::new(ROUNDS_MAX),
-            roster: Roster::load(data_dir).into(),
-            ledger: Ledger::load(data_dir).into(),
-            started: Instant::now(),
-            sources: Sources::default(),
-            serving: Serving::default(),
-            buffers: Buffers::default(),
-            pace,
-            #[cfg(feature = "liars")]
-            liar: liars::Liar::default(),
-            catalog_changed: Notify::new(),
-            news: watch::Sender::new(()),
-            used: AtomicBool::new(false),
-        });
-        if let Err(failure) = shared.share_at_start(folders).await {
+        let (jobs, cx) = (Arc::new(Jobs::new(port.clone())), Arc::new(Context::new(me, port, data_dir)));
+        let (catalogs, peers) = watch::channel(PeerCatalogs::new(me));
+        let (opening, opened) = mpsc::channel(1);
+        let packages = Arc::new(Packages::new(cx.clone(), allow, peers, opening));
+        let transfers = Arc::new(Transfers::new(cx.clone(), packages.clone()));
+        let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), packages.clone(), transfers.clone()));
+        let receiver =
+            Arc::new(Receiver::new((cx.clone(), jobs.clone()), packages.clone(), transfers.clone(), arrivals));
+        cx.spawn(receiver.clone().resume_in_roots(opened));
+        cx.spawn_background(Box::pin(packages.clone().follow_folders()));
+        cx.spawn_background(Box::pin(transfers.clone().follow_catalogs(catalogs)));
+        cx.spawn_background(Box::pin(receiver.clone().restore_receipts()));
+        cx.spawn_background(Box::pin(receiver.clone().catch_up_after_absences()));
+
+        let (asking, asked) = mpsc::channel(INCOMING_STREAMS_MAX);
+        let handle = cx.handle(asking);
+        if let Err(failure) = packages.share_at_start(folders).await {
             handle.stop().await;
             return Err(failure);
         }
-        shared.resume_sendings();
-        let serving = Arc::clone(&shared);
-        shared.spawn(async move {
-            loop {
-                tokio::select! {
-                    () = serving.stop.cancelled() => break,
-                    Some(asking) = asked.recv() => serving.serve_peer(asking),
-                }
+        sender.resume_sendings();
+        let library = Self { cx, jobs, packages, sender, receiver };
+        library.cx.spawn(library.clone().serve(transfers, asked));
+        Ok((library, handle))
+    }
+
+    /// Serves each stream that a peer opens, until the node stops.
+    async fn serve(self, transfers: Arc<Transfers>, mut asked: mpsc::Receiver<Asking>) {
+        let handler = Arc::new(self.clone());
+        loop {
+            tokio::select! {
+                () = self.cx.stop.cancelled() => return self.packages.release(),
+                Some(asking) = asked.recv() => transfers.serve_peer(asking, handler.clone()),
             }
-            // Drop the roots, so that remaining handles do not keep the folders locked.
-            let mut state = lock(&serving.state);
-            (state.folders, state.partials, state.held) = Default::default();
-        });
-        Ok((Self { shared }, handle))
+        }
     }
 
     /// The digest for this node's first row; `None` if it shares no folder. The catalog is still empty then, but peers must not
     /// take the node for one without a library.
     #[doc(hidden)]
     pub fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
-        let state = lock(&self.shared.state);
-        (!state.folders.is_empty()).then(|| state.announced.digest())
+        self.packages.has_folders().then(|| self.packages.inventory().announced.digest())
     }
 
     /// Lets `remove` delete this node's recordings.
     #[doc(hidden)]
     pub fn set_recorder(&self, remove: RemoveRecording) {
-        let _ = self.shared.recorder.0.set(remove);
+        self.receiver.set_recorder(remove);
     }
 
     /// Whether any folder has been shared since the node started.
     #[doc(hidden)]
     pub fn is_used(&self) -> bool {
-        self.shared.used.load(Ordering::Relaxed)
+        self.cx.is_used()
     }
 
-    fn state(&self) -> Result<MutexGuard<'_, State>, LibraryError> {
-        if self.shared.stop.is_cancelled() { Err(LibraryError::Unavailable) } else { Ok(lock(&self.shared.state)) }
+    /// Each shared folder with its state. Touches no disk.
+    #[doc(hidden)]
+    pub fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
+        self.packages.folder_states()
+    }
+
+    fn check_running(&self) -> Result<(), LibraryError> {
+        if self.cx.stop.is_cancelled() { Err(LibraryError::Unavailable) } else { Ok(()) }
     }
 
     /// The packages that the whole mesh offers, as far as this node knows.
@@ -337,8 +165,8 @@ impl Library {
     /// # Errors
     /// [`LibraryError::Unavailable`].
     pub async fn view(&self) -> Result<LibraryView, LibraryError> {
-        let state = self.state()?;
-        Ok(self.shared.view(&state))
+        self.check_running()?;
+        Ok(self.packages.view())
     }
 
     /// One package.
@@ -346,8 +174,8 @@ impl Library {
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Ambiguous`], [`LibraryError::Unavailable`].
     pub async fn package(&self, package: &Selector) -> Result<PackageView, LibraryError> {
-        let state = self.state()?;
-        self.shared.package(&state, package)
+        self.check_running()?;
+        self.packages.package(package)
     }
 
     /// Fetches a package or repairs its local copy, and installs it if `install` is set. The name of something that was
@@ -357,16 +185,8 @@ impl Library {
     /// [`LibraryError::NotFound`], [`LibraryError::Ambiguous`], [`LibraryError::Busy`],
     /// [`LibraryError::Unavailable`]. Later failures are reported in the job.
     pub async fn get(&self, package: &Selector, install: bool) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        if !install {
-            let mut sendings = self.shared.look_for_newer(package.as_str()).await;
-            let mut newer = sendings.take_updates();
-            newer.extend(sendings.take_lacking(package.as_str()));
-            if !newer.is_empty() {
-                return self.shared.catch_up(Kind::Get, newer);
-            }
-        }
-        self.shared.get(Kind::Get, package, install)
+        self.check_running()?;
+        self.receiver.get_newest(package, install).await
     }
 
     /// Installs a package, which is fetched first if it is not here.
@@ -374,8 +194,8 @@ impl Library {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn install(&self, package: &Selector) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        self.shared.get(Kind::Install, package, true)
+        self.check_running()?;
+        self.receiver.get(Kind::Install, package, true)
     }
 
     /// Updates the local package `name` to the newest version by the same author, or what was sent as `name` to its newest
@@ -384,8 +204,8 @@ impl Library {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn update(&self, name: &str) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        self.shared.update(name).await
+        self.check_running()?;
+        self.receiver.update(name).await
     }
 
     /// Removes the installed files of a package, but keeps the package.
@@ -393,8 +213,8 @@ impl Library {
     /// # Errors
     /// As [`get`](Self::get); [`LibraryError::NotInstalled`].
     pub async fn uninstall(&self, package: &Selector) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        self.shared.operate(Kind::Uninstall, package)
+        self.check_running()?;
+        self.receiver.operate(Kind::Uninstall, package)
     }
 
     /// Removes a fetched package, together with its installed files.
@@ -402,8 +222,8 @@ impl Library {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn remove(&self, package: &Selector) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        self.shared.operate(Kind::Remove, package)
+        self.check_running()?;
+        self.receiver.operate(Kind::Remove, package)
     }
 
     /// Rereads a local package and its installed files, and verifies every byte.
@@ -411,8 +231,8 @@ impl Library {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn verify(&self, package: &Selector) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        self.shared.operate(Kind::Verify, package)
+        self.check_running()?;
+        self.receiver.operate(Kind::Verify, package)
     }
 
     /// Pushes a local package to other nodes, which fetch it from this node and from each other. If `activate_when` is
@@ -426,8 +246,28 @@ impl Library {
         to: &Targets,
         activate_when: Option<u8>,
     ) -> Result<JobView, LibraryError> {
-        drop(self.state()?);
-        self.shared.push(package, to, activate_when).await
+        self.check_running()?;
+        self.sender.push(package, to, activate_when).await
+    }
+
+    /// Hashes what `order` lists, and begins to push it. The job outlives the caller. Files that this node cannot open
+    /// are asked for on `command`. Dropping the future stops the hashing.
+    ///
+    /// # Errors
+    /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
+    #[doc(hidden)]
+    pub async fn send(&self, order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
+        self.check_running()?;
+        self.sender.send(order, command).await
+    }
+
+    /// Stops counting the nodes that `choices` select, and that are off, among those that are meant. Returns their names.
+    ///
+    /// # Errors
+    /// A choice selects no node that is off, or the data directory cannot be written.
+    #[doc(hidden)]
+    pub async fn retire(&self, choices: &[String]) -> Result<Vec<String>, LibraryError> {
+        self.sender.retire(choices).await
     }
 
     /// The running and the recently finished jobs.
@@ -435,7 +275,8 @@ impl Library {
     /// # Errors
     /// [`LibraryError::Unavailable`].
     pub async fn jobs(&self) -> Result<JobsView, LibraryError> {
-        Ok(JobsView { jobs: self.state()?.jobs.views() })
+        self.check_running()?;
+        Ok(JobsView { jobs: self.jobs.views() })
     }
 
     /// One job.
@@ -449,13 +290,7 @@ impl Library {
     /// One job, with what it has changed at each receiver if it is a sending.
     #[doc(hidden)]
     pub fn report(&self, id: u64) -> Result<JobReport, LibraryError> {
-        let job = self.find(id)?;
-        // The job is read first: once it has ended, its receivers are final.
-        let view = job.view();
-        let receivers = lock(&job.receivers).clone();
-        let skipped = lock(&job.skipped).clone();
-        let verdict = job.verdict.get().cloned();
-        Ok(JobReport { skipped, verdict, dry_run: job.is_dry_run(), ..JobReport::new(view, receivers) })
+        Ok(self.find(id)?.report())
     }
 
     /// Explains what limits the speed of a job.
@@ -476,7 +311,7 @@ impl Library {
         job.cancel();
         let is_fetch = matches!(job.kind, Kind::Get | Kind::Install | Kind::Update);
         if is_fetch && job.error().is_some_and(|error| error != LibraryError::Cancelled || job.is_withdrawn()) {
-            self.shared.discard(&job).await?;
+            self.receiver.discard(&job).await?;
         }
         Ok(job.view())
     }
@@ -486,8 +321,8 @@ impl Library {
     /// # Errors
     /// [`LibraryError::BadRoot`], [`LibraryError::Unavailable`].
     pub async fn add_root(&self, path: &Path) -> Result<(), LibraryError> {
-        drop(self.state()?);
-        self.shared.share(path).await
+        self.check_running()?;
+        self.packages.share(path).await
     }
 
     /// Turns `path`, a folder within a shared folder, into a package of version 1 by writing its `version.ini`. Returns
@@ -497,8 +332,8 @@ impl Library {
     /// [`LibraryError::NotFound`], [`LibraryError::Io`], [`LibraryError::Unavailable`]; [`LibraryError::BadPackage`] if the
     /// folder holds what no package may.
     pub async fn make_package(&self, path: &Path) -> Result<(), LibraryError> {
-        drop(self.state()?);
-        self.shared.make_package(path).await
+        self.check_running()?;
+        self.packages.make_package(path).await
     }
 
     /// Stops sharing a folder, also after restarts. No files are removed.
@@ -506,12 +341,12 @@ impl Library {
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Busy`], [`LibraryError::Unavailable`].
     pub async fn remove_root(&self, path: &Path) -> Result<(), LibraryError> {
-        drop(self.state()?);
-        self.shared.unshare(path).await
+        self.check_running()?;
+        self.packages.unshare(path).await
     }
 
     fn find(&self, id: u64) -> Result<Arc<Job>, LibraryError> {
-        let job = self.state()?.jobs.job(id).cloned();
-        job.ok_or_else(|| LibraryError::NotFound(format!("there is no job {id}")))
+        self.check_running()?;
+        self.jobs.job(id).ok_or_else(|| LibraryError::NotFound(format!("there is no job {id}")))
     }
 }

@@ -106,7 +106,7 @@ pub struct LibraryHandle {
 }
 
 impl LibraryHandle {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         asking: mpsc::Sender<Asking>,
         stop: CancellationToken,
         tasks: TaskTracker,
@@ -167,69 +167,69 @@ impl Port {
     }
 
     /// The peers' rows; `None` if the peer table is still at revision `since`.
-    pub(super) async fn rows(&self, since: Option<u64>) -> Option<Rows> {
+    pub(crate) async fn rows(&self, since: Option<u64>) -> Option<Rows> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Rows { since, reply }).await;
         answer.await.ok().flatten()
     }
 
     /// The peers' positions, if there are several sites. See [`LibraryRequest::Positions`].
-    pub(super) async fn positions(&self, is_flowing: bool) -> Option<BTreeMap<PeerId, Position>> {
+    pub(crate) async fn positions(&self, is_flowing: bool) -> Option<BTreeMap<PeerId, Position>> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Positions { is_flowing, reply }).await;
         answer.await.ok().flatten()
     }
 
     /// Returns the `peers` whose paths have a queue. See [`LibraryRequest::WatchPaths`].
-    pub(super) async fn watch_paths(&self, peers: Vec<PeerId>) -> Vec<PeerId> {
+    pub(crate) async fn watch_paths(&self, peers: Vec<PeerId>) -> Vec<PeerId> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::WatchPaths(peers, reply)).await;
         answer.await.unwrap_or_default()
     }
 
     /// Reports the package bytes sent to each peer. See [`LibraryRequest::Served`].
-    pub(super) async fn served(&self, served: BTreeMap<PeerId, u64>) {
+    pub(crate) async fn served(&self, served: BTreeMap<PeerId, u64>) {
         if !served.is_empty() {
             self.send(LibraryRequest::Served(served)).await;
         }
     }
 
     /// All peers that the node knows, including those that are dead or have left.
-    pub(super) async fn peers(&self) -> Option<Vec<Peer>> {
+    pub(crate) async fn peers(&self) -> Option<Vec<Peer>> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Peers(reply)).await;
         answer.await.ok()
     }
 
     /// The peers whose identity two machines have, because a data directory was copied.
-    pub(super) async fn twins(&self) -> Vec<PeerId> {
+    pub(crate) async fn twins(&self) -> Vec<PeerId> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Twins(reply)).await;
         answer.await.unwrap_or_default()
     }
 
     /// Advertises the digest `library` in this node's row, or that the node has no library.
-    pub(super) async fn offer(&self, library: Option<LibraryDigest>) {
+    pub(crate) async fn offer(&self, library: Option<LibraryDigest>) {
         self.send(LibraryRequest::Offer(library)).await;
     }
 
     /// Sends an event to the node's user. The event is dropped if the request queue is full.
-    pub(super) fn tell(&self, event: Event) {
+    pub(crate) fn tell(&self, event: Event) {
         let _ = self.requests.try_send(LibraryRequest::Tell(event));
     }
 
     /// Establishes the link to `peer`, and holds it until it breaks or is released. `None` on failure or timeout.
-    pub(super) async fn link(&self, peer: PeerId) -> Option<LinkInfo> {
+    pub(crate) async fn link(&self, peer: PeerId) -> Option<LinkInfo> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Link(peer, reply)).await;
         timeout(LINK_TIMEOUT, answer).await.ok()?.ok()
     }
 
-    pub(super) async fn release_link(&self, peer: PeerId) {
+    pub(crate) async fn release_link(&self, peer: PeerId) {
         self.send(LibraryRequest::LetGo(peer)).await;
     }
 
-    pub(super) async fn open(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Result<Stream, OpenError> {
+    pub(crate) async fn open(&self, peer: PeerId, addresses: Vec<Multiaddr>) -> Result<Stream, OpenError> {
         self.host.open_library(peer, addresses).await
     }
 }

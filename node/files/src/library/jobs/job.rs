@@ -1,9 +1,9 @@
-//! The jobs of a library: their kinds, states and progress.
+//! One job: its kind, its progress, and what it has found out.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{
-        Arc, Mutex, OnceLock,
+        Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -20,19 +20,15 @@ use banyan_library::{
 use banyan_proto::views::{
     Event,
     library::{ExplainView, JobView, SourceView},
-    sending::{ReceiverView, SkippedView, VerdictView},
+    sending::{JobReport, ReceiverView, SkippedView, VerdictView},
 };
-use banyan_system::logging;
+use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
 
-use super::{LibraryError, lock, port::Port};
+use crate::library::{error::LibraryError, port::Port};
 
-/// Maximum number of running or waiting jobs, apart from the sendings of this node.
-const RUNNING_MAX: usize = 64;
-/// Maximum number of those sendings. Most of them only wait for nodes to come on.
-pub(super) const SENDINGS_MAX: usize = 1024;
-/// Number of finished jobs that are remembered.
-const ENDED_MAX: usize = 256;
+/// Maximum number of peers that a job learns of from further offers of its package.
+const OFFERED_BY_MAX: usize = 512;
 /// Minimum interval between two progress events of a job.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -56,7 +52,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const fn word(self) -> &'static str {
+    pub(super) const fn word(self) -> &'static str {
         match self {
             Self::Get => "get",
             Self::Install => "install",
@@ -69,7 +65,7 @@ impl Kind {
     }
 
     /// The verb that precedes the package's title in a job's note.
-    pub(super) const fn past_tense(self) -> &'static str {
+    pub(crate) const fn past_tense(self) -> &'static str {
         match self {
             Self::Get => "fetched",
             Self::Install => "installed",
@@ -95,7 +91,7 @@ enum State {
 
 /// What a job is doing, or did last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Manifest,
     Checking,
     Fetching,
@@ -139,62 +135,60 @@ impl Phase {
 
 /// The details of a push that this node receives.
 #[derive(Debug)]
-pub(super) struct Pushed {
-    pub(super) by: PeerId,
+pub(crate) struct Pushed {
+    pub(crate) by: PeerId,
     /// The other targets of the push.
-    pub(super) peers: Vec<PeerId>,
+    pub(crate) peers: Vec<PeerId>,
     /// Whether the fully fetched package waits for [`Pushed::proceed`] before it is put in place.
-    pub(super) hold: bool,
+    pub(crate) hold: bool,
     /// Triggered when the pushing peer allows the package to be put in place.
-    pub(super) proceed: CancellationToken,
+    pub(crate) proceed: CancellationToken,
     /// When the pushing peer was last connected.
-    pub(super) last_heard: Mutex<Instant>,
+    last_heard: Mutex<Instant>,
 }
 
 impl Pushed {
-    pub(super) fn new(by: PeerId, peers: Vec<PeerId>, hold: bool) -> Self {
+    pub(crate) fn new(by: PeerId, peers: Vec<PeerId>, hold: bool) -> Self {
         Self { by, peers, hold, proceed: CancellationToken::new(), last_heard: Mutex::new(Instant::now()) }
+    }
+
+    /// Notes that the pushing peer is connected.
+    pub(crate) fn note_heard(&self) {
+        *lock(&self.last_heard) = Instant::now();
+    }
+
+    /// The time since the pushing peer was last connected.
+    pub(crate) fn silence(&self) -> Duration {
+        lock(&self.last_heard).elapsed()
     }
 }
 
 /// One operation on a package, running or finished.
 #[derive(Debug)]
-pub(super) struct Job {
-    pub(super) id: u64,
-    pub(super) kind: Kind,
-    pub(super) package: PackageId,
-    pub(super) subject: Subject,
+pub(crate) struct Job {
+    pub(crate) id: u64,
+    pub(crate) kind: Kind,
+    pub(crate) package: PackageId,
+    pub(crate) subject: Subject,
     /// The name and the version by which the subject is shown and offered.
-    pub(super) name: String,
-    pub(super) version: String,
+    pub(crate) name: String,
+    pub(crate) version: String,
     /// Asks blocking operations to stop.
-    pub(super) cancel: Cancel,
+    pub(crate) cancel: Cancel,
     /// Asks the job's async tasks to stop.
-    pub(super) cancelled: CancellationToken,
+    pub(crate) cancelled: CancellationToken,
     /// Set if a peer pushes the package to this node.
-    pub(super) pushed: Option<Pushed>,
-    /// The peers that have had the complete package at any time since the job began.
-    pub(super) past_holders: Mutex<BTreeSet<PeerId>>,
-    /// The peers of every offer that the job has answered: those who pushed, and their other targets.
-    pub(super) offered_by: Mutex<BTreeSet<PeerId>>,
+    pub(crate) pushed: Option<Pushed>,
     /// The first peer that has pushed the package while the job ran.
-    pub(super) first_offer: OnceLock<PeerId>,
+    pub(crate) first_offer: OnceLock<PeerId>,
     /// The place in the inbox at which the job has put a file that was sent.
-    pub(super) delivered: OnceLock<std::path::PathBuf>,
-    /// At a receiver: what the sending has done here.
-    pub(super) outcome: Mutex<Option<Outcome>>,
+    pub(crate) delivered: OnceLock<std::path::PathBuf>,
     /// At a receiver: the node that had made the last sending to the place, before the first instalment of this one.
-    pub(super) earlier_sender: OnceLock<Option<PeerId>>,
-    /// At a sender: the nodes that are meant, and what has changed at each.
-    pub(super) receivers: Mutex<Vec<ReceiverView>>,
-    /// At a sender: the first of the paths that could not be sent.
-    pub(super) skipped: Mutex<Vec<SkippedView>>,
+    pub(crate) earlier_sender: OnceLock<Option<PeerId>>,
     /// At a sender, once the job has ended: whether the sending has succeeded.
-    pub(super) verdict: OnceLock<VerdictView>,
+    pub(crate) verdict: OnceLock<VerdictView>,
     /// At a receiver that catches up: the wishes that a peer has passed on.
-    pub(super) wishes: OnceLock<Wishes>,
-    /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
-    remarks: Mutex<Vec<String>>,
+    pub(crate) wishes: OnceLock<Wishes>,
     is_withdrawn: AtomicBool,
     may_link: AtomicBool,
     started: Instant,
@@ -202,8 +196,26 @@ pub(super) struct Job {
     status: Mutex<Status>,
 }
 
+/// What a job has learned of peers, and has to tell them or its user.
+#[derive(Debug, Default)]
+struct Findings {
+    /// The peers that have had the complete package at any time since the job began.
+    past_holders: BTreeSet<PeerId>,
+    /// The peers of every offer that the job has answered: those who pushed, and their other targets.
+    offered_by: BTreeSet<PeerId>,
+    /// At a receiver: what the sending has done here.
+    outcome: Option<Outcome>,
+    /// At a sender: the nodes that are meant, and what has changed at each.
+    receivers: Vec<ReceiverView>,
+    /// At a sender: the first of the paths that could not be sent.
+    skipped: Vec<SkippedView>,
+    /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
+    remarks: Vec<String>,
+}
+
 #[derive(Debug)]
 struct Status {
+    findings: Findings,
     state: State,
     phase: Phase,
     bytes: u64,
@@ -220,7 +232,112 @@ struct Status {
 }
 
 impl Job {
-    pub(super) fn view(&self) -> JobView {
+    pub(crate) fn new(
+        id: u64,
+        kind: Kind,
+        package: PackageId,
+        subject: Subject,
+        port: Port,
+        pushed: Option<Pushed>,
+    ) -> Self {
+        let Title { name, version } = subject.title();
+        let status = Status {
+            findings: Findings::default(),
+            state: State::Running,
+            phase: match kind {
+                Kind::Get | Kind::Install | Kind::Update => Phase::Manifest,
+                Kind::Uninstall | Kind::Remove => Phase::Removing,
+                Kind::Verify => Phase::Checking,
+                Kind::Push => Phase::Pushing,
+            },
+            bytes: 0,
+            bytes_total: 0,
+            duplicate_bytes: 0,
+            rate: 0.0,
+            eta: None,
+            error: None,
+            note: None,
+            sources: Vec::new(),
+            why: Why::NoSource,
+            ended: None,
+            last_event_at: None,
+        };
+        Self {
+            id,
+            kind,
+            package,
+            subject,
+            name,
+            version,
+            cancel: Cancel::default(),
+            cancelled: CancellationToken::new(),
+            pushed,
+            first_offer: OnceLock::new(),
+            delivered: OnceLock::new(),
+            earlier_sender: OnceLock::new(),
+            verdict: OnceLock::new(),
+            wishes: OnceLock::new(),
+            is_withdrawn: AtomicBool::new(false),
+            may_link: AtomicBool::new(true),
+            started: Instant::now(),
+            port,
+            status: Mutex::new(status),
+        }
+    }
+
+    /// The job, with what it has changed at each receiver if it is a sending.
+    pub(crate) fn report(&self) -> JobReport {
+        // The job is read first: once it has ended, its receivers are final.
+        let view = self.view();
+        let Findings { receivers, skipped, .. } = &lock(&self.status).findings;
+        let (skipped, verdict) = (skipped.clone(), self.verdict.get().cloned());
+        JobReport { skipped, verdict, dry_run: self.is_dry_run(), ..JobReport::new(view, receivers.clone()) }
+    }
+
+    /// Adds `peers` to those that have had the complete package.
+    pub(crate) fn note_holders(&self, peers: impl IntoIterator<Item = PeerId>) {
+        lock(&self.status).findings.past_holders.extend(peers);
+    }
+
+    pub(crate) fn past_holders(&self) -> BTreeSet<PeerId> {
+        lock(&self.status).findings.past_holders.clone()
+    }
+
+    /// Adds `peers` to those that have offered the package, or are said to have it.
+    pub(crate) fn note_offered_by(&self, peers: impl IntoIterator<Item = PeerId>) {
+        let offered_by = &mut lock(&self.status).findings.offered_by;
+        let room = OFFERED_BY_MAX.saturating_sub(offered_by.len());
+        offered_by.extend(peers.into_iter().take(room));
+    }
+
+    pub(crate) fn offered_by(&self) -> BTreeSet<PeerId> {
+        lock(&self.status).findings.offered_by.clone()
+    }
+
+    pub(crate) fn set_outcome(&self, outcome: Outcome) {
+        lock(&self.status).findings.outcome = Some(outcome);
+    }
+
+    /// Changes the outcome, if the job has one.
+    pub(crate) fn amend_outcome(&self, amend: impl FnOnce(&mut Outcome)) {
+        if let Some(outcome) = &mut lock(&self.status).findings.outcome {
+            amend(outcome);
+        }
+    }
+
+    pub(crate) fn outcome(&self) -> Option<Outcome> {
+        lock(&self.status).findings.outcome.clone()
+    }
+
+    pub(crate) fn set_receivers(&self, receivers: Vec<ReceiverView>) {
+        lock(&self.status).findings.receivers = receivers;
+    }
+
+    pub(crate) fn set_skipped(&self, skipped: Vec<SkippedView>) {
+        lock(&self.status).findings.skipped = skipped;
+    }
+
+    pub(crate) fn view(&self) -> JobView {
         let status = lock(&self.status);
         let took = status.ended.unwrap_or_else(Instant::now).saturating_duration_since(self.started);
         // The last measured rate says nothing of a job that waits.
@@ -246,32 +363,32 @@ impl Job {
     }
 
     /// Whether the job may keep unchanged files of the old version as hard links.
-    pub(super) fn may_link(&self) -> bool {
+    pub(crate) fn may_link(&self) -> bool {
         self.may_link.load(Ordering::Relaxed)
     }
 
     /// Notes that a linked file has changed during the download. The job tries once more, with copies.
-    pub(super) fn stop_linking(&self) {
+    pub(crate) fn stop_linking(&self) {
         self.may_link.store(false, Ordering::Relaxed);
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         lock(&self.status).ended.is_some()
     }
 
     /// Whether the package is fully fetched and waits for the other targets of its push.
-    pub(super) fn is_holding(&self) -> bool {
+    pub(crate) fn is_holding(&self) -> bool {
         lock(&self.status).phase == Phase::Holding
     }
 
     /// The job's error, if it has failed.
-    pub(super) fn error(&self) -> Option<LibraryError> {
+    pub(crate) fn error(&self) -> Option<LibraryError> {
         lock(&self.status).error.clone()
     }
 
     /// Updates the progress of a push: the `bytes` that the targets have together, their `total` if that has changed,
     /// and the state of each target.
-    pub(super) fn set_push_progress(&self, (bytes, total): (u64, Option<u64>), targets: Vec<SourceView>) {
+    pub(crate) fn set_push_progress(&self, (bytes, total): (u64, Option<u64>), targets: Vec<SourceView>) {
         let seconds = self.started.elapsed().as_secs_f64();
         self.change(true, |status| {
             (status.bytes, status.bytes_total) = (bytes, total.unwrap_or(status.bytes_total));
@@ -283,49 +400,49 @@ impl Job {
     }
 
     /// Asks the job to stop.
-    pub(super) fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.cancel.cancel();
         self.cancelled.cancel();
     }
 
     /// Asks the job to stop because its pusher no longer wants it. The pieces of a sending stay for a repeat.
-    pub(super) fn withdraw(&self) {
+    pub(crate) fn withdraw(&self) {
         self.is_withdrawn.store(self.is_sending(), Ordering::Relaxed);
         self.cancel();
     }
 
     /// Whether the job's package is a sending that its sender has withdrawn.
-    pub(super) fn is_withdrawn(&self) -> bool {
+    pub(crate) fn is_withdrawn(&self) -> bool {
         self.is_withdrawn.load(Ordering::Relaxed)
     }
 
     /// Whether the job's package is a sending, whose id stays the same when it is repeated.
-    pub(super) fn is_sending(&self) -> bool {
+    pub(crate) fn is_sending(&self) -> bool {
         self.subject.sending().is_some()
     }
 
     /// Whether the job's package is a sending of `peer`.
-    pub(super) fn is_sent_by(&self, peer: PeerId) -> bool {
+    pub(crate) fn is_sent_by(&self, peer: PeerId) -> bool {
         self.subject.sending().is_some_and(|heading| heading.sender == Sender::of_peer(peer))
     }
 
     /// Whether the job's package is the dry run of a sending.
-    pub(super) fn is_dry_run(&self) -> bool {
+    pub(crate) fn is_dry_run(&self) -> bool {
         self.subject.sending().is_some_and(|heading| heading.is_dry_run)
     }
 
     /// The peer that has pushed the package, before the job began or while it ran.
-    pub(super) fn pusher(&self) -> Option<PeerId> {
+    pub(crate) fn pusher(&self) -> Option<PeerId> {
         self.pushed.as_ref().map(|pushed| pushed.by).or(self.first_offer.get().copied())
     }
 
-    pub(super) fn add_remark(&self, remark: String) {
-        lock(&self.remarks).push(remark);
+    pub(crate) fn add_remark(&self, remark: String) {
+        lock(&self.status).findings.remarks.push(remark);
     }
 
     /// The remarks for the pushing peer, on one line.
-    pub(super) fn remark(&self) -> String {
-        lock(&self.remarks).join(", and ")
+    pub(crate) fn remark(&self) -> String {
+        lock(&self.status).findings.remarks.join(", and ")
     }
 
     /// Applies `change` and emits a job event. If `progress` is set, the event is rate-limited.
@@ -351,12 +468,12 @@ impl Job {
     }
 
     /// Says that the job works in `phase`.
-    pub(super) fn set_running(&self, phase: Phase) {
+    pub(crate) fn set_running(&self, phase: Phase) {
         self.set_state(State::Running, phase);
     }
 
     /// Says that the job waits for a peer in `phase`.
-    pub(super) fn set_waiting(&self, phase: Phase) {
+    pub(crate) fn set_waiting(&self, phase: Phase) {
         self.set_state(State::Waiting, phase);
     }
 
@@ -371,7 +488,7 @@ impl Job {
     }
 
     /// Sets the note on the job's outcome to `clauses`, joined by semicolons.
-    pub(super) fn note(&self, clauses: impl IntoIterator<Item = String>) {
+    pub(crate) fn note(&self, clauses: impl IntoIterator<Item = String>) {
         let note = clauses.into_iter().collect::<Vec<_>>().join("; ");
         if self.pushed.is_some() {
             // No local user waits for a pushed job, so log the note.
@@ -380,16 +497,16 @@ impl Job {
         lock(&self.status).note = Some(note);
     }
 
-    pub(super) fn set_bytes(&self, bytes: u64, bytes_total: u64) {
+    pub(crate) fn set_bytes(&self, bytes: u64, bytes_total: u64) {
         self.change(true, |status| (status.bytes, status.bytes_total) = (bytes, bytes_total));
     }
 
     /// Updates the progress of a download.
-    pub(super) fn set_fetch_progress(&self, progress: Progress, why: Why, label: impl Fn(&str) -> Option<String>) {
+    pub(crate) fn set_fetch_progress(&self, progress: Progress, why: Why, label: impl Fn(&PeerId) -> Option<String>) {
         let source = |source: banyan_library::download::SourceProgress| {
             let peer_id = source.peer.to_string();
             SourceView {
-                label: label(&peer_id),
+                label: label(&source.peer),
                 peer_id,
                 bytes: source.stored_bytes,
                 rate: if source.state == SourceState::Sending { source.rate } else { 0.0 },
@@ -411,7 +528,7 @@ impl Job {
         });
     }
 
-    pub(super) fn end(&self, result: Result<(), LibraryError>) {
+    pub(crate) fn end(&self, result: Result<(), LibraryError>) {
         self.change(false, |status| {
             (status.rate, status.eta, status.ended) = (0.0, None, Some(Instant::now()));
             status.state = match &result {
@@ -427,7 +544,7 @@ impl Job {
         });
     }
 
-    pub(super) fn explain(&self) -> ExplainView {
+    pub(crate) fn explain(&self) -> ExplainView {
         let status = lock(&self.status);
         let (why, text, hint) = match (&status.error, status.ended, status.phase) {
             (Some(error), ..) => ("done", error.to_string(), Some(error.hint())),
@@ -454,126 +571,5 @@ impl Job {
             }
         };
         ExplainView { id: self.id, why: why.to_owned(), text, hint: hint.map(Into::into) }
-    }
-}
-
-/// The running and the recently finished jobs.
-#[derive(Debug, Default)]
-pub(super) struct Jobs {
-    jobs: BTreeMap<u64, Arc<Job>>,
-    next: u64,
-}
-
-impl Jobs {
-    /// Registers a new job. Fails if a job on the same title is running, or if too many jobs are.
-    pub(super) fn begin(
-        &mut self,
-        kind: Kind,
-        package: PackageId,
-        subject: Subject,
-        port: &Port,
-        pushed: Option<Pushed>,
-    ) -> Result<Arc<Job>, LibraryError> {
-        if let Some(job) = self.on_subject(&subject) {
-            let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
-            return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
-        }
-        self.enqueue(kind, package, subject, port, pushed)
-    }
-
-    /// Registers a job that the caller runs only after those on the same title have ended. Fails if too many jobs are running.
-    pub(super) fn enqueue(
-        &mut self,
-        kind: Kind,
-        package: PackageId,
-        subject: Subject,
-        port: &Port,
-        pushed: Option<Pushed>,
-    ) -> Result<Arc<Job>, LibraryError> {
-        let Title { name, version } = subject.title();
-        let running = self.jobs.values().filter(|job| !job.is_over());
-        let is_sent = kind == Kind::Push && subject.sending().is_some();
-        let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
-        if running.filter(|job| (job.kind == Kind::Push && job.is_sending()) == is_sent).count() >= most {
-            return Err(LibraryError::Busy(format!("{most} jobs are running")));
-        }
-        while self.jobs.values().filter(|job| job.is_over()).count() > ENDED_MAX {
-            let Some(oldest) = self.jobs.values().find(|job| job.is_over()).map(|job| job.id) else { break };
-            self.jobs.remove(&oldest);
-        }
-        self.next += 1;
-        let status = Status {
-            state: State::Running,
-            phase: match kind {
-                Kind::Get | Kind::Install | Kind::Update => Phase::Manifest,
-                Kind::Uninstall | Kind::Remove => Phase::Removing,
-                Kind::Verify => Phase::Checking,
-                Kind::Push => Phase::Pushing,
-            },
-            bytes: 0,
-            bytes_total: 0,
-            duplicate_bytes: 0,
-            rate: 0.0,
-            eta: None,
-            error: None,
-            note: None,
-            sources: Vec::new(),
-            why: Why::NoSource,
-            ended: None,
-            last_event_at: None,
-        };
-        let job = Arc::new(Job {
-            id: self.next,
-            kind,
-            package,
-            subject,
-            name,
-            version,
-            cancel: Cancel::default(),
-            cancelled: CancellationToken::new(),
-            pushed,
-            past_holders: Mutex::default(),
-            offered_by: Mutex::default(),
-            first_offer: OnceLock::new(),
-            delivered: OnceLock::new(),
-            outcome: Mutex::default(),
-            earlier_sender: OnceLock::new(),
-            receivers: Mutex::default(),
-            skipped: Mutex::default(),
-            verdict: OnceLock::new(),
-            wishes: OnceLock::new(),
-            remarks: Mutex::default(),
-            is_withdrawn: AtomicBool::new(false),
-            may_link: AtomicBool::new(true),
-            started: Instant::now(),
-            port: port.clone(),
-            status: Mutex::new(status),
-        });
-        self.jobs.insert(job.id, Arc::clone(&job));
-        Ok(job)
-    }
-
-    pub(super) fn job(&self, id: u64) -> Option<&Arc<Job>> {
-        self.jobs.get(&id)
-    }
-
-    /// The running job on `package`, unless it is being cancelled.
-    pub(super) fn on_package(&self, package: PackageId) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
-    }
-
-    /// The running job on `subject`, or on another version of it.
-    pub(super) fn on_subject(&self, subject: &Subject) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.subject.is_like(subject) && !job.is_over())
-    }
-
-    /// The newest job on `package`, running or not.
-    pub(super) fn last_on_package(&self, package: PackageId) -> Option<&Arc<Job>> {
-        self.jobs.values().rev().find(|job| job.package == package)
-    }
-
-    /// Views of all known jobs, newest first.
-    pub(super) fn views(&self) -> Vec<JobView> {
-        self.jobs.values().rev().map(|job| job.view()).collect()
     }
 }

@@ -8,16 +8,23 @@ use std::{
     time::Duration,
 };
 
-use banyan_library::transaction::{LibraryId, Recovery};
+use banyan_library::{
+    manifest::PackageId,
+    transaction::{LibraryId, Recovery},
+};
 use banyan_proto::views::library::RootView;
-use banyan_system::{logging, platform::files::canonical, state_file::StateFile};
+use banyan_system::{lock, logging, platform::files::canonical, state_file::StateFile};
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::{
-    Library, LibraryError, Root, Shared, State, lock,
-    root::{OUTBOX_MARKER, Presence, new_id},
+    Holdings, Packages,
+    root::{OUTBOX_MARKER, Presence, Root, new_id},
 };
+use crate::library::error::LibraryError;
 
 /// The interval between checks of whether each folder exists.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -28,9 +35,22 @@ const REMEMBERED_MAX: usize = 256;
 /// Bound of the file; enough for two full lists of 4 KiB paths.
 const LISTS_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// A folder that is to be shared.
+/// Maximum wait for the scan of a newly made package; shorter than the clients' request timeout.
+const MAKE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A root that has just been opened, for whoever resumes the work that was interrupted in it.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(crate) struct OpenedRoot {
+    pub(crate) root: Arc<Root>,
+    /// The unfinished downloads, by folder.
+    pub(crate) downloads: Vec<(String, PackageId)>,
+    /// To be dropped once their jobs have begun.
+    pub(crate) resumed: oneshot::Sender<()>,
+}
+
+/// A folder that is to be shared.
+#[derive(Debug, Clone)]
+pub(crate) struct Folder {
     /// The path as given, made absolute. Symbolic links are not resolved, since their targets may change.
     path: PathBuf,
     /// The open root, or the reason why the folder is not open.
@@ -44,7 +64,7 @@ impl Folder {
         self.path == path || self.root.as_ref().is_ok_and(|root| Some(&*root.path) == resolved)
     }
 
-    pub(super) fn view(&self) -> RootView {
+    pub(crate) fn view(&self) -> RootView {
         match &self.root {
             Ok(root) => RootView {
                 path: root.path.display().to_string(),
@@ -77,36 +97,49 @@ pub enum FolderState {
     Closed(String),
 }
 
-impl Library {
+impl Packages {
+    /// The folders that are to be shared, in the order in which they were named.
+    pub(super) fn folders(&self) -> Vec<Folder> {
+        lock(&self.holdings).folders.clone()
+    }
+
+    /// Those of them that are open.
+    pub(crate) fn roots(&self) -> Vec<Arc<Root>> {
+        lock(&self.holdings).roots().cloned().collect()
+    }
+
+    /// Whether any folder is to be shared, open or not.
+    pub(crate) fn has_folders(&self) -> bool {
+        !self.folders().is_empty()
+    }
+
     /// Each shared folder with its state. Touches no disk.
-    #[doc(hidden)]
-    pub fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
+    pub(crate) fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
         let state = |folder: &Folder| match &folder.root {
             Ok(root) if root.is_read_only() => (root.path.clone(), FolderState::ReadOnly),
             Ok(root) => (root.path.clone(), FolderState::Writable),
             Err(reason) => (folder.path.clone(), FolderState::Closed(reason.clone())),
         };
-        lock(&self.shared.state).folders.iter().map(state).collect()
-    }
-}
-
-impl State {
-    /// The folders that are open, in the order in which they were named.
-    pub(super) fn roots(&self) -> impl Iterator<Item = &Arc<Root>> {
-        self.folders.iter().filter_map(|folder| folder.root.as_ref().ok())
+        self.folders().iter().map(state).collect()
     }
 
     /// The error for a fetch while no folder is open.
     pub(super) fn no_root(&self) -> LibraryError {
-        let reason = self.folders.iter().find_map(|folder| folder.root.as_ref().err());
+        let reason = self.folders().into_iter().find_map(|folder| folder.root.err());
         LibraryError::BadRoot(
             reason.map_or("no folder is shared".to_owned(), |it| format!("no shared folder is there; {it}")),
         )
     }
 }
 
-/// The lists of folders that are saved in the data directory. The lock around them is held while a folder is opened or
-/// closed.
+impl Holdings {
+    /// The folders that are open, in the order in which they were named.
+    pub(crate) fn roots(&self) -> impl Iterator<Item = &Arc<Root>> {
+        self.folders.iter().filter_map(|folder| folder.root.as_ref().ok())
+    }
+}
+
+/// The lists of folders that are saved in the data directory.
 #[derive(Debug, Default)]
 pub struct Memory {
     /// `None`: the node has no data directory.
@@ -138,10 +171,10 @@ impl Memory {
     }
 }
 
-impl Shared {
+impl Packages {
     /// Shares the configured folders, then the remembered ones. Fails if a configured folder cannot be opened, unless
     /// it is missing and has existed before. The error includes the folder's path.
-    pub(super) async fn share_at_start(self: &Arc<Self>, named: &[PathBuf]) -> Result<(), (PathBuf, LibraryError)> {
+    pub(crate) async fn share_at_start(self: &Arc<Self>, named: &[PathBuf]) -> Result<(), (PathBuf, LibraryError)> {
         let mut memory = self.memory.lock().await;
         let mut lists = memory.lists.clone();
         lists.seen.clear();
@@ -164,7 +197,7 @@ impl Shared {
     }
 
     /// Shares an existing folder, now and after restarts. A folder that is already shared is no error.
-    pub(super) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
+    pub(crate) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let (mut memory, path) = (self.memory.lock().await, absolute(path));
         let mut lists = memory.lists.clone();
         if !lists.added.contains(&path) && !path.join(OUTBOX_MARKER).exists() {
@@ -183,19 +216,19 @@ impl Shared {
     }
 
     /// Stops sharing a folder, and removes it from the saved list.
-    pub(super) async fn unshare(&self, path: &Path) -> Result<(), LibraryError> {
+    pub(crate) async fn unshare(&self, path: &Path) -> Result<(), LibraryError> {
         let (mut memory, path) = (self.memory.lock().await, absolute(path));
         let resolved = canonical(&path).ok();
         let folder = {
-            let mut state = lock(&self.state);
-            let index = state.folders.iter().position(|folder| folder.is_at(&path, resolved.as_deref()));
+            let mut holdings = lock(&self.holdings);
+            let index = holdings.folders.iter().position(|folder| folder.is_at(&path, resolved.as_deref()));
             let index = index.ok_or_else(|| LibraryError::NotFound(format!("{} is not shared", path.display())))?;
             let is_in_it =
-                |other: &Arc<Root>| state.folders[index].root.as_ref().is_ok_and(|root| Arc::ptr_eq(root, other));
-            if let Some(partial) = state.partials.values().find(|partial| is_in_it(&partial.root)) {
+                |other: &Arc<Root>| holdings.folders[index].root.as_ref().is_ok_and(|root| Arc::ptr_eq(root, other));
+            if let Some(partial) = holdings.partials.values().find(|partial| is_in_it(&partial.root)) {
                 return Err(LibraryError::Busy(format!("{} is being fetched there", partial.title.name)));
             }
-            state.folders.remove(index)
+            holdings.folders.remove(index)
         };
         folder.root.iter().for_each(|root| root.closed_token.cancel());
         self.refresh();
@@ -211,7 +244,7 @@ impl Shared {
                 let written = bytes.and_then(|bytes| file.write(&bytes));
                 written.map_err(|error| LibraryError::Io(format!("{}: {error}", file.path().display())))
             };
-            self.blocking(write).await?;
+            self.cx.blocking(write).await?;
         }
         memory.lists = lists;
         Ok(())
@@ -222,7 +255,7 @@ impl Shared {
     async fn add(self: &Arc<Self>, path: &Path, may_wait: bool) -> Result<bool, LibraryError> {
         let resolved = canonical(path).ok();
         let is_it = |folder: &&Folder| folder.is_at(path, resolved.as_deref());
-        let known = lock(&self.state).folders.iter().find(is_it).map(|folder| (folder.root.is_ok(), folder.id));
+        let known = self.folders().iter().find(is_it).map(|folder| (folder.root.is_ok(), folder.id));
         if let Some((true, _)) = known {
             return Ok(true);
         }
@@ -231,66 +264,63 @@ impl Shared {
             Err(error) => logging::info!(%error, "a library folder is shared as soon as it can be opened"),
             Ok(()) => {}
         }
-        self.activate();
+        self.cx.activate();
         // The row shows a first folder also if that adds nothing to the catalog.
-        self.catalog_changed.notify_one();
-        Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
+        self.digest_changed.notify_one();
+        Ok(self.folders().iter().any(|folder| folder.path == path && folder.root.is_ok()))
     }
 
     /// Opens a folder and resumes its interrupted downloads. If opening fails,
     /// the folder is listed only if `may_wait` is set.
     async fn open(self: &Arc<Self>, path: &Path, id: LibraryId, may_wait: bool) -> Result<(), LibraryError> {
         let at = path.to_owned();
-        let opened = self.blocking(move || Root::open_as(&at, id)).await;
+        let opened = self.cx.blocking(move || Root::open_as(&at, id)).await;
         if opened.is_ok() || may_wait {
             let root = opened.as_ref().map(|(root, _)| Arc::clone(root)).map_err(ToString::to_string);
             let folder = Folder { path: path.to_owned(), id: root.as_ref().map_or(id, |root| root.library.id()), root };
-            let mut state = lock(&self.state);
-            match state.folders.iter_mut().find(|known| known.path == path) {
-                _ if self.stop.is_cancelled() => return Err(LibraryError::Unavailable),
+            let mut holdings = lock(&self.holdings);
+            match holdings.folders.iter_mut().find(|known| known.path == path) {
+                _ if self.cx.stop.is_cancelled() => return Err(LibraryError::Unavailable),
                 Some(known) => *known = folder,
-                None => state.folders.push(folder),
+                None => holdings.folders.push(folder),
             }
         }
         let (root, recovered) = opened?;
-        self.spawn(Arc::clone(self).watch(Arc::clone(&root)));
-        self.spawn(Arc::clone(self).pay_old_debts(Arc::clone(&root)));
-        for (folder, outcome) in recovered.done {
-            if let Recovery::Download(package) = outcome {
-                self.resume(&root, folder, package).await;
-            }
-        }
+        self.cx.spawn(Arc::clone(self).watch(Arc::clone(&root)));
+        let downloads = recovered.done.into_iter().filter_map(|(folder, outcome)| match outcome {
+            Recovery::Download(package) => Some((folder, package)),
+            _ => None,
+        });
+        // A push that came before the downloads are resumed would begin a second job. Both fail only while the node stops.
+        let (resumed, has_resumed) = oneshot::channel();
+        let _ = self.opened.send(OpenedRoot { root, downloads: downloads.collect(), resumed }).await;
+        let _ = has_resumed.await;
         Ok(())
     }
 
-    /// Periodically checks which shared folders exist, until the node stops.
-    pub(super) async fn follow_folders(self: Arc<Self>) {
-        let follow = async {
-            loop {
-                sleep(CHECK_EVERY).await;
-                self.check_folders(false).await;
-            }
-        };
-        self.stop.run_until_cancelled(follow).await;
+    /// Periodically checks which shared folders exist.
+    pub(crate) async fn follow_folders(self: Arc<Self>) {
+        loop {
+            sleep(CHECK_EVERY).await;
+            self.check_folders(false).await;
+        }
     }
 
     /// Closes the roots that were removed or replaced, and opens the folders that have appeared. If a root's metadata
     /// was deleted, the user may be deleting the whole folder. So the root is recreated only when its files have
     /// stopped changing, or at once if `is_needed` is set.
-    pub(super) async fn check_folders(self: &Arc<Self>, is_needed: bool) {
+    pub(crate) async fn check_folders(self: &Arc<Self>, is_needed: bool) {
         let _alone = self.memory.lock().await;
-        let copy = |folder: &Folder| (folder.path.clone(), folder.root.clone().ok(), folder.id);
-        let folders: Vec<_> = lock(&self.state).folders.iter().map(copy).collect();
-        for (path, root, id) in folders {
-            if let Some(root) = root {
+        for Folder { path, root, id } in self.folders() {
+            if let Ok(root) = root {
                 let (at, checked) = (path.clone(), Arc::clone(&root));
-                match self.blocking(move || Ok(checked.presence(&at))).await {
+                match self.cx.blocking(move || Ok(checked.presence(&at))).await {
                     Ok(Presence::Gone) => self.close(&path, &root),
                     Ok(Presence::Emptied) if is_needed || root.is_quiet() => self.close(&path, &root),
                     _ => continue,
                 }
                 if root.is_outbox {
-                    lock(&self.state).folders.retain(|folder| folder.path != path);
+                    lock(&self.holdings).folders.retain(|folder| folder.path != path);
                     continue;
                 }
                 root.wait_until_released().await;
@@ -301,9 +331,34 @@ impl Shared {
         }
     }
 
+    /// Turns `path`, a folder directly within a shared folder, into a package.
+    pub(crate) async fn make_package(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
+        let unknown = || LibraryError::NotFound(format!("{} is not in a shared folder", path.display()));
+        let (above, folder) = path.parent().zip(path.file_name()).ok_or_else(unknown)?;
+        self.check_folders(true).await;
+        let above = canonical(above).unwrap_or_else(|_| above.to_owned());
+        let root = self.roots().into_iter().find(|root| root.path == above).ok_or_else(unknown)?;
+        let folder = folder.to_str().ok_or_else(unknown)?.to_owned();
+        let (making, name) = (Arc::clone(&root), folder.clone());
+        let is_new = self.cx.blocking(move || making.make_package(&name)).await?;
+        let (packages, (done, read)) = (Arc::clone(self), oneshot::channel());
+        self.cx.spawn(async move {
+            let stop = packages.cx.stop.clone();
+            let scan = move |root: &Root| root.read_new_package(&folder, is_new, &|| !stop.is_cancelled());
+            let scanned = root.operate(&packages.cx, scan).await;
+            packages.refresh();
+            let _ = done.send(scanned);
+        });
+        match timeout(MAKE_TIMEOUT, read).await {
+            Ok(Ok(scanned)) => scanned,
+            // What a folder may not hold shows before its files are hashed. That goes on in the background.
+            Ok(Err(_)) | Err(_) => Ok(()),
+        }
+    }
+
     fn close(&self, path: &Path, root: &Root) {
         logging::info!(path = %path.display(), "a library folder was removed, replaced or emptied");
-        if let Some(folder) = lock(&self.state).folders.iter_mut().find(|folder| folder.path == path) {
+        if let Some(folder) = lock(&self.holdings).folders.iter_mut().find(|folder| folder.path == path) {
             folder.root = Err(format!("{}: it is gone", path.display()));
         }
         root.closed_token.cancel();

@@ -18,11 +18,12 @@ use banyan_library::{
     store::{Access, Store, path_of},
     transaction::modified_ns,
 };
+use banyan_system::lock;
 
 use super::{
-    Shared, lock,
+    Packages,
+    parcel::{Parcel, ParcelFile},
     root::{Content, Local, Root},
-    send::{Parcel, ParcelFile},
 };
 use crate::fs_store::FsFile;
 
@@ -31,24 +32,24 @@ const MOVE_CHECKS: (Duration, u32) = (Duration::from_millis(10), 100);
 
 /// A download that is under way.
 #[derive(Debug)]
-pub(super) struct Partial {
-    pub(super) root: Arc<Root>,
-    pub(super) folder: String,
-    pub(super) title: Title,
-    pub(super) manifest: Arc<Manifest>,
-    pub(super) authors: Vec<Author>,
-    pub(super) attributes: Option<Attributes>,
+pub(crate) struct Partial {
+    pub(crate) root: Arc<Root>,
+    pub(crate) folder: String,
+    pub(crate) title: Title,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) authors: Vec<Author>,
+    pub(crate) attributes: Option<Attributes>,
     /// The files that lie in a mirror already, by index, with their paths in the store.
-    pub(super) in_place: BTreeMap<usize, String>,
+    pub(crate) in_place: BTreeMap<usize, String>,
     /// The pieces that a later instalment of the sending brings.
-    pub(super) deferred: Vec<Piece>,
+    pub(crate) deferred: Vec<Piece>,
     /// Pieces that were checked and written.
-    pub(super) have: Mutex<PieceSet>,
+    pub(crate) have: Mutex<PieceSet>,
 }
 
 /// A package that this node holds, completely or in part.
 #[derive(Debug, Clone)]
-pub(super) enum Held {
+pub(crate) enum Held {
     Complete {
         root: Arc<Root>,
         folder: String,
@@ -62,7 +63,7 @@ pub(super) enum Held {
 
 /// An open file of a package that this node holds.
 #[derive(Debug)]
-pub(super) enum Opened {
+pub(crate) enum Opened {
     Stored(Arc<Root>, FsFile),
     Sent(Arc<Parcel>, ParcelFile),
     /// The sentinel or the link list in the record of a mirror, or the copy of a file that is being rewritten.
@@ -71,7 +72,7 @@ pub(super) enum Opened {
 
 impl Opened {
     /// Fills `buffer` from `offset`. `None` if that fails. Blocks.
-    pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Option<()> {
+    pub(crate) fn read(&self, offset: u64, buffer: &mut [u8]) -> Option<()> {
         match self {
             Self::Stored(root, file) => {
                 let mut filled = 0;
@@ -91,7 +92,7 @@ impl Opened {
 }
 
 impl Held {
-    pub(super) fn manifest(&self) -> &Arc<Manifest> {
+    pub(crate) fn manifest(&self) -> &Arc<Manifest> {
         match self {
             Self::Complete { manifest, .. } => manifest,
             Self::Partial(partial) => &partial.manifest,
@@ -100,7 +101,7 @@ impl Held {
     }
 
     /// Whether the package was sent to all nodes, or the user shares it.
-    pub(super) fn is_for_all(&self) -> bool {
+    pub(crate) fn is_for_all(&self) -> bool {
         let attributes = match self {
             Self::Complete { local: Local { content: Content::Made(..), .. }, .. } => return true,
             Self::Complete { local, .. } => local.receipt().and_then(|receipt| receipt.attributes.as_ref()),
@@ -110,7 +111,7 @@ impl Held {
         attributes.is_some_and(Attributes::is_for_all)
     }
 
-    pub(super) fn pieces(&self) -> PieceSet {
+    pub(crate) fn pieces(&self) -> PieceSet {
         match self {
             Self::Complete { .. } | Self::Sent(_) => PieceSet::full(self.manifest().piece_count()),
             Self::Partial(partial) => lock(&partial.have).clone(),
@@ -119,7 +120,7 @@ impl Held {
 
     /// The pieces that a pushing peer need not offer. It offers more only once those on offer are fetched, so it must not
     /// wait for the deferred ones. What it takes for fetched it still serves.
-    pub(super) fn unwanted_pieces(&self) -> PieceSet {
+    pub(crate) fn unwanted_pieces(&self) -> PieceSet {
         let mut pieces = self.pieces();
         if let Self::Partial(partial) = self {
             for piece in &partial.deferred {
@@ -130,7 +131,7 @@ impl Held {
     }
 
     /// Whether this node has all of `pieces`. For a complete package the range is not validated here.
-    pub(super) fn has(&self, pieces: Range<u32>) -> bool {
+    pub(crate) fn has(&self, pieces: Range<u32>) -> bool {
         match self {
             Self::Complete { .. } | Self::Sent(_) => true,
             Self::Partial(partial) => {
@@ -141,7 +142,7 @@ impl Held {
     }
 
     /// Opens the package's file with the index `file` for reading. Blocks.
-    pub(super) fn open(&self, file: usize) -> Option<Opened> {
+    pub(crate) fn open(&self, file: usize) -> Option<Opened> {
         let root = match self {
             Self::Complete { root, .. } => root,
             Self::Partial(partial) => &partial.root,
@@ -187,34 +188,14 @@ impl Held {
     }
 }
 
-impl Shared {
-    /// The pieces that peers may ask for: those of `held`, and those that are [passing](super::passing).
-    pub(super) fn promised_pieces(&self, held: &Held) -> PieceSet {
-        // In this order: a piece is on the disk before it ceases to pass.
-        let passing = self.serving.passing(held.manifest().id()).map(|passing| passing.pieces());
-        let mut pieces = held.pieces();
-        for piece in passing.unwrap_or_default() {
-            pieces.insert(piece);
-        }
-        pieces
-    }
-
-    /// Whether all of `pieces` are among the [promised](Self::promised_pieces) ones.
-    pub(super) fn promises(&self, held: &Held, mut pieces: Range<u32>) -> bool {
-        if held.has(pieces.clone()) {
-            return true;
-        }
-        let promised = self.promised_pieces(held);
-        pieces.end <= promised.len() && pieces.all(|piece| promised.contains(Piece(piece)))
-    }
-
+impl Packages {
     /// Waits briefly while a commit moves the file of `piece`. A failed read would waste what the peer has of that piece.
-    pub(super) async fn wait_while_moving(&self, package: PackageId, piece: Piece) {
+    pub(crate) async fn wait_while_moving(&self, package: PackageId, piece: Piece) {
         let is_finished = |held: &Held| matches!(held, Held::Partial(partial) if lock(&partial.have).is_full());
         for _ in 0..MOVE_CHECKS.1 {
             let Some(held) = self.held(package).filter(is_finished) else { return };
             let is_missing = move || held.manifest().locate(piece).is_some_and(|at| held.open(at.file).is_none());
-            if !self.spawn_blocking(is_missing).await.unwrap_or(false) {
+            if !self.cx.spawn_blocking(is_missing).await.unwrap_or(false) {
                 return;
             }
             tokio::time::sleep(MOVE_CHECKS.0).await;

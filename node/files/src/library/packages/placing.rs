@@ -4,21 +4,23 @@ use std::sync::Arc;
 
 use banyan_library::{manifest::Manifest, unstable::Sender};
 
-use super::{Job, LibraryError, Root, Shared, lock};
+use super::{Packages, root::Root};
+use crate::library::{error::LibraryError, jobs::Job};
 
 /// An unfinished download on the disk.
-pub(super) struct Paused {
-    pub(super) root: Arc<Root>,
-    pub(super) folder: String,
-    pub(super) manifest: Arc<Manifest>,
+pub(crate) struct Paused {
+    pub(crate) root: Arc<Root>,
+    pub(crate) folder: String,
+    pub(crate) manifest: Arc<Manifest>,
 }
 
-impl Shared {
+impl Packages {
     /// The roots that packages can be fetched into, in order. Empty only while the node stops.
-    pub(super) fn writable_roots(&self) -> Result<Vec<Arc<Root>>, LibraryError> {
-        let mut roots: Vec<Arc<Root>> = lock(&self.state).roots().filter(|root| !root.is_outbox).cloned().collect();
-        if roots.is_empty() && !self.stop.is_cancelled() {
-            return Err(lock(&self.state).no_root());
+    pub(crate) fn writable_roots(&self) -> Result<Vec<Arc<Root>>, LibraryError> {
+        let mut roots = self.roots();
+        roots.retain(|root| !root.is_outbox);
+        if roots.is_empty() && !self.cx.stop.is_cancelled() {
+            return Err(self.no_root());
         }
         let first = roots.first().cloned();
         roots.retain(|root| !root.is_read_only());
@@ -31,42 +33,45 @@ impl Shared {
     }
 
     /// The unfinished download of the job's package in one of `roots`.
-    pub(super) async fn paused_download(
+    pub(crate) async fn paused_download(
         &self,
         job: &Job,
         roots: Vec<Arc<Root>>,
     ) -> Result<Option<Paused>, LibraryError> {
         let (name, package) = (job.name.clone(), job.package);
-        self.blocking(move || {
-            for root in roots {
-                let folder = root.folder_reserved_for(package).unwrap_or_else(|| root.folder_for_title(&name, None));
-                if let Some(bytes) = root.library.paused(&folder)?
-                    && let Ok(manifest) = Manifest::decode(&bytes)
-                    && manifest.id() == package
-                {
-                    return Ok(Some(Paused { root, folder, manifest: Arc::new(manifest) }));
+        self.cx
+            .blocking(move || {
+                for root in roots {
+                    let folder =
+                        root.folder_reserved_for(package).unwrap_or_else(|| root.folder_for_title(&name, None));
+                    if let Some(bytes) = root.library.paused(&folder)?
+                        && let Ok(manifest) = Manifest::decode(&bytes)
+                        && manifest.id() == package
+                    {
+                        return Ok(Some(Paused { root, folder, manifest: Arc::new(manifest) }));
+                    }
                 }
-            }
-            Ok(None)
-        })
-        .await
+                Ok(None)
+            })
+            .await
     }
 
     /// The root for a new download of the title `name`: the one that has another version of it, or else the first.
-    pub(super) async fn root_for(
+    pub(crate) async fn root_for(
         &self,
         roots: Vec<Arc<Root>>,
         name: String,
         sender: Option<Sender>,
     ) -> Result<Arc<Root>, LibraryError> {
-        self.blocking(move || {
-            for root in &roots {
-                if root.library.owned(&root.folder_for_title(&name, sender.as_ref()))?.is_some() {
-                    return Ok(Arc::clone(root));
+        self.cx
+            .blocking(move || {
+                for root in &roots {
+                    if root.library.owned(&root.folder_for_title(&name, sender.as_ref()))?.is_some() {
+                        return Ok(Arc::clone(root));
+                    }
                 }
-            }
-            roots.into_iter().next().ok_or(LibraryError::Unavailable)
-        })
-        .await
+                roots.into_iter().next().ok_or(LibraryError::Unavailable)
+            })
+            .await
     }
 }

@@ -4,20 +4,21 @@
 use std::{path::Path, sync::Mutex};
 
 use banyan_library::store::{Store, StoreError, read_all, replace_file};
-use banyan_system::state_file;
+use banyan_system::{lock, state_file};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{LibraryError, lock, root::DiskLibrary};
+use super::root::DiskLibrary;
+use crate::library::error::LibraryError;
 
 /// Held while a file is set aside, so that a second reader does not set its successor aside.
 static SETTING_ASIDE: Mutex<()> = Mutex::new(());
 
 /// One kind of list.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// Relative to the library's folder.
-    pub(super) path: &'static str,
-    pub(super) bytes_max: u64,
+    pub(crate) path: &'static str,
+    pub(crate) bytes_max: u64,
 }
 
 impl Record {
@@ -25,7 +26,7 @@ impl Record {
     ///
     /// # Errors
     /// The file cannot be read or set aside. It must not be replaced then.
-    pub(super) fn load<T: DeserializeOwned + Default>(
+    pub(crate) fn load<T: DeserializeOwned + Default>(
         &self,
         library: &DiskLibrary,
         root: &Path,
@@ -60,14 +61,14 @@ impl Record {
     }
 
     /// Replaces the list. Blocks.
-    pub(super) fn save(&self, library: &DiskLibrary, list: &impl Serialize) -> Result<(), LibraryError> {
+    pub(crate) fn save(&self, library: &DiskLibrary, list: &impl Serialize) -> Result<(), LibraryError> {
         let mut bytes = Vec::new();
         ciborium::into_writer(list, &mut bytes).expect("writing to memory does not fail");
         self.replace(library, &bytes)
     }
 
     /// Replaces the list with one that is encoded already. Blocks.
-    pub(super) fn replace(&self, library: &DiskLibrary, bytes: &[u8]) -> Result<(), LibraryError> {
+    pub(crate) fn replace(&self, library: &DiskLibrary, bytes: &[u8]) -> Result<(), LibraryError> {
         if bytes.len() as u64 > self.bytes_max {
             return Err(StoreError::TooMuch(self.path.to_owned(), self.bytes_max, "bytes").into());
         }

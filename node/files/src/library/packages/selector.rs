@@ -52,7 +52,7 @@ impl fmt::Display for Selector {
 
 /// Compares versions in natural order: numbers by value, text alphabetically, and pre-releases before their release:
 /// `1.9`, `1.10-beta`, `1.10-rc1`, `1.10`, `1.10.1`. A `v` before the first number is ignored.
-pub(super) fn compare_versions(a: &str, b: &str) -> Ordering {
+pub(crate) fn compare_versions(a: &str, b: &str) -> Ordering {
     let (mut a, mut b) = (without_v(a), without_v(b));
     loop {
         let (run_a, run_b) = (Run::take(&mut a), Run::take(&mut b));

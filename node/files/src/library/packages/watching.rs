@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    Shared,
+    Packages,
     root::{Fault, Root},
 };
 
@@ -25,20 +25,20 @@ const SCAN_RETRY: Duration = Duration::from_millis(500);
 /// Minimum interval between checks of the pending changes, since copying many files adds changes constantly.
 const CHANGES_EVERY: Duration = Duration::from_millis(50);
 
-impl Shared {
+impl Packages {
     /// Scans `root`, then rescans its folders as they change, until the node stops or the root is closed.
-    pub(super) async fn watch(self: Arc<Self>, root: Arc<Root>) {
+    pub(crate) async fn watch(self: Arc<Self>, root: Arc<Root>) {
         // Setting up the watcher visits every subfolder, which takes a while.
         let watched = Arc::clone(&root);
-        let Ok(watcher) = self.spawn_blocking(move || watch_folder(&watched)).await else { return };
+        let Ok(watcher) = self.cx.spawn_blocking(move || watch_folder(&watched)).await else { return };
         if let Err(error) = &watcher {
             logging::warn!(root = %root.path.display(), %error, "changes are seen only every 5 minutes");
             root.set_fault(Fault::Unwatched, Some(format!("changes are seen only every 5 minutes: {error}")));
         }
         let has_scanned = Arc::new(Notify::new());
-        self.spawn(Arc::clone(&self).check_archives(Arc::clone(&root), Arc::clone(&has_scanned)));
+        self.cx.spawn(Arc::clone(&self).check_archives(Arc::clone(&root), Arc::clone(&has_scanned)));
         let mut rescan_at = Instant::now();
-        while !self.stop.is_cancelled() && !root.closed_token.is_cancelled() {
+        while !self.cx.stop.is_cancelled() && !root.closed_token.is_cancelled() {
             let (overflowed, due) = root.poll_changes();
             if overflowed {
                 rescan_at = rescan_at.min(Instant::now() + SCAN_RETRY);
@@ -46,22 +46,22 @@ impl Shared {
             let next = due.map_or(rescan_at, |due| due.min(rescan_at));
             if next > Instant::now() {
                 tokio::select! {
-                    () = self.stop.cancelled() => {}
+                    () = self.cx.stop.cancelled() => {}
                     () = root.closed_token.cancelled() => {}
                     () = sleep_until(next.into()) => {}
                     () = root.change_signal.notified() => sleep(CHANGES_EVERY).await,
                 }
                 continue;
             }
-            let (is_whole, scanned, shared) = (next == rescan_at, Arc::clone(&root), Arc::clone(&self));
+            let (is_whole, scanned, packages) = (next == rescan_at, Arc::clone(&root), Arc::clone(&self));
             let scan = move || {
-                let stop = || shared.stop.is_cancelled() || scanned.closed_token.is_cancelled();
+                let stop = || packages.cx.stop.is_cancelled() || scanned.closed_token.is_cancelled();
                 if is_whole { scanned.scan(&stop) } else { scanned.scan_changed(&stop) }
             };
-            match self.spawn_blocking(scan).await {
+            match self.cx.spawn_blocking(scan).await {
                 Ok(Ok(())) if is_whole => rescan_at = Instant::now() + RESCAN_INTERVAL,
                 Ok(Ok(())) => {}
-                _ if self.stop.is_cancelled() => return,
+                _ if self.cx.stop.is_cancelled() => return,
                 _ => sleep(SCAN_RETRY).await,
             }
             self.refresh();
@@ -77,10 +77,10 @@ impl Shared {
                 scanned.notified().await;
                 let (root, cancel) = (Arc::clone(&root), cancel.clone());
                 // A panic shows in the log, and the next scan tries again.
-                let _ = self.spawn_blocking(move || root.check_archives(&cancel)).await;
+                let _ = self.cx.spawn_blocking(move || root.check_archives(&cancel)).await;
             }
         };
-        self.stop.run_until_cancelled(root.closed_token.run_until_cancelled(check)).await;
+        self.cx.stop.run_until_cancelled(root.closed_token.run_until_cancelled(check)).await;
         cancel.cancel();
     }
 }

@@ -20,7 +20,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::manifest::PackageId;
 use banyan_system::{
-    logging,
+    lock, logging,
     platform::files::{make_private_dir, open_locked},
 };
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Job, LibraryError, Phase, Root, Shared, lock, record::Record};
+use super::Receiver;
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::{Record, Root},
+};
 
 /// A program that has not ended after this time is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -45,7 +50,7 @@ const DEBTS_MAX: usize = 4096;
 
 /// A run of the program that is owed. It counts only while its package is in its folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Debt {
+pub(crate) struct Debt {
     folder: String,
     package: PackageId,
     name: String,
@@ -56,11 +61,11 @@ pub(super) struct Debt {
 
 /// The turns of the folders that have a commit or a run, by their absolute paths.
 #[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
+pub(crate) struct Turns(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
 
 impl Debt {
     /// The debt for the package of `job`, which `sender` has pushed into `folder`.
-    pub(super) fn new(job: &Job, folder: &str, sender: PeerId) -> Self {
+    pub(crate) fn new(job: &Job, folder: &str, sender: PeerId) -> Self {
         Self { folder: folder.to_owned(), package: job.package, name: job.name.clone(), sender, label: String::new() }
     }
 }
@@ -102,13 +107,13 @@ impl Root {
     }
 }
 
-impl Shared {
+impl Receiver {
     /// Waits until no commit and no program works on `folder`.
     async fn turn(&self, root: &Root, folder: &str) -> OwnedMutexGuard<()> {
         let turn = self.turns.take(root.path.join(folder)).await;
         while self.on_arrival.is_some() {
             let file = root.run_file(folder);
-            if !self.spawn_blocking(move || is_running(&file)).await.unwrap_or(false) {
+            if !self.cx.spawn_blocking(move || is_running(&file)).await.unwrap_or(false) {
                 break;
             }
             sleep(RUN_CHECK_INTERVAL).await;
@@ -126,7 +131,7 @@ impl Shared {
             biased;
             turn = self.turn(root, folder) => Ok(turn),
             () = job.cancelled.cancelled() => Err(LibraryError::Cancelled),
-            () = self.stop.cancelled() => Err(LibraryError::Unavailable),
+            () = self.cx.stop.cancelled() => Err(LibraryError::Unavailable),
         }
     }
 
@@ -136,7 +141,7 @@ impl Shared {
         if self.on_arrival.is_none() {
             return Ok(());
         }
-        debt.label = lock(&self.state).labels.get(&debt.sender.to_string()).cloned().unwrap_or_default();
+        debt.label = self.packages.label(&debt.sender).unwrap_or_default();
         let _alone = lock(&root.debts_lock);
         let mut debts = root.debts()?;
         let in_place = root.package_in(&debt.folder).filter(|package| *package != debt.package);
@@ -162,11 +167,11 @@ impl Shared {
             return;
         }
         job.set_running(Phase::Program);
-        let (shared, root, folder) = (Arc::clone(self), Arc::clone(root), folder.to_owned());
+        let (receiver, root, folder) = (Arc::clone(self), Arc::clone(root), folder.to_owned());
         let (tell, told) = oneshot::channel();
         let file = job.delivered.get().cloned();
-        self.spawn(async move {
-            let paid = shared.pay(root, folder, file).await;
+        self.cx.spawn(async move {
+            let paid = receiver.pay(root, folder, file).await;
             drop(turn);
             // The job may have been cancelled.
             let _ = tell.send(paid);
@@ -177,9 +182,7 @@ impl Shared {
             Some(Err(_)) | None => "is still running".to_owned(),
         };
         job.add_remark(format!("its --library-on-arrival program {reason}"));
-        if let Some(outcome) = &mut *lock(&job.outcome) {
-            outcome.program_failure = Some(reason);
-        }
+        job.amend_outcome(|outcome| outcome.program_failure = Some(reason));
     }
 
     /// Runs the program for the debts that `root` has from before it was opened.
@@ -188,19 +191,19 @@ impl Shared {
             return;
         }
         let reading = Arc::clone(&root);
-        for Debt { folder, package, .. } in self.blocking(move || reading.debts()).await.unwrap_or_default() {
-            let Some(_turn) = self.stop.run_until_cancelled(self.turn(&root, &folder)).await else {
+        for Debt { folder, package, .. } in self.cx.blocking(move || reading.debts()).await.unwrap_or_default() {
+            let Some(_turn) = self.cx.stop.run_until_cancelled(self.turn(&root, &folder)).await else {
                 return;
             };
-            let (shared, at, top) = (Arc::clone(&self), Arc::clone(&root), folder.clone());
+            let (receiver, at, top) = (Arc::clone(&self), Arc::clone(&root), folder.clone());
             let prepare = move || {
                 if at.package_in(&top) != Some(package) {
                     // Its commit has not happened, and a download that goes on owes it anew.
                     return at.strike_debt(&top, package).map(|()| None);
                 }
-                shared.make_up_delivery((&at, &top), &|| !shared.stop.is_cancelled()).map(Some)
+                receiver.make_up_delivery((&at, &top), &|| !receiver.cx.stop.is_cancelled()).map(Some)
             };
-            match self.blocking(prepare).await {
+            match self.cx.blocking(prepare).await {
                 // A failure is logged.
                 Ok(Some(file)) => drop(self.pay(Arc::clone(&root), folder, file).await),
                 Ok(None) => {}
@@ -217,7 +220,7 @@ impl Shared {
             let package = at.package_in(&folder);
             Ok(at.debts()?.into_iter().find(|debt| debt.folder == folder && Some(debt.package) == package))
         };
-        let Some(debt) = self.blocking(find).await.map_err(|error| format!("was not started: {error}"))? else {
+        let Some(debt) = self.cx.blocking(find).await.map_err(|error| format!("was not started: {error}"))? else {
             return Ok(());
         };
         let mut argument = root.path.join(&debt.folder);
@@ -235,14 +238,14 @@ impl Shared {
         let run_file = root.run_file(&debt.folder);
         let new_file = run_file.clone();
         // A full disk must not keep the program from running, which may be what makes room.
-        let input = match self.spawn_blocking(move || begin_run(&new_file)).await {
+        let input = match self.cx.spawn_blocking(move || begin_run(&new_file)).await {
             Ok(Ok(file)) => file.into(),
             _ => Stdio::null(),
         };
-        let ran = match self.stop.run_until_cancelled(run(program, &argument, variables, input)).await {
+        let ran = match self.cx.stop.run_until_cancelled(run(program, &argument, variables, input)).await {
             Some(ran) => {
                 // The services that the program has started keep the lock, and must not hold up the next turn.
-                let _ = self.spawn_blocking(move || fs::remove_file(run_file)).await;
+                let _ = self.cx.spawn_blocking(move || fs::remove_file(run_file)).await;
                 ran
             }
             None => Err("was stopped with the node".to_owned()),
@@ -251,7 +254,7 @@ impl Shared {
             logging::warn!(name = debt.name, program = %program.display(), reason, "the --library-on-arrival program has failed");
             return Err(reason);
         }
-        if let Err(error) = self.blocking(move || root.strike_debt(&debt.folder, debt.package)).await {
+        if let Err(error) = self.cx.blocking(move || root.strike_debt(&debt.folder, debt.package)).await {
             logging::warn!(%error, "the --library-on-arrival program will run again");
         }
         Ok(())

@@ -18,10 +18,18 @@ use banyan_library::{
     store::{Access, Store, StoreError},
     unstable::{Mirror, old_name, stretches},
 };
-use banyan_system::platform::files::{identity, open_plain, private};
+use banyan_system::{
+    lock,
+    platform::files::{identity, open_plain, private},
+};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, LibraryError, Root, Shared, held::Opened, lock, record::Record};
+use super::Receiver;
+use crate::library::{
+    error::LibraryError,
+    jobs::Job,
+    packages::{Opened, Record, Root},
+};
 
 /// The file in a library that lists what it has put into an inbox.
 const DELIVERIES: Record = Record { path: ".banyan/delivered", bytes_max: 32 * 1024 * 1024 };
@@ -34,7 +42,7 @@ const ENDING_BYTES_MAX: usize = 16;
 
 /// The inbox. Its lock is held during a delivery.
 #[derive(Debug)]
-pub(super) struct Inbox(Mutex<PathBuf>);
+pub(crate) struct Inbox(Mutex<PathBuf>);
 
 /// A file that was put into an inbox.
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,26 +57,26 @@ struct Delivery {
 }
 
 /// The result of a delivery.
-pub(super) struct Delivered {
-    pub(super) place: PathBuf,
+pub(crate) struct Delivered {
+    pub(crate) place: PathBuf,
     /// The new place of a changed file that had to make way.
     pub(super) set_aside: Option<PathBuf>,
     /// Whether the inbox lacked the file.
-    pub(super) is_new: bool,
+    pub(crate) is_new: bool,
 }
 
 impl Delivered {
     /// Adds this to the outcome of `job`. `verb` stands between a changed file and the name of its old copy.
-    pub(super) fn tell(&self, job: &Job, verb: &str) {
+    pub(crate) fn tell(&self, job: &Job, verb: &str) {
         if let Some(name) = self.set_aside.as_deref().and_then(Path::file_name) {
             job.add_remark(format!("what was changed in its inbox {verb} {}", name.display()));
         }
-        if let Some(outcome) = &mut *lock(&job.outcome) {
+        job.amend_outcome(|outcome| {
             outcome.path = self.place.display().to_string();
             if self.is_new && !outcome.changes.is_any() {
                 outcome.changes.added = 1;
             }
-        }
+        });
     }
 }
 
@@ -117,7 +125,7 @@ fn is_shared(file: &Path) -> bool {
     file.symlink_metadata().is_ok_and(|found| found.is_file() && identity(&found).names > 1)
 }
 
-impl Shared {
+impl Receiver {
     /// Puts the mirror at `top` into the inbox, if there is one and the mirror is a single file. A file that was changed
     /// there is kept as an old copy, unless `overwrite` is set. Blocks.
     pub(super) fn deliver(
@@ -132,7 +140,7 @@ impl Shared {
         inbox.deliver(&sent, overwrite, hooks).map(Some)
     }
 
-    /// What [`Shared::deliver`] would do once `mirror` is in place. `is_change` says that the library's file would
+    /// What [`Receiver::deliver`] would do once `mirror` is in place. `is_change` says that the library's file would
     /// change. Blocks.
     pub(super) fn forecast_delivery(
         &self,
@@ -177,7 +185,7 @@ fn deliveries(root: &Root) -> Result<Vec<Delivery>, LibraryError> {
 }
 
 impl Inbox {
-    pub(super) const fn new(folder: PathBuf) -> Self {
+    pub(crate) const fn new(folder: PathBuf) -> Self {
         Self(Mutex::new(folder))
     }
 

@@ -1,48 +1,50 @@
-//! The attributes of a package's files (modification times and restricted permissions): requests them from peers, and
-//! answers such requests.
+//! Asks peers for what a package's manifest lacks: its authors, and the attributes of its files (modification times and
+//! restricted permissions).
 
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     attributes::Attributes,
-    author::Author,
-    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
+    author::{self, AUTHORS_MAX, Author},
+    manifest::{Manifest, PackageId},
     unstable::Question,
 };
-use tokio::time::timeout;
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Job, LibraryError, Shared, held::Held, lock, root::Content};
+use super::Receiver;
+use crate::library::{error::LibraryError, jobs::Job};
 
 /// Timeout for one peer to send the attributes. The author has to read them from its disk first.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of attempts; the peers are tried in turn.
 const ATTEMPTS_MAX: usize = 3;
+/// Timeout for asking peers for the authors of a package.
+const AUTHORS_TIMEOUT: Duration = Duration::from_secs(5);
+/// After the first response that names an author, the other peers have this long to respond.
+const AUTHORS_GRACE: Duration = Duration::from_millis(300);
 
-impl Shared {
-    /// The attributes of `package`, in a size that every version takes unless `is_exact`. `None` if they are unknown.
-    pub(super) async fn attributes_blob(&self, package: PackageId, is_exact: bool) -> Option<Vec<u8>> {
-        let held = self.sent_or_held(package)?;
-        let manifest = Arc::clone(held.manifest());
-        let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
-        let encode = move || match &held {
-            Held::Complete { root, folder, local, .. } => match &local.content {
-                Content::Made(manifest, known, _) => {
-                    let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
-                    known.get_or_init(read).clone()
-                }
-                _ => Some(encoded(&local.receipt()?.attributes.clone()?.into_second_hand())),
-            },
-            Held::Partial(partial) => Some(encoded(&partial.attributes.clone()?.into_second_hand())),
-            Held::Sent(parcel) => Some(encoded(&parcel.attributes)),
-        };
-        self.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
-    }
-
-    /// The running sending of `package`, whose terms are the newest, or else this node's copy.
-    fn sent_or_held(&self, package: PackageId) -> Option<Held> {
-        let parcel = lock(&self.state).sendings.get(&package).map(|sending| Arc::clone(&sending.parcel));
-        parcel.map(Held::Sent).or_else(|| self.held(package))
+impl Receiver {
+    /// Asks the first `AUTHORS_MAX` of `peers` for the authors of `package`. Returns the authors, and the peers that
+    /// named any.
+    pub(super) async fn ask_authors(
+        self: &Arc<Self>,
+        package: PackageId,
+        peers: &[PeerId],
+    ) -> (Vec<Author>, Vec<PeerId>) {
+        let ask = |peer: PeerId| async move { (peer, self.transfers.question(peer, Question::Authors(package)).await) };
+        let mut asked: FuturesUnordered<_> = peers.iter().copied().take(AUTHORS_MAX).map(ask).collect();
+        let (mut authors, mut informed, mut deadline) = (Vec::new(), Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
+        while let Ok(Some((peer, answer))) = timeout_at(deadline, asked.next()).await {
+            let named = answer.and_then(Result::ok).map(|bytes| author::decode(&bytes)).unwrap_or_default();
+            if !named.is_empty() {
+                author::merge(&mut authors, named);
+                informed.push(peer);
+                deadline = deadline.min(Instant::now() + AUTHORS_GRACE);
+            }
+        }
+        (authors, informed)
     }
 
     /// Requests from `peers` the metadata that the manifest lacks: the package's authors and its attributes.
@@ -62,9 +64,11 @@ impl Shared {
                 let is_exact = is_pushed && attempt < ATTEMPTS_MAX;
                 let question =
                     if is_exact { Question::ExactAttributes(job.package) } else { Question::Attributes(job.package) };
-                let asked = timeout(TIMEOUT, self.question(peer, question));
+                let asked = timeout(TIMEOUT, self.transfers.question(peer, question));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
-                if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
+                if let Ok(Some(attributes)) =
+                    self.cx.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await
+                {
                     if !is_pushed {
                         return (authors, Some(attributes.into_second_hand()));
                     }
@@ -79,7 +83,7 @@ impl Shared {
             answer = ask => Ok(answer),
             // Not an error here: the following steps see the cancellation and remove the data fetched so far.
             () = job.cancelled.cancelled() => Ok((Vec::new(), None)),
-            () = self.stop.cancelled() => Err(LibraryError::Unavailable),
+            () = self.cx.stop.cancelled() => Err(LibraryError::Unavailable),
         }
     }
 }

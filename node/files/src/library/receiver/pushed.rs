@@ -1,6 +1,6 @@
 //! Packages that peers push to this node: accepts or refuses them, and reports progress.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use banyan_gossip::PeerId;
 use banyan_library::{
@@ -9,25 +9,29 @@ use banyan_library::{
     manifest::PackageId,
     sentinel::Title,
     unstable::{NO_LIBRARY, Place, Subject},
-    wire::{Answer, Offer, PushState},
+    wire::{Offer, PushState},
 };
 use banyan_system::logging;
 
-use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
+use super::Receiver;
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Kind, Pushed},
+    packages::{Held, Selector},
+    transfer::PushReceiver,
+};
 
 /// Maximum length of a reason sent to the pushing peer, in bytes. It may name many files.
 const REASON_BYTES_MAX: usize = 16 * 1024;
-/// Maximum number of peers that a job learns of from further offers of its package.
-const OFFERED_BY_MAX: usize = 512;
 
 /// The state of one push that a peer has sent on its stream.
 #[derive(Debug)]
-pub(super) struct IncomingPush {
+pub(crate) struct IncomingPush {
+    receiver: Arc<Receiver>,
+    peer: PeerId,
     offer: Offer,
+    /// The error is the reason for a refusal.
     job: Result<Handling, String>,
-    state: Option<PushState>,
-    /// The pieces that were already announced to the pushing peer.
-    announced: PieceSet,
 }
 
 /// How an accepted push is being handled.
@@ -47,21 +51,84 @@ impl IncomingPush {
             _ => None,
         }
     }
+
+    /// How much of the offered package this node holds.
+    fn holding(&self) -> Option<Holding> {
+        self.receiver.packages.inventory().own.entry(self.offer.package).map(|entry| entry.holding)
+    }
+
+    fn state(&self) -> PushState {
+        let job = match &self.job {
+            Err(reason) => return PushState::Refused(shortened(reason.clone())),
+            Ok(Handling::Deferred) => return PushState::Fetching,
+            Ok(_) => self.job(),
+        };
+        let holding = self.holding();
+        match job.filter(|job| !job.is_over()) {
+            Some(job) if job.is_holding() => PushState::Ready,
+            Some(_) => PushState::Fetching,
+            None => match (job.and_then(|job| job.error()), holding) {
+                (Some(error), _) => PushState::Failed(shortened(error.to_string())),
+                (None, Some(Holding::Installed)) => PushState::Done,
+                // A dry run leaves nothing here, and the folder of a sending is its user's at once.
+                (None, _) if job.is_some_and(|job| job.is_sending()) => PushState::Done,
+                (None, Some(Holding::Complete)) if self.offer.install => PushState::Ready,
+                (None, Some(Holding::Complete)) => PushState::Done,
+                (None, _) => PushState::Failed(LibraryError::NotFound("it is not there any more".into()).to_string()),
+            },
+        }
+    }
 }
 
-impl Shared {
+impl PushReceiver for IncomingPush {
+    fn install(&mut self) {
+        if let Some(job) = self.job().filter(|job| !job.is_over()) {
+            if let Some(pushed) = &job.pushed {
+                pushed.proceed.cancel();
+            }
+        } else if self.job.is_ok() && self.offer.install && self.holding() == Some(Holding::Complete) {
+            let package = Selector::from(&*self.offer.package.to_string());
+            self.job = match self.receiver.get(Kind::Install, &package, true) {
+                Ok(view) => Ok(self.receiver.jobs.job(view.id).map_or(Handling::AlreadyHere, Handling::By)),
+                Err(error) => Err(error.to_string()),
+            };
+        }
+    }
+
+    fn withdraw(&self) {
+        if let Some(job) = self.job()
+            && job.pushed.as_ref().map_or(job.is_sent_by(self.peer), |it| it.by == self.peer)
+        {
+            job.withdraw();
+        }
+    }
+
+    fn poll(&mut self) -> (PushState, Option<PieceSet>) {
+        if matches!(self.job, Ok(Handling::Deferred)) {
+            self.job = self.receiver.begin_pushed(self.peer, &self.offer);
+        }
+        if let Some(pushed) = self.job().and_then(|job| job.pushed.as_ref()) {
+            pushed.note_heard();
+        }
+        let inventory = self.receiver.packages.inventory();
+        let held = inventory.held.get(&self.offer.package).filter(|_| self.job.is_ok());
+        (self.state(), held.map(Held::unwanted_pieces))
+    }
+}
+
+impl Receiver {
     /// Accepts or refuses a package that `peer` pushes, and returns the state of the push.
-    pub(super) fn accept_push(self: &Arc<Self>, peer: PeerId, offer: Offer) -> IncomingPush {
+    pub(crate) fn accept_push(self: &Arc<Self>, peer: PeerId, offer: Offer) -> IncomingPush {
         let job = self.begin_pushed(peer, &offer);
         if let Err(reason) = &job {
             logging::info!(%peer, name = offer.name, reason, "rejected a pushed package");
         }
-        IncomingPush { offer, job, state: None, announced: PieceSet::empty(0) }
+        IncomingPush { receiver: Arc::clone(self), peer, offer, job }
     }
 
     fn begin_pushed(self: &Arc<Self>, peer: PeerId, offer: &Offer) -> Result<Handling, String> {
         // A node without a library looks like one with it while it sends something to all.
-        if lock(&self.state).folders.is_empty() {
+        if !self.packages.has_folders() {
             return Err(NO_LIBRARY.to_owned());
         }
         if !self.accept.permits(&peer) {
@@ -71,34 +138,29 @@ impl Shared {
         let subject = Subject::of_title(&offer.name, &offer.version);
         // A fetched copy falls through to a new job that verifies it, unless another job is already working on that title.
         // A job on another sending of that name would replace the copy, and has to make way.
-        if let Ok((_, _, local)) = self.find_local(offer.package)
+        if let Ok((_, _, local)) = self.packages.find_local(offer.package)
             && local.intact_manifest().is_some()
             && subject.sending().is_none()
-            && (!local.fetched || lock(&self.state).jobs.on_subject(&subject).is_some())
+            && (!local.fetched || self.jobs.on_subject(&subject).is_some())
         {
             return Ok(Handling::AlreadyHere);
         }
+        if let Some(job) = self.jobs.on_package(offer.package) {
+            // The job may have been resumed after a restart, and the package may be in no catalog.
+            job.first_offer.get_or_init(|| peer);
+            job.note_offered_by([peer].into_iter().chain(offer.peers.iter().copied()));
+            return Ok(Handling::By(job));
+        }
+        // A new sending takes the place of the sender's earlier one of that name.
+        if let Some(earlier) = self.jobs.on_subject(&subject)
+            && matches!(earlier.kind, Kind::Get | Kind::Update)
+            && !earlier.cancelled.is_cancelled()
+            && earlier.is_sent_by(peer)
         {
-            let state = lock(&self.state);
-            if let Some(job) = state.jobs.on_package(offer.package) {
-                // The job may have been resumed after a restart, and the package may be in no catalog.
-                job.first_offer.get_or_init(|| peer);
-                let mut offered_by = lock(&job.offered_by);
-                let room = OFFERED_BY_MAX.saturating_sub(offered_by.len());
-                offered_by.extend([peer].into_iter().chain(offer.peers.iter().copied()).take(room));
-                return Ok(Handling::By(Arc::clone(job)));
-            }
-            // A new sending takes the place of the sender's earlier one of that name.
-            if let Some(earlier) = state.jobs.on_subject(&subject)
-                && matches!(earlier.kind, Kind::Get | Kind::Update)
-                && !earlier.cancelled.is_cancelled()
-                && earlier.is_sent_by(peer)
-            {
-                earlier.withdraw();
-            }
-            if state.jobs.on_subject(&subject).is_some_and(|job| job.cancelled.is_cancelled()) {
-                return Ok(Handling::Deferred);
-            }
+            earlier.withdraw();
+        }
+        if self.jobs.on_subject(&subject).is_some_and(|job| job.cancelled.is_cancelled()) {
+            return Ok(Handling::Deferred);
         }
         let kind = if offer.install { Kind::Install } else { Kind::Get };
         let pushed = Pushed::new(peer, offer.peers.clone(), offer.install);
@@ -107,13 +169,12 @@ impl Shared {
     }
 
     /// Where the pushed `package` lies. `None` if it is not here.
-    pub(super) fn place_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let (root, folder, _) = self.find_local(package).ok()?;
-        let state = lock(&self.state);
-        let job = state.jobs.last_on_package(package);
+    pub(crate) fn place_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let (root, folder, _) = self.packages.find_local(package).ok()?;
+        let job = self.jobs.last_on_package(package);
         // Several mirrors may hold the same sending.
-        let top = job.and_then(|job| Some(lock(&job.outcome).as_ref()?.top.clone()));
-        let place = match job.and_then(|job| job.delivered.get()) {
+        let top = job.as_ref().and_then(|job| job.outcome()).map(|outcome| outcome.top);
+        let place = match job.as_ref().and_then(|job| job.delivered.get()) {
             Some(file) => Place::Inbox(file.display().to_string()),
             None => Place::Folder(top.unwrap_or_else(|| root.path.join(folder).display().to_string())),
         };
@@ -121,95 +182,8 @@ impl Shared {
     }
 
     /// The remark on the pushed `package`. It is empty if there is nothing to say.
-    pub(super) fn remark_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let state = lock(&self.state);
-        Some(shortened(state.jobs.last_on_package(package)?.remark()).into_bytes())
-    }
-
-    /// How much of the offered package this node holds.
-    fn holding(&self, offer: &Offer) -> Option<Holding> {
-        lock(&self.state).own.entry(offer.package).map(|entry| entry.holding)
-    }
-
-    /// Handles the pushing peer's permission to install the package.
-    pub(super) fn install_pushed(self: &Arc<Self>, incoming: &mut IncomingPush) {
-        if let Some(job) = incoming.job().filter(|job| !job.is_over()) {
-            if let Some(pushed) = &job.pushed {
-                pushed.proceed.cancel();
-            }
-        } else if incoming.job.is_ok()
-            && incoming.offer.install
-            && self.holding(&incoming.offer) == Some(Holding::Complete)
-        {
-            let package = Selector::from(&*incoming.offer.package.to_string());
-            let begun = self.get(Kind::Install, &package, true);
-            let job = begun.map(|view| lock(&self.state).jobs.job(view.id).cloned());
-            incoming.job = match job {
-                Ok(job) => Ok(job.map_or(Handling::AlreadyHere, Handling::By)),
-                Err(error) => Err(error.to_string()),
-            };
-        }
-    }
-
-    /// Cancels the job of a push that `peer` has withdrawn.
-    pub(super) fn withdraw(&self, peer: PeerId, incoming: &IncomingPush) {
-        if let Some(job) = incoming.job()
-            && job.pushed.as_ref().map_or(job.is_sent_by(peer), |it| it.by == peer)
-        {
-            job.withdraw();
-        }
-    }
-
-    /// Appends to `out` the messages that tell the pushing `peer` of new pieces and of any change of state.
-    pub(super) fn notify_pusher(
-        self: &Arc<Self>,
-        peer: PeerId,
-        id: u64,
-        incoming: &mut IncomingPush,
-        out: &mut Vec<u8>,
-    ) {
-        if matches!(incoming.job, Ok(Handling::Deferred)) {
-            incoming.job = self.begin_pushed(peer, &incoming.offer);
-        }
-        if let Some(job) = incoming.job()
-            && let Some(pushed) = &job.pushed
-        {
-            *lock(&pushed.last_heard) = Instant::now();
-        }
-        let held = lock(&self.state).held.get(&incoming.offer.package).cloned();
-        if let Some(have) = held.as_ref().filter(|_| incoming.job.is_ok()).map(Held::unwanted_pieces) {
-            if incoming.announced.len() != have.len() {
-                incoming.announced = PieceSet::empty(have.len());
-            }
-            put_new_pieces(id, &mut incoming.announced, have, out);
-        }
-        let state = self.push_state(incoming);
-        if incoming.state.as_ref() != Some(&state) {
-            Answer::Push(id, state.clone()).put(out);
-            incoming.state = Some(state);
-        }
-    }
-
-    fn push_state(&self, incoming: &IncomingPush) -> PushState {
-        let job = match &incoming.job {
-            Err(reason) => return PushState::Refused(shortened(reason.clone())),
-            Ok(Handling::Deferred) => return PushState::Fetching,
-            Ok(_) => incoming.job(),
-        };
-        let holding = self.holding(&incoming.offer);
-        match job.filter(|job| !job.is_over()) {
-            Some(job) if job.is_holding() => PushState::Ready,
-            Some(_) => PushState::Fetching,
-            None => match (job.and_then(|job| job.error()), holding) {
-                (Some(error), _) => PushState::Failed(shortened(error.to_string())),
-                (None, Some(Holding::Installed)) => PushState::Done,
-                // A dry run leaves nothing here, and the folder of a sending is its user's at once.
-                (None, _) if job.is_some_and(|job| job.is_sending()) => PushState::Done,
-                (None, Some(Holding::Complete)) if incoming.offer.install => PushState::Ready,
-                (None, Some(Holding::Complete)) => PushState::Done,
-                (None, _) => PushState::Failed(LibraryError::NotFound("it is not there any more".into()).to_string()),
-            },
-        }
+    pub(crate) fn remark_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        Some(shortened(self.jobs.last_on_package(package)?.remark()).into_bytes())
     }
 }
 

@@ -11,19 +11,27 @@ use banyan_library::{
     unstable::Site,
 };
 
-use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, lock, root::Content};
-use crate::fs_store::FsFile;
+use super::Receiver;
+use crate::{
+    fs_store::FsFile,
+    library::{
+        error::LibraryError,
+        jobs::Job,
+        packages::{Content, Root},
+        transfer::DiskDownload,
+    },
+};
 
 /// Where the files of a manifest lie in a root, or may lie.
 #[derive(Debug, Clone)]
-pub(super) enum Places {
+pub(crate) enum Places {
     /// Under their paths in this folder.
     Package(String),
     Mirror(Site),
 }
 
 /// A folder from which pieces may be copied: it holds, or once held, the files of `manifest`.
-pub(super) struct Donor {
+pub(crate) struct Donor {
     root: Arc<Root>,
     places: Places,
     manifest: Arc<Manifest>,
@@ -31,7 +39,7 @@ pub(super) struct Donor {
 
 impl Places {
     /// The path of `file` in the root's store.
-    pub(super) fn of(&self, file: &FileEntry) -> Option<String> {
+    pub(crate) fn of(&self, file: &FileEntry) -> Option<String> {
         match self {
             Self::Package(folder) => Some(path_of(folder, file.path.as_str())),
             Self::Mirror(site) => site.path(file.path.as_str()).map(|path| site.place(path)),
@@ -39,22 +47,23 @@ impl Places {
     }
 
     /// Whether anything is there. Blocks.
-    pub(super) fn exist_in(&self, root: &Root) -> bool {
+    fn exist_in(&self, root: &Root) -> bool {
         let (Self::Package(top) | Self::Mirror(Site { top, .. })) = self;
         root.library.store().metadata(top).is_ok_and(|found| found.is_some())
     }
 }
 
-impl Shared {
+impl Receiver {
     /// The packages from which pieces may be copied for a download into `folder` of the root `into`. Packages that are
     /// hidden from peers are excluded, except for the package being replaced.
     pub(super) fn donors(&self, into: &Arc<Root>, folder: &str) -> Vec<Donor> {
-        let roots: Vec<Arc<Root>> = lock(&self.state).roots().cloned().collect();
         let mut donors = Vec::new();
-        for root in roots {
+        for root in self.packages.roots() {
             for (name, local) in &*root.packages() {
                 let is_replaced = Arc::ptr_eq(&root, into) && name == folder;
-                if let Some(manifest) = local.manifest().filter(|_| is_replaced || self.allow.permits(&local.entry())) {
+                if let Some(manifest) =
+                    local.manifest().filter(|_| is_replaced || self.packages.permits(&local.entry()))
+                {
                     let places = match &local.content {
                         Content::Sent(mirror, _) => Places::Mirror(mirror.site.clone()),
                         _ => Places::Package(name.clone()),
@@ -68,7 +77,7 @@ impl Shared {
 }
 
 /// Copies missing pieces from local files into `download`, which replaces the files at `old` in `root`. Blocks.
-pub(super) fn fill(
+pub(crate) fn fill(
     download: &mut DiskDownload,
     (root, old): (&Root, &[Places]),
     donors: &[Donor],

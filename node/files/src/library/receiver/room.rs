@@ -7,14 +7,14 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     piece::{self, PIECE_BYTES, Piece},
 };
-use banyan_system::platform::files::free_bytes;
+use banyan_system::{lock, platform::files::free_bytes};
 
-use super::{LibraryError, Root, lock};
+use crate::library::{error::LibraryError, packages::Root};
 
 /// Fails if the disk seems too small for the package, apart from its files with the indices `unchanged`, and from
 /// the holes that its `attributes` tell of. A disk that compresses may need less, so a user who `may_insist` can override the
 /// check by requesting the same package again. Blocks.
-pub(super) fn check(
+pub(crate) fn check(
     root: &Root,
     (manifest, attributes): (&Manifest, Option<&Attributes>),
     unchanged: &[usize],

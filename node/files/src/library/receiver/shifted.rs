@@ -1,5 +1,5 @@
 //! Fills a download with pieces that have moved within their file since the version in place. Asks a source for the
-//! pieces' anchors, which are rolling checksums of their first bytes, and answers such requests.
+//! pieces' anchors, which are rolling checksums of their first bytes.
 
 use std::{
     collections::BTreeMap,
@@ -9,54 +9,27 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    catalog::CATALOG_BYTES_MAX,
-    manifest::{Manifest, PackageId},
     piece::{PIECE_BYTES, Piece},
     store::{Access, Metadata, Store},
     transaction::TransactionError,
-    unstable::{ANCHOR_BYTES, Question, Versions, anchor, search},
+    unstable::{Question, Versions, search},
 };
 use tokio::time::timeout;
 
-use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, reuse::Places};
+use super::{Receiver, reuse::Places};
+use crate::library::{
+    error::LibraryError,
+    jobs::Job,
+    packages::{Opened, Root, anchored},
+    transfer::DiskDownload,
+};
 
-/// A source reads anchors for this long, and answers with those that it has by then. Other requests of the peer wait.
-const READ_TIME_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a source to send the anchors.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of sources that are asked, one after the other.
 const ATTEMPTS_MAX: usize = 3;
 
-/// The pieces that have anchors, in the order in which these are sent: all of files with several pieces, unless too short.
-fn anchored(manifest: &Manifest) -> impl Iterator<Item = Piece> {
-    let of_large = (0..manifest.files().len()).map(|file| manifest.pieces_of(file)).filter(|pieces| pieces.len() > 1);
-    of_large
-        .flatten()
-        .map(Piece)
-        .filter(|piece| manifest.locate(*piece).is_some_and(|at| at.bytes as usize >= ANCHOR_BYTES))
-}
-
-impl Shared {
-    /// The response to a request for anchors: a u64 BE for each. `None` if `package` is not complete here.
-    pub(super) async fn anchors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let held = self.held(package).filter(|held| held.pieces().is_full())?;
-        let read = move || {
-            let (until, mut open, mut start) =
-                (Instant::now() + READ_TIME_MAX, None::<(usize, Opened)>, [0; ANCHOR_BYTES]);
-            let anchor_of = |piece| {
-                let at = held.manifest().locate(piece).filter(|_| Instant::now() < until)?;
-                let opened = open
-                    .take()
-                    .filter(|(file, _)| *file == at.file)
-                    .or_else(|| Some((at.file, held.open(at.file)?)))?;
-                open.insert(opened).1.read(at.offset, &mut start)?;
-                Some(anchor(&start).to_be_bytes())
-            };
-            anchored(held.manifest()).take(CATALOG_BYTES_MAX / 8).map_while(anchor_of).flatten().collect()
-        };
-        self.spawn_blocking(read).await.ok()
-    }
-
+impl Receiver {
     /// Copies into `download` the missing pieces that lie elsewhere in the same file of the version at `old`. `peers`
     /// are asked for the anchors only if there is such a file.
     pub(super) async fn reuse_shifted(
@@ -79,42 +52,44 @@ impl Shared {
             files.retain(|(_, path)| at.library.store().metadata(path).is_ok_and(|found| found.is_some_and(is_large)));
             Ok(files)
         };
-        let files = self.blocking(keep_large).await?;
+        let files = self.cx.blocking(keep_large).await?;
         if files.is_empty() {
             return Ok(download);
         }
         let ask = async {
             for peer in peers.into_iter().take(ATTEMPTS_MAX) {
-                if let Ok(Some(Ok(bytes))) = timeout(TIMEOUT, self.question(peer, Question::Anchors(job.package))).await
+                if let Ok(Some(Ok(bytes))) =
+                    timeout(TIMEOUT, self.transfers.question(peer, Question::Anchors(job.package))).await
                 {
                     return Some(bytes);
                 }
             }
             None
         };
-        let asked = self.stop.run_until_cancelled(job.cancelled.run_until_cancelled(ask)).await;
+        let asked = self.cx.stop.run_until_cancelled(job.cancelled.run_until_cancelled(ask)).await;
         let Some(bytes) = asked.flatten().flatten() else { return Ok(download) };
-        let (root, job, stop) = (Arc::clone(root), Arc::clone(job), self.stop.clone());
-        self.blocking(move || {
-            let sums = bytes.as_chunks().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
-            let anchors: BTreeMap<u32, u64> = anchored(&manifest).map(|piece| piece.0).zip(sums).collect();
-            let keep_going = || !job.cancel.is_cancelled() && !stop.is_cancelled();
-            for (file, path) in files {
-                let store = root.library.store();
-                let (Ok(old), Ok(Some(found))) = (store.open(&path, Access::Read), store.metadata(&path)) else {
-                    continue;
-                };
-                let (pieces, first) = (manifest.pieces_of(file), manifest.pieces_of(file).start);
-                let missing = pieces.clone().filter(|piece| !download.have().contains(Piece(*piece)));
-                let missing = missing.map(|piece| (piece - first, anchors.get(&piece).copied())).collect();
-                let old = Opened::Stored(Arc::clone(&root), old);
-                let mut versions =
-                    OnDisk { old, download: &mut download, first, buffer: Vec::new(), keep_going: &keep_going };
-                search(&mut versions, found.size, pieces.end - first, &missing)?;
-            }
-            Ok(download)
-        })
-        .await
+        let (root, job, stop) = (Arc::clone(root), Arc::clone(job), self.cx.stop.clone());
+        self.cx
+            .blocking(move || {
+                let sums = bytes.as_chunks().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
+                let anchors: BTreeMap<u32, u64> = anchored(&manifest).map(|piece| piece.0).zip(sums).collect();
+                let keep_going = || !job.cancel.is_cancelled() && !stop.is_cancelled();
+                for (file, path) in files {
+                    let store = root.library.store();
+                    let (Ok(old), Ok(Some(found))) = (store.open(&path, Access::Read), store.metadata(&path)) else {
+                        continue;
+                    };
+                    let (pieces, first) = (manifest.pieces_of(file), manifest.pieces_of(file).start);
+                    let missing = pieces.clone().filter(|piece| !download.have().contains(Piece(*piece)));
+                    let missing = missing.map(|piece| (piece - first, anchors.get(&piece).copied())).collect();
+                    let old = Opened::Stored(Arc::clone(&root), old);
+                    let mut versions =
+                        OnDisk { old, download: &mut download, first, buffer: Vec::new(), keep_going: &keep_going };
+                    search(&mut versions, found.size, pieces.end - first, &missing)?;
+                }
+                Ok(download)
+            })
+            .await
     }
 }
 

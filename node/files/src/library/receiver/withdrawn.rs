@@ -6,15 +6,16 @@ use banyan_library::manifest::PackageId;
 use banyan_system::logging;
 use tokio::time::sleep;
 
-use super::{
-    LibraryError, Root, Shared, lock,
-    root::{Purpose, now_s},
+use super::Receiver;
+use crate::library::{
+    error::LibraryError,
+    packages::{Purpose, Root, now_s},
 };
 
 /// The pieces of a withdrawn sending are deleted after this time.
 const KEPT_S: u64 = 24 * 3600;
 
-impl Shared {
+impl Receiver {
     /// Marks the download of `package` in `folder` as withdrawn, so that it does not go on by itself.
     pub(super) async fn shelve(
         self: &Arc<Self>,
@@ -27,7 +28,7 @@ impl Shared {
             let purpose = at.saved_purpose(&name, package);
             at.save_purpose(&name, purpose.map(|purpose| Purpose { withdrawn_s: Some(withdrawn_s), ..purpose }))
         };
-        self.blocking(mark).await?;
+        self.cx.blocking(mark).await?;
         self.expire(root, folder, package, withdrawn_s);
         Ok(())
     }
@@ -35,11 +36,11 @@ impl Shared {
     /// Deletes the download that was withdrawn at the Unix time `withdrawn_s` when its time is up, unless it has gone on.
     pub(super) fn expire(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId, withdrawn_s: u64) {
         // The task must not keep the folder open and locked.
-        let (shared, root, closed) = (Arc::clone(self), Arc::downgrade(root), root.closed_token.clone());
+        let (receiver, root, closed) = (Arc::clone(self), Arc::downgrade(root), root.closed_token.clone());
         let left = Duration::from_secs(withdrawn_s.saturating_add(KEPT_S).saturating_sub(now_s()).min(KEPT_S));
-        self.spawn(async move {
-            let waited = shared.stop.run_until_cancelled(closed.run_until_cancelled(sleep(left))).await.flatten();
-            let is_idle = lock(&shared.state).jobs.on_package(package).is_none();
+        self.cx.spawn(async move {
+            let waited = receiver.cx.stop.run_until_cancelled(closed.run_until_cancelled(sleep(left))).await.flatten();
+            let is_idle = receiver.jobs.on_package(package).is_none();
             let Some(root) = waited.and(root.upgrade()).filter(|_| is_idle) else { return };
             let delete = move |root: &Root| {
                 if root.saved_purpose(&folder, package).is_some_and(|it| it.withdrawn_s == Some(withdrawn_s)) {
@@ -48,7 +49,7 @@ impl Shared {
                 }
                 Ok::<_, LibraryError>(())
             };
-            if let Err(error) = root.operate(&shared, delete).await {
+            if let Err(error) = root.operate(&receiver.cx, delete).await {
                 logging::warn!(%error, "cannot delete the pieces of something that was sent and withdrawn");
             }
         });

@@ -1,75 +1,31 @@
 //! A source that is kept on offer is listed again for each node that comes on, which so gets it as it is then.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use banyan_library::unstable::{Excludes, LinkList, Removal};
+use banyan_system::lock;
 
-use super::{
-    Listing, Sending,
-    listing::Unread,
-    parcel::{Files, Manner},
+use super::{Sender, Sending};
+use crate::library::{
+    error::LibraryError,
+    packages::{Files, Manner},
 };
-use crate::library::{LibraryError, Shared, lock};
 
-impl Listing {
-    /// Lists the source again, with the same `excludes`. Takes a confirmation out of `removal` if a file has vanished: the
-    /// user has confirmed only what was listed then. Blocks.
-    pub(super) fn again(&self, excludes: &Excludes, removal: &mut Removal) -> Result<Self, LibraryError> {
-        let Some(links) = self.treatment else { return Ok(self.clone()) };
-        let source = self.source.display();
-        let again = Self::of(self.source.clone(), self.name.clone(), (links, excludes))
-            .map_err(|problems| LibraryError::BadSource(format!("{source} can no longer be sent: {problems}")))?;
-        if again.file_count() == 0 && self.file_count() > 0 {
-            return Err(LibraryError::BadSource(format!("{source} has no file any more")));
-        }
-        let paths: BTreeSet<&str> = again.files.iter().map(|file| file.path.as_str()).collect();
-        if *removal == Removal::Allowed && !self.files.iter().all(|file| paths.contains(file.path.as_str())) {
-            *removal = Removal::Guarded;
-        }
-        Ok(again)
-    }
-
-    /// A listing of this name without any content.
-    pub(super) fn emptied(&self) -> Self {
-        Self {
-            source: self.source.clone(),
-            name: self.name.clone(),
-            place: String::new(),
-            treatment: self.treatment,
-            files: Vec::new(),
-            folders: Vec::new(),
-            links: LinkList::default(),
-            link_times: Vec::new(),
-            hole_bytes: 0,
-            copied_links: Vec::new(),
-            stray_links: Vec::new(),
-            skipped: Vec::new(),
-        }
-    }
-
-    /// Whether the node sees the files that the command has just listed. As a service it may see none, or others. Blocks.
-    pub(super) fn is_visible(&self) -> bool {
-        let unread: Vec<Option<Unread>> = (0..self.files.len()).map(|file| self.open(file).err()).collect();
-        unread.iter().any(Option::is_none) && !unread.iter().any(|unread| matches!(unread, Some(Unread::Failed(_))))
-    }
-}
-
-impl Shared {
+impl Sender {
     /// Registers, in place of `sending`, one of its source as that is now.
-    pub(in crate::library) async fn relist(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
+    pub(super) async fn relist(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
         let parcel = Arc::clone(&sending.parcel);
         let list = move || {
             let mut manner = parcel.manner().clone();
             let listing = parcel.listing().again(&manner.wishes.excludes, &mut manner.terms.removal)?;
             Ok((Files::new(listing, None), manner))
         };
-        self.replace(sending, self.blocking(list).await?).await
+        self.replace(sending, self.cx.blocking(list).await?).await
     }
 
     /// Registers, in place of `sending`, one without the files that have changed or failed since they were hashed.
-    pub(in crate::library) async fn repack(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
+    pub(super) async fn repack(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
         let parcel = Arc::clone(&sending.parcel);
-        self.replace(sending, self.blocking(move || Ok(parcel.remainder())).await?).await
+        self.replace(sending, self.cx.blocking(move || Ok(parcel.remainder())).await?).await
     }
 
     async fn replace(
@@ -79,12 +35,13 @@ impl Shared {
     ) -> Result<Arc<Sending>, LibraryError> {
         let parcel = Arc::new(self.pack(files, manner, sending.deadline).await?);
         let next = Arc::new(Sending { parcel, ..sending.clone() });
+        let replaced = sending.parcel.manifest.id();
         {
-            let mut state = lock(&self.state);
-            state.sendings.remove(&sending.parcel.manifest.id());
-            state.sendings.insert(next.parcel.manifest.id(), Arc::clone(&next));
+            let running = &mut lock(&self.sendings).running;
+            running.remove(&replaced);
+            running.insert(next.parcel.manifest.id(), Arc::clone(&next));
         }
-        self.refresh();
+        self.packages.add_parcel(Arc::clone(&next.parcel), Some(replaced));
         Ok(next)
     }
 }

@@ -23,7 +23,7 @@ const REMEMBERED_S: u64 = 14 * 24 * 3600;
 
 /// The nodes that have lately taken something. Times are in seconds since 1970.
 #[derive(Debug, Clone, Default)]
-pub(in crate::library) struct Roster {
+pub(crate) struct Roster {
     /// `None`: the node has no data directory.
     file: Option<StateFile>,
     /// The names of each node and when it last took something, by its id.
@@ -34,7 +34,7 @@ pub(in crate::library) struct Roster {
 
 impl Roster {
     /// Loads the roster from `data_dir`. If that fails it begins empty, and has a [loss](Self::loss).
-    pub(in crate::library) fn load(data_dir: Option<&Path>) -> Self {
+    pub(crate) fn load(data_dir: Option<&Path>) -> Self {
         let Some(data_dir) = data_dir else { return Self::default() };
         let file = StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX);
         let nodes = file.read(|bytes| serde_json::from_slice(bytes)).unwrap_or_default().unwrap_or_default();
@@ -42,7 +42,7 @@ impl Roster {
     }
 
     /// Why the roster may lack nodes. It outlasts restarts, until the user removes the damaged file. Blocks briefly.
-    pub(in crate::library) fn loss(&self) -> Option<Loss> {
+    pub(super) fn loss(&self) -> Option<Loss> {
         self.file.as_ref()?.loss()
     }
 
@@ -52,7 +52,7 @@ impl Roster {
     }
 
     /// Records that `peer` has taken something. It takes the place of an earlier node with its label, except of a twin.
-    pub(super) fn note(&mut self, now_s: u64, peer: PeerId, names: Names) {
+    pub(crate) fn note(&mut self, now_s: u64, peer: PeerId, names: Names) {
         self.nodes.retain(|_, (known, _)| known.label.is_none() || known.has_twin || known.label != names.label);
         self.retired.remove(&peer);
         self.nodes.insert(peer.to_string(), (Names { lacks_library: false, ..names }, now_s));
@@ -64,7 +64,7 @@ impl Roster {
     }
 
     /// Forgets `peer` until it is on again.
-    pub(super) fn retire(&mut self, peer: PeerId) {
+    pub(crate) fn retire(&mut self, peer: PeerId) {
         self.nodes.remove(&peer.to_string());
         if self.retired.len() == NODES_MAX {
             self.retired.pop_first();
@@ -77,7 +77,7 @@ impl Roster {
     }
 
     /// Writes the roster to its file. Blocks.
-    pub(super) fn save(&self) -> io::Result<()> {
+    pub(crate) fn save(&self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| file.write(&serde_json::to_vec(&self.nodes)?))
     }
 }

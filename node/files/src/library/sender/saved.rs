@@ -11,12 +11,13 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_system::{logging, platform::files::make_private_dir, state_file::StateFile};
+use banyan_library::unstable::Standing;
+use banyan_system::{lock, logging, platform::files::make_private_dir, state_file::StateFile};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use super::{Order, POLL_INTERVAL, Reading, Sending, Standing};
-use crate::library::{LibraryError, Shared, jobs::SENDINGS_MAX, lock, root::now_s};
+use super::{Order, POLL_INTERVAL, Reading, Sender, Sending};
+use crate::library::{error::LibraryError, jobs::SENDINGS_MAX, packages::now_s};
 
 const FOLDER: &str = "sendings";
 /// The ending of the file with the nodes that have a sending.
@@ -30,8 +31,8 @@ const RETURN_TIME: Duration = Duration::from_secs(60);
 
 /// The content of a sending's first file.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SavedOrder {
-    pub(super) order: Order,
+pub(crate) struct SavedOrder {
+    pub(crate) order: Order,
     /// The Unix time in seconds from which the order's times count.
     pub(super) begun_s: u64,
     /// The nodes that were meant and on.
@@ -40,7 +41,7 @@ pub(super) struct SavedOrder {
 
 /// The files of one sending.
 #[derive(Debug)]
-pub(in crate::library) struct Saved {
+pub(crate) struct Saved {
     file: PathBuf,
     /// The nodes in the second file.
     done: Mutex<BTreeSet<PeerId>>,
@@ -72,16 +73,16 @@ fn write(file: &Path, record: &impl Serialize) -> io::Result<()> {
 
 impl Saved {
     /// The files for a sending called `name`, which need not exist.
-    pub(super) fn new(data_dir: &Path, name: &str) -> Self {
+    pub(crate) fn new(data_dir: &Path, name: &str) -> Self {
         Self { file: data_dir.join(FOLDER).join(&*blake3::hash(name.as_bytes()).to_hex()), done: Mutex::default() }
     }
 
-    pub(super) fn file(&self) -> &Path {
+    pub(crate) fn file(&self) -> &Path {
         &self.file
     }
 
     /// Saves `order` in place of an earlier one. Blocks.
-    pub(super) fn write(&self, order: &SavedOrder) -> io::Result<()> {
+    pub(crate) fn write(&self, order: &SavedOrder) -> io::Result<()> {
         self.file.parent().map_or(Ok(()), make_private_dir)?;
         self.remove();
         write(&self.file, order)
@@ -92,7 +93,7 @@ impl Saved {
     }
 
     /// Blocks.
-    pub(super) fn remove(&self) {
+    pub(crate) fn remove(&self) {
         for file in [self.file.clone(), self.file.with_extension(DONE)] {
             if let Some(error) = fs::remove_file(&file).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
                 logging::warn!(file = %file.display(), %error, "cannot delete the record of a transfer");
@@ -103,49 +104,49 @@ impl Saved {
 
 impl Sending {
     /// The nodes that are saved as having the sending. They are not asked again, which would undo their users' changes.
-    pub(in crate::library) fn done(&self) -> BTreeSet<PeerId> {
+    pub(crate) fn done(&self) -> BTreeSet<PeerId> {
         self.saved.as_ref().map(|saved| lock(&saved.done).clone()).unwrap_or_default()
     }
 }
 
-impl Shared {
+impl Sender {
     /// Saves which nodes have `sending`, if it is saved and that is news.
-    pub(in crate::library) async fn save_done(&self, sending: &Sending, done: BTreeSet<PeerId>) {
+    pub(super) async fn save_done(&self, sending: &Sending, done: BTreeSet<PeerId>) {
         let Some(saved) = sending.saved.as_ref().filter(|saved| *lock(&saved.done) != done) else { return };
         lock(&saved.done).clone_from(&done);
         let file = saved.file.with_extension(DONE);
-        if let Ok(Err(error)) = self.spawn_blocking(move || write(&file, &done)).await {
+        if let Ok(Err(error)) = self.cx.spawn_blocking(move || write(&file, &done)).await {
             logging::warn!(%error, "cannot record the progress of a transfer");
         }
     }
 
     /// Removes the files of a sending that has ended.
-    pub(in crate::library) async fn forget(&self, saved: Option<Arc<Saved>>) {
+    pub(super) async fn forget(&self, saved: Option<Arc<Saved>>) {
         if let Some(saved) = saved {
             // A panic shows in the log.
-            let _ = self.spawn_blocking(move || saved.remove()).await;
+            let _ = self.cx.spawn_blocking(move || saved.remove()).await;
         }
     }
 
     /// Lets the saved sendings go on. Blocks briefly.
-    pub(in crate::library) fn resume_sendings(self: &Arc<Self>) {
-        let entries = self.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
+    pub(crate) fn resume_sendings(self: &Arc<Self>) {
+        let entries = self.cx.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
         let files = entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_none());
         for file in files.take(SENDINGS_MAX) {
-            lock(&self.state).resumable.insert(file.clone());
-            let shared = Arc::clone(self);
-            self.spawn(async move {
+            lock(&self.sendings).resumable.insert(file.clone());
+            let sender = Arc::clone(self);
+            self.cx.spawn(async move {
                 let saved = Arc::new(Saved { file, done: Mutex::default() });
-                let resumed = shared.stop.run_until_cancelled(shared.resume_sending(Arc::clone(&saved))).await;
-                if let Some(Err(error)) = resumed.filter(|_| !shared.stop.is_cancelled()) {
+                let resumed = sender.cx.stop.run_until_cancelled(sender.resume_sending(Arc::clone(&saved))).await;
+                if let Some(Err(error)) = resumed.filter(|_| !sender.cx.stop.is_cancelled()) {
                     logging::warn!(%error, "cannot resume a transfer");
                     if saved.is_unreadable() {
                         // It waits for the next start, unless a newer sending replaces it.
                         return;
                     }
                     // A newer sending of that name may have taken over the files.
-                    let is_ours = lock(&shared.state).resumable.remove(&saved.file);
-                    shared.forget(is_ours.then_some(saved)).await;
+                    let is_ours = lock(&sender.sendings).resumable.remove(&saved.file);
+                    sender.forget(is_ours.then_some(saved)).await;
                 }
             });
         }
@@ -158,8 +159,8 @@ impl Shared {
             *lock(&loading.done) = read(&loading.file.with_extension(DONE))?.unwrap_or_default();
             read(&loading.file)?.ok_or_else(|| LibraryError::NotFound(format!("{} is gone", loading.file.display())))
         };
-        let mut order: SavedOrder = self.blocking(load).await?;
-        self.activate();
+        let mut order: SavedOrder = self.cx.blocking(load).await?;
+        self.cx.activate();
         let until = Instant::now() + RETURN_TIME;
         order.awaited.retain(|peer| !lock(&saved.done).contains(peer) && order.order.keep_offering.is_none());
         while !order.awaited.is_empty() && Instant::now() < until {
@@ -185,7 +186,7 @@ impl Shared {
             }
             Ok((order, Reading::Listed(None)))
         };
-        let (order, reading) = self.blocking(relist).await?;
+        let (order, reading) = self.cx.blocking(relist).await?;
         let sending = Arc::new(self.prepare(order, reading, Some(saved)).await?);
         let job = self.begin_sending(&sending, true).await?;
         logging::info!(job = job.id, name = job.name, "resuming a transfer");
@@ -196,10 +197,8 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::{Listing, walk::Links},
-        *,
-    };
+    use super::*;
+    use crate::library::{Links, Listing};
 
     #[test]
     fn times_go_on_while_the_node_is_off() {

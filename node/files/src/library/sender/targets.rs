@@ -4,11 +4,11 @@ use banyan_gossip::PeerId;
 use banyan_library::push::Targets;
 use banyan_proto::views::Peer;
 
-use super::port::PeerRow;
+use crate::library::port::PeerRow;
 
 /// The reason why a selected node cannot receive a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Absence {
+pub(crate) enum Absence {
     NoLibrary,
     Dead,
     /// The node has left the mesh gracefully. That fails a sending, but no other push.
@@ -17,10 +17,10 @@ pub(super) enum Absence {
 
 /// A selected node that cannot receive the push.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Absent {
-    pub(super) peer: PeerId,
-    pub(super) label: Option<String>,
-    pub(super) why: Absence,
+pub(crate) struct Absent {
+    pub(crate) peer: PeerId,
+    pub(crate) label: Option<String>,
+    pub(crate) why: Absence,
 }
 
 impl Absent {
@@ -37,7 +37,7 @@ impl Absent {
 
 /// Selects the nodes that match `to`, from the `live` peers and all `known` peers. Returns (live nodes with a library,
 /// nodes that cannot receive the push). A departed node is not selected if a live node has the same label.
-pub(super) fn select(to: &Targets, live: &[PeerRow], known: &[Peer]) -> (Vec<PeerId>, Vec<Absent>) {
+pub(crate) fn select(to: &Targets, live: &[PeerRow], known: &[Peer]) -> (Vec<PeerId>, Vec<Absent>) {
     let meant = live.iter().filter(|row| to.matches(&row.peer, row.label.as_deref()));
     let (able, unable): (Vec<&PeerRow>, Vec<&PeerRow>) = meant.partition(|row| row.library.is_some());
     let unable = unable.iter().map(|row| Absent { peer: row.peer, label: row.label.clone(), why: Absence::NoLibrary });

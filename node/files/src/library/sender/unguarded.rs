@@ -7,16 +7,14 @@ use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    catalog::Holding,
     manifest::PackageId,
     unstable::{Doubt, Estimate, Question, REFUSAL_PREFIX, Refusal, Removal, Wishes},
 };
-use banyan_system::{logging, state_file::StateFile};
+use banyan_system::{lock, logging, state_file::StateFile};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::{POLL_INTERVAL, Sending};
-use crate::library::{Shared, lock};
+use super::{POLL_INTERVAL, Sender, Sending};
 
 const FILE: &str = "sent-to-older";
 /// Maximum number of entries in the ledger. Beyond it the oldest is forgotten.
@@ -26,7 +24,7 @@ const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Whether a sending may be offered to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::library) enum Clearance {
+pub(crate) enum Clearance {
     /// The node guards its files itself.
     Guarded,
     /// The node is unguarded, and the sender has no objection. The text tells the user how far that was checked.
@@ -37,7 +35,7 @@ pub(in crate::library) enum Clearance {
 
 /// The last sending of each name to each unguarded receiver, oldest first.
 #[derive(Debug, Default)]
-pub(in crate::library) struct Ledger {
+pub(crate) struct Ledger {
     /// `None`: the node has no data directory.
     file: Option<StateFile>,
     entries: Vec<Entry>,
@@ -60,8 +58,8 @@ struct Outline {
 }
 
 impl Ledger {
-    /// Loads the ledger from `data_dir`. If that fails it begins empty, and [`Shared::clear`] asks its file for the loss.
-    pub(in crate::library) fn load(data_dir: Option<&Path>) -> Self {
+    /// Loads the ledger from `data_dir`. If that fails it begins empty, and [`Sender::clear`] asks its file for the loss.
+    pub(crate) fn load(data_dir: Option<&Path>) -> Self {
         let Some(data_dir) = data_dir else { return Self::default() };
         let file = StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX);
         let entries = file.read(|bytes| ciborium::from_reader(bytes)).unwrap_or_default().unwrap_or_default();
@@ -93,9 +91,9 @@ impl Sending {
     }
 }
 
-impl Shared {
+impl Sender {
     /// Decides whether `sending` may be offered to `peer`. Waits for as long as the peer does not answer.
-    pub(in crate::library) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
+    pub(crate) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
         loop {
             match self.knows(peer, Question::KnowsMirrors).await {
                 Some(true) => return Clearance::Guarded,
@@ -124,9 +122,9 @@ impl Shared {
         let mut estimate = None;
         for package in self.listed_at(peer, &sending).into_iter().chain(noted.as_ref().map(|entry| entry.package)) {
             // A node serves no manifest of a copy in which its user has changed a file.
-            if let Some(earlier) = self.manifest_of_any(vec![peer], package, &mut BTreeSet::new()).await {
+            if let Some(earlier) = self.transfers.manifest_of_any(vec![peer], package, &mut BTreeSet::new()).await {
                 let coming = Arc::clone(&parcel.manifest);
-                estimate = self.spawn_blocking(move || Estimate::new(&earlier, &coming)).await.ok();
+                estimate = self.cx.spawn_blocking(move || Estimate::new(&earlier, &coming)).await.ok();
                 break;
             }
         }
@@ -139,26 +137,23 @@ impl Shared {
 
     /// The package that the catalog of `peer` lists under the title of `sending`.
     fn listed_at(&self, peer: PeerId, sending: &Sending) -> Option<PackageId> {
-        let (state, title) = (lock(&self.state), sending.parcel.heading.title());
-        let named = state.titles().into_iter().filter(|(_, listed)| listed.name == title.name);
+        let title = sending.parcel.heading.title();
+        let named = self.packages.titles().into_iter().filter(|(_, listed)| listed.name == title.name);
         let versions = named.flat_map(|(_, listed)| listed.versions).filter(|it| it.version == title.version);
-        let is_there = |package: &PackageId| {
-            state.merged.holders(*package).any(|(holder, holding)| holder == peer && holding > Holding::Partial)
-        };
-        versions.map(|version| version.package).find(is_there)
+        versions.map(|version| version.package).find(|package| self.packages.swarm(*package).seeders.contains(&peer))
     }
 
     /// Notes in the ledger that the unguarded `receivers` have `sending`.
-    pub(in crate::library) async fn note_unguarded(self: &Arc<Self>, sending: &Sending, receivers: Vec<PeerId>) {
+    pub(super) async fn note_unguarded(self: &Arc<Self>, sending: &Sending, receivers: Vec<PeerId>) {
         if receivers.is_empty() {
             return;
         }
         let name = sending.parcel.heading.name.clone();
         let package = sending.parcel.manifest.id();
         let outline = sending.outline();
-        let shared = Arc::clone(self);
+        let sender = Arc::clone(self);
         let save = move || {
-            let mut ledger = lock(&shared.ledger);
+            let mut ledger = lock(&sender.ledger);
             for peer in receivers {
                 ledger.note(Entry { peer, name: name.clone(), package, outline });
             }
@@ -167,7 +162,7 @@ impl Shared {
             }
         };
         // A panic shows in the log.
-        let _ = self.spawn_blocking(save).await;
+        let _ = self.cx.spawn_blocking(save).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use super::lock;
+use banyan_system::lock;
 
 /// Minimum size of a pooled buffer. If small pieces used the pool, each would take as much memory as a full-size piece.
 const POOLED_BYTES_MIN: usize = 256 * 1024;
@@ -11,11 +11,11 @@ const POOLED_MAX: usize = 16;
 
 /// The pool of unused buffers.
 #[derive(Debug, Default)]
-pub(super) struct Buffers(Mutex<Vec<Vec<u8>>>);
+pub(crate) struct Buffers(Mutex<Vec<Vec<u8>>>);
 
 impl Buffers {
     /// Returns a buffer of `length` bytes with arbitrary content.
-    pub(super) fn take(&self, length: usize) -> Vec<u8> {
+    pub(crate) fn take(&self, length: usize) -> Vec<u8> {
         let kept = if length >= POOLED_BYTES_MIN { lock(&self.0).pop() } else { None };
         let mut buffer = kept.unwrap_or_default();
         buffer.resize(length, 0);

@@ -11,24 +11,27 @@ use banyan_library::{
     piece::Piece,
     transaction::{self, TransactionError},
 };
-use banyan_system::{BlockingHandle, logging};
+use banyan_system::{BlockingHandle, lock, logging};
 use tokio::sync::mpsc;
 
-use super::{LibraryError, Shared, held::Partial, lock};
-use crate::fs_store::FsStore;
+use super::Transfers;
+use crate::{
+    fs_store::FsStore,
+    library::{error::LibraryError, packages::Partial},
+};
 
 /// Capacity of the queue of write results for the job. The disk thread blocks when the queue is full.
 const WRITTEN_MAX: usize = 256;
 
 /// A download on this machine's disk.
-pub(super) type DiskDownload = transaction::Download<FsStore>;
+pub(crate) type DiskDownload = transaction::Download<FsStore>;
 
 /// A piece to write, as (source, piece, bytes). The download's window bounds the number of queued writes.
 type Write = (PeerId, Piece, Vec<u8>);
 
 /// The result of writing a piece.
 #[derive(Debug)]
-pub(super) enum Written {
+pub(crate) enum Written {
     Input(Input),
     /// A fatal error: the disk thread has stopped.
     Failed(LibraryError),
@@ -36,41 +39,42 @@ pub(super) enum Written {
 
 /// A handle to the disk thread.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     writes: blocking::Sender<Write>,
     thread: BlockingHandle<Result<DiskDownload, LibraryError>>,
 }
 
 impl Disk {
     /// Starts the thread. `is_alone` says that no peer is expected to fetch the pieces from this node.
-    pub(super) fn start(
-        shared: &Arc<Shared>,
+    pub(crate) fn start(
+        transfers: &Arc<Transfers>,
         download: DiskDownload,
         partial: Arc<Partial>,
         is_alone: bool,
     ) -> (Self, mpsc::Receiver<Written>) {
         let (writes, queue) = blocking::channel();
         let (written, done) = mpsc::channel(WRITTEN_MAX);
-        let running = Arc::clone(shared);
-        let thread = shared.spawn_blocking(move || run(&running, download, (&partial, is_alone), &queue, &written));
+        let running = Arc::clone(transfers);
+        let thread =
+            transfers.cx.spawn_blocking(move || run(&running, download, (&partial, is_alone), &queue, &written));
         (Self { writes, thread }, done)
     }
 
     /// Queues a piece to be verified and written.
-    pub(super) fn write(&self, source: PeerId, piece: Piece, bytes: Vec<u8>) {
+    pub(crate) fn write(&self, source: PeerId, piece: Piece, bytes: Vec<u8>) {
         // If the thread has ended, it has already reported its error.
         let _ = self.writes.send((source, piece, bytes));
     }
 
     /// Waits until all queued pieces are written and synced, and returns the download.
-    pub(super) async fn finish(self) -> Result<DiskDownload, LibraryError> {
+    pub(crate) async fn finish(self) -> Result<DiskDownload, LibraryError> {
         drop(self.writes);
         self.thread.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 }
 
 fn run(
-    shared: &Shared,
+    transfers: &Transfers,
     mut download: DiskDownload,
     (partial, is_alone): (&Partial, bool),
     queue: &blocking::Receiver<Write>,
@@ -98,7 +102,7 @@ fn run(
                 }
                 Err(error) => return fail(error.into(), written),
             };
-            shared.buffers.give(bytes);
+            transfers.buffers.give(bytes);
             let _ = written.blocking_send(Written::Input(input));
         }
         if download.is_checkpoint_due(Instant::now()) {

@@ -8,7 +8,6 @@ use std::{
 
 use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
-    catalog::Holding,
     download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
     manifest::Manifest,
     piece::Piece,
@@ -21,25 +20,27 @@ use tokio::{
 };
 
 use super::{
-    LibraryError, Phase, Shared,
+    Transfers,
+    client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     disk::{Disk, DiskDownload, Written},
-    held::Partial,
-    jobs::Job,
-    lock,
     passing::Passing,
-    source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
+};
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::Partial,
 };
 
 /// Maximum number of sources that a job uses at a time; each needs a link.
 const SOURCES_ASKED_MAX: usize = 32;
 /// The interval between searches for sources, and between progress reports.
-pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of queued events that are handled before the planner runs again.
 const EVENT_BATCH_MAX: usize = 64;
 
-impl Shared {
+impl Transfers {
     /// Fetches the pieces that `download` lacks, from any holders but the `liars`.
-    pub(super) async fn fetch_pieces(
+    pub(crate) async fn fetch_pieces(
         self: &Arc<Self>,
         job: &Arc<Job>,
         download: DiskDownload,
@@ -50,15 +51,15 @@ impl Shared {
         let manifest = Arc::clone(download.manifest());
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
-        planner.set_own_id(self.me);
+        planner.set_own_id(self.cx.me);
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
         let (disk, mut written) = Disk::start(self, download, Arc::clone(partial), is_alone);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let passing = Arc::new(Passing::new(Arc::clone(&manifest), self.news.clone()));
-        lock(&self.serving.passing).insert(job.package, Arc::clone(&passing));
-        let mut transfer = Transfer {
-            shared: Arc::clone(self),
+        self.set_passing(job.package, Some(Arc::clone(&passing)));
+        let mut fetch = Fetch {
+            transfers: Arc::clone(self),
             job: Arc::clone(job),
             manifest,
             planner,
@@ -72,25 +73,25 @@ impl Shared {
         };
         let gone =
             || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
-        let outcome = partial.root.closed_token.run_until_cancelled(transfer.run(&mut inbox, &mut written)).await;
+        let outcome = partial.root.closed_token.run_until_cancelled(fetch.run(&mut inbox, &mut written)).await;
         let outcome = outcome.unwrap_or_else(|| Err(gone()));
         // Drop the receivers, so that no sender blocks on a full queue.
         drop((inbox, written));
-        transfer.passing.set_in_ring(false);
-        lock(&self.serving.passing).remove(&job.package);
-        let peers: Vec<PeerId> = transfer.sources.keys().copied().collect();
+        fetch.passing.set_in_ring(false);
+        self.set_passing(job.package, None);
+        let peers: Vec<PeerId> = fetch.sources.keys().copied().collect();
         for peer in peers {
-            transfer.detach(&peer, Command::Detach(job.id));
+            fetch.detach(&peer, Command::Detach(job.id));
         }
-        let download = transfer.disk.finish().await;
+        let download = fetch.disk.finish().await;
         outcome?;
         download
     }
 }
 
 /// The state of a running download.
-struct Transfer {
-    shared: Arc<Shared>,
+struct Fetch {
+    transfers: Arc<Transfers>,
     job: Arc<Job>,
     manifest: Arc<Manifest>,
     planner: Download,
@@ -105,7 +106,7 @@ struct Transfer {
     passing: Arc<Passing>,
 }
 
-impl Transfer {
+impl Fetch {
     async fn run(
         &mut self,
         inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
@@ -124,7 +125,7 @@ impl Transfer {
             tokio::select! {
                 biased;
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
+                () = self.transfers.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
                 Some(first) = written.recv() => {
                     now = Instant::now();
                     let mut next = Some(first);
@@ -156,7 +157,7 @@ impl Transfer {
                         self.report_progress();
                     }
                     if self.planner.explain() == Why::NoSource {
-                        self.shared.check_unchanged(&self.job)?;
+                        self.transfers.check_unchanged(&self.job)?;
                         self.check_sender()?;
                     }
                 }
@@ -176,19 +177,16 @@ impl Transfer {
 
     /// The peers that offer the package, except for those that are left out.
     fn swarm(&self) -> Swarm {
-        let mut swarm = Swarm::default();
-        let state = lock(&self.shared.state);
-        for (peer, holding) in state.merged.holders(self.job.package).filter(|(peer, _)| !self.left_out.contains(peer))
-        {
-            if holding > Holding::Partial { &mut swarm.seeders } else { &mut swarm.fetchers }.insert(peer);
-        }
+        let mut swarm = self.transfers.packages.swarm(self.job.package);
+        swarm.seeders.retain(|peer| !self.left_out.contains(peer));
+        swarm.fetchers.retain(|peer| !self.left_out.contains(peer));
         swarm
     }
 
     /// Asks the core where the peers are. `None` if no narrow link is known.
     async fn surroundings(&mut self, swarm: &Swarm) -> Option<Surroundings> {
-        let (me, pusher) = (self.shared.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
-        let port = &self.shared.port;
+        let (me, pusher) = (self.transfers.cx.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
+        let port = &self.transfers.cx.port;
         // A pushing peer divides the pieces among its near targets itself.
         if pusher.is_none() {
             self.congested.update(swarm, &port.watch_paths(CongestedSeeders::candidates(swarm)).await);
@@ -215,7 +213,7 @@ impl Transfer {
     }
 
     fn report_progress(&self) {
-        let labels = |peer: &str| lock(&self.shared.state).labels.get(peer).cloned();
+        let labels = |peer: &PeerId| self.transfers.packages.label(peer);
         self.job.set_fetch_progress(self.planner.progress(), self.planner.explain(), labels);
     }
 
@@ -242,7 +240,7 @@ impl Transfer {
                 Output::Discard { source, request, piece } => {
                     self.passing.end(source, |other| other == piece);
                     let bytes = self.pieces.remove(&(source, request, piece));
-                    self.shared.buffers.give(bytes.unwrap_or_default());
+                    self.transfers.buffers.give(bytes.unwrap_or_default());
                 }
                 Output::Quarantine { source, fault } => {
                     logging::warn!(job = self.job.id, peer = %source, %fault, "dropped a source");
@@ -300,7 +298,7 @@ impl Transfer {
                 self.detach(&source, Command::Detach(self.job.id));
             }
             SourceEvent::Block { request, piece, bytes, whole } => {
-                self.shared.pace.note_moved(bytes.into());
+                self.transfers.cx.pace.note_moved(bytes.into());
                 if let Some(whole) = whole {
                     self.pieces.insert((source, request, piece), whole);
                 }
@@ -318,12 +316,12 @@ impl Transfer {
 
     /// Chooses the peers to fetch from. Current sources are kept, unless the ring or the selection by site prefers others.
     fn choose_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
-        let mut holders: Vec<PeerId> = self.shared.holders(&self.job).difference(&self.left_out).copied().collect();
+        let mut holders: Vec<PeerId> = self.transfers.holders(&self.job).difference(&self.left_out).copied().collect();
         let followed = self.planner.ring_sources(now);
         self.passing.set_in_ring(followed.is_some());
         if let (Some(followed), Some(pushed)) = (followed, &self.job.pushed) {
             // Whoever has the package without being in the ring helps as in any download.
-            let offered_by = lock(&self.job.offered_by);
+            let offered_by = self.job.offered_by();
             let helps = |peer: &PeerId| {
                 around.is_none_or(|around| around.is_near(peer))
                     && !pushed.peers.contains(peer)
@@ -353,7 +351,7 @@ impl Transfer {
         }
         let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
         for peer in new {
-            let commands = self.shared.source(peer);
+            let commands = self.transfers.source(peer);
             let attachment = Attachment::new(Arc::clone(&self.manifest), self.events.clone());
             let attach = Command::Attach(self.job.id, attachment.passing_on(Arc::clone(&self.passing)));
             if commands.try_send(attach).is_ok() {
@@ -364,8 +362,7 @@ impl Transfer {
 
     /// Excludes from this download the sources that advertise the package with a size that differs from the manifest's.
     fn leave_out_misstated(&mut self, now: Instant) {
-        let liars: Vec<PeerId> = lock(&self.shared.state).merged.misstating(&self.manifest).collect();
-        for source in liars {
+        for source in self.transfers.packages.misstating(&self.manifest) {
             if self.left_out.insert(source) {
                 logging::warn!(job = self.job.id, peer = %source, "a source offers a package with a wrong size");
                 self.planner.handle_input(now, Input::Misbehaved { source });

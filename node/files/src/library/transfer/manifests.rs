@@ -4,15 +4,18 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
-    catalog::Holding,
     manifest::{Manifest, PackageId},
-    unstable::{FOLLOWED, Question},
+    unstable::{FOLLOWED, Question, Swarm},
 };
 use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
-use super::{LibraryError, Phase, Shared, jobs::Job, lock};
+use super::Transfers;
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+};
 
 /// Timeout for fetching a manifest from one peer.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,33 +31,30 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// an error if the response is invalid.
 type Answer = Result<Option<Arc<Manifest>>, String>;
 
-impl Shared {
+impl Transfers {
     /// The peers known to have all or part of the job's package, including the peers involved in its push.
-    pub(super) fn holders(&self, job: &Job) -> BTreeSet<PeerId> {
-        let found: Vec<(PeerId, Holding)> = lock(&self.state).merged.holders(job.package).collect();
-        let whole = found.iter().filter(|(_, holding)| *holding > Holding::Partial);
-        lock(&job.past_holders).extend(whole.map(|(peer, _)| *peer));
-        let mut holders: BTreeSet<PeerId> = found.into_iter().map(|(peer, _)| peer).collect();
+    pub(crate) fn holders(&self, job: &Job) -> BTreeSet<PeerId> {
+        let Swarm { seeders, fetchers: mut holders } = self.packages.swarm(job.package);
+        holders.extend(&seeders);
+        job.note_holders(seeders);
         if let Some(pushed) = &job.pushed {
             holders.insert(pushed.by);
             holders.extend(&pushed.peers);
         }
-        holders.extend(lock(&job.offered_by).iter());
-        holders.remove(&self.me);
+        holders.extend(job.offered_by());
+        holders.remove(&self.cx.me);
         holders
     }
 
     /// Fails if the former holders have replaced the job's package with another. Waiting for a source is then pointless.
     pub(super) fn check_unchanged(&self, job: &Job) -> Result<(), LibraryError> {
-        let state = lock(&self.state);
-        let Some(peer) = state.merged.replaced(job.package, &job.name, &lock(&job.past_holders)) else { return Ok(()) };
-        let peer = peer.to_string();
-        let who = state.labels.get(&peer).unwrap_or(&peer);
+        let Some(peer) = self.packages.replaced(job.package, &job.name, &job.past_holders()) else { return Ok(()) };
+        let who = self.packages.name_of(&peer);
         Err(LibraryError::Changed(format!("{who} has changed {} meanwhile", job.name)))
     }
 
     /// Fetches the manifest of the job's package. Also returns the peers that sent an invalid or wrong manifest.
-    pub(super) async fn fetch_manifest(
+    pub(crate) async fn fetch_manifest(
         self: &Arc<Self>,
         job: &Job,
     ) -> Result<(Arc<Manifest>, BTreeSet<PeerId>), LibraryError> {
@@ -81,12 +81,12 @@ impl Shared {
             tokio::select! {
                 found = ask => if let Some(manifest) = found { return Ok((manifest, liars)) },
                 () = job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.stop.cancelled() => return Err(LibraryError::Unavailable),
+                () = self.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
             }
         }
     }
 
-    pub(super) async fn manifest_of_any(
+    pub(crate) async fn manifest_of_any(
         self: &Arc<Self>,
         holders: Vec<PeerId>,
         package: PackageId,
@@ -106,7 +106,7 @@ impl Shared {
                 (peer, Err(reason)) => {
                     logging::warn!(%peer, reason, "a source sent an invalid manifest");
                     #[cfg(feature = "liars")]
-                    self.liar.has_caught_another();
+                    self.cx.liar.has_caught_another();
                     liars.insert(peer);
                 }
             }
@@ -115,7 +115,7 @@ impl Shared {
 
     async fn manifest_of(self: &Arc<Self>, peer: PeerId, package: PackageId) -> (PeerId, Answer) {
         let answer = match timeout(TIMEOUT, self.question(peer, Question::Manifest(package))).await {
-            Ok(Some(Ok(bytes))) => match self.spawn_blocking(move || Manifest::decode(&bytes)).await {
+            Ok(Some(Ok(bytes))) => match self.cx.spawn_blocking(move || Manifest::decode(&bytes)).await {
                 Ok(Ok(manifest)) if manifest.id() == package => Ok(Some(Arc::new(manifest))),
                 Ok(Ok(_)) => Err("it is the manifest of another package".to_owned()),
                 Ok(Err(error)) => Err(error.to_string()),

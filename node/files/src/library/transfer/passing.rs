@@ -16,16 +16,15 @@ use banyan_library::{
     piece::{Piece, verify},
     serve::BLOCK_BYTES,
 };
+use banyan_system::lock;
 use tokio::sync::watch;
 
-use super::lock;
-
 /// The first bytes of a piece. They grow to the whole piece, or else the channel closes.
-pub(super) type Beginning = watch::Receiver<Vec<u8>>;
+pub(crate) type Beginning = watch::Receiver<Vec<u8>>;
 
 /// The passing pieces of one download. They take as much memory again as the pieces that wait for the disk.
 #[derive(Debug)]
-pub(super) struct Passing {
+pub(crate) struct Passing {
     manifest: Arc<Manifest>,
     state: Mutex<State>,
     /// Wakes the sessions that tell followers of new pieces.
@@ -53,7 +52,7 @@ struct Arriving {
 }
 
 impl Passing {
-    pub(super) fn new(manifest: Arc<Manifest>, news: watch::Sender<()>) -> Self {
+    pub(crate) fn new(manifest: Arc<Manifest>, news: watch::Sender<()>) -> Self {
         let requested = PieceSet::empty(manifest.piece_count());
         let state = State { is_in_ring: false, pieces: BTreeMap::new(), requested, slow: BTreeSet::new(), count: 0 };
         Self { manifest, state: Mutex::new(state), news }
@@ -123,7 +122,7 @@ impl Passing {
     }
 
     /// Ends the pieces from `source` for which `is_over` holds: they will not get to the disk.
-    pub(super) fn end(&self, source: PeerId, is_over: impl Fn(Piece) -> bool) {
+    pub(crate) fn end(&self, source: PeerId, is_over: impl Fn(Piece) -> bool) {
         self.end_where(|piece, arriving| arriving.source == source && is_over(piece));
     }
 
@@ -140,7 +139,7 @@ impl Passing {
         }
     }
 
-    pub(super) fn pieces(&self) -> Vec<Piece> {
+    pub(crate) fn pieces(&self) -> Vec<Piece> {
         lock(&self.state).pieces.keys().copied().collect()
     }
 

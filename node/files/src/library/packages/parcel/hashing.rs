@@ -1,4 +1,4 @@
-//! Hashes the files of a sending on several threads, and remembers the hashes for a repeat.
+//! SentHashes the files of a sending on several threads, and remembers the hashes for a repeat.
 
 use std::{
     cmp::Reverse,
@@ -18,15 +18,15 @@ use banyan_library::{
     piece::{self, FileHashes, Hash, PIECE_BYTES},
     unstable::{hash_piece, hashes_of_pieces},
 };
-use banyan_system::logging;
+use banyan_system::{lock, logging};
 
 use super::{
+    Files, ReadFault,
     listing::{Listing, Unread},
-    parcel::{Files, ReadFault},
     remembered::{self, SourceHashes},
 };
 use crate::{
-    library::{LibraryError, lock, root::now_ns},
+    library::{error::LibraryError, packages::root::now_ns},
     side_by_side,
 };
 
@@ -40,11 +40,11 @@ const DIRTY_NS_MAX: i128 = 60_000_000_000;
 const SYNCS_MAX: usize = 256;
 
 /// Says whether the hashing is still wanted.
-pub(super) type KeepGoing<'a> = &'a (dyn Fn() -> bool + Sync);
+pub(crate) type KeepGoing<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// The hashes of the files that were sent last.
 #[derive(Debug, Default)]
-pub(in crate::library) struct Hashes {
+pub(crate) struct SentHashes {
     /// By source; the newest source is last.
     recent: Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>,
     data_dir: Option<PathBuf>,
@@ -53,8 +53,8 @@ pub(in crate::library) struct Hashes {
 /// The hashes of a file, or the reason to leave it out.
 type Hashed = Result<FileHashes, Unread>;
 
-impl Hashes {
-    pub(in crate::library) fn new(data_dir: Option<&Path>) -> Self {
+impl SentHashes {
+    pub(crate) fn new(data_dir: Option<&Path>) -> Self {
         Self { recent: Mutex::default(), data_dir: data_dir.map(Path::to_owned) }
     }
 
@@ -63,7 +63,7 @@ impl Hashes {
     }
 
     /// Forgets the hashes of the source of `listing`, of which one has turned out wrong. Blocks briefly.
-    pub(super) fn forget(&self, listing: &Listing) {
+    pub(crate) fn forget(&self, listing: &Listing) {
         lock(&self.recent).retain(|(path, _)| *path != listing.source);
         if let Some(file) = self.file_of(listing) {
             // There may be none.
@@ -72,7 +72,7 @@ impl Hashes {
     }
 
     /// The hashes of all `files`, in order. Only those that have changed since they were last sent are read. Blocks.
-    pub(super) fn of(&self, files: &Files, keep_going: KeepGoing<'_>) -> Result<Vec<Hashed>, LibraryError> {
+    pub(crate) fn of(&self, files: &Files, keep_going: KeepGoing<'_>) -> Result<Vec<Hashed>, LibraryError> {
         let Listing { source, files: listed, .. } = &files.listing;
         let saved = self.file_of(&files.listing);
         let recent = lock(&self.recent).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
@@ -212,7 +212,7 @@ mod tests {
         let listing =
             Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
         let files = Files::new(listing, None);
-        assert_eq!(Hashes::default().of(&files, &|| true), Ok(expected));
-        assert_eq!(Hashes::default().of(&files, &|| false), Err(LibraryError::Cancelled));
+        assert_eq!(SentHashes::default().of(&files, &|| true), Ok(expected));
+        assert_eq!(SentHashes::default().of(&files, &|| false), Err(LibraryError::Cancelled));
     }
 }

@@ -30,10 +30,10 @@ pub struct Listing {
     /// How the links were treated. Version 0.3.0 does not say it.
     #[serde(default)]
     pub(super) treatment: Option<Links>,
-    pub(super) files: Vec<ListedFile>,
-    pub(super) folders: Vec<ListedFolder>,
+    pub(crate) files: Vec<ListedFile>,
+    pub(crate) folders: Vec<ListedFolder>,
     /// The links, and the names that no package may have.
-    pub(super) links: LinkList,
+    pub(crate) links: LinkList,
     /// The path in the package and the modification time of each symbolic link in `links`.
     pub(super) link_times: Vec<(String, i64)>,
     /// The total size of the files' holes.
@@ -49,22 +49,22 @@ pub struct Listing {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct ListedFile {
+pub(crate) struct ListedFile {
     /// The path from the source, with escapes where it is not UTF-8; empty for the source itself.
-    pub(super) path: String,
+    pub(crate) path: String,
     /// The path in the manifest.
-    pub(super) in_package: String,
+    pub(crate) in_package: String,
     pub(super) stamp: Stamp,
     /// The permission bits; 0 on systems without them.
     pub(super) mode: u32,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct ListedFolder {
+pub(crate) struct ListedFolder {
     /// The path in the package; empty for the package's own folder.
-    pub(super) path: String,
+    pub(crate) path: String,
     pub(super) mode: u32,
-    pub(super) modified_ns: i64,
+    pub(in crate::library::packages) modified_ns: i64,
     /// Whether the manifest has the folder. Otherwise the link list has it.
     pub(super) is_plain: bool,
 }
@@ -72,11 +72,11 @@ pub(super) struct ListedFolder {
 /// The metadata by which a change of a file is noticed. Times are in nanoseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StampFields", into = "StampFields")]
-pub(super) struct Stamp {
-    pub(super) size: u64,
-    pub(super) modified_ns: i64,
+pub(crate) struct Stamp {
+    pub(crate) size: u64,
+    pub(in crate::library::packages) modified_ns: i64,
     /// The last change of the content or the metadata, which no program can set back. 0 if it is unknown.
-    pub(super) changed_ns: i64,
+    pub(crate) changed_ns: i64,
     /// 0 if the disk has no stable inode numbers.
     inode: u64,
 }
@@ -106,7 +106,7 @@ pub enum Unread {
 }
 
 impl Stamp {
-    pub(super) fn of(metadata: &Metadata, Identity { inode, changed_ns, .. }: Identity) -> Self {
+    pub(crate) fn of(metadata: &Metadata, Identity { inode, changed_ns, .. }: Identity) -> Self {
         let since = |time: std::time::SystemTime| match time.duration_since(UNIX_EPOCH) {
             Ok(after) => i64::try_from(after.as_nanos()).ok(),
             Err(before) => i64::try_from(before.duration().as_nanos()).ok().map(|ns| -ns),
@@ -138,7 +138,7 @@ impl Stamp {
 
 impl Unread {
     /// The reason for a message that names the file before it.
-    pub(super) fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         match self {
             Self::Changed => "it has changed or vanished while it was being sent".to_owned(),
             Self::Failed(reason) => reason.clone(),
@@ -159,23 +159,23 @@ impl Listing {
     }
 
     /// Whether the source is a file, and no folder.
-    pub(super) const fn is_single_file(&self) -> bool {
+    pub(crate) const fn is_single_file(&self) -> bool {
         self.folders.is_empty()
     }
 
     /// The number of files and symbolic links. Further names of a file do not count.
-    pub(super) const fn file_count(&self) -> u32 {
+    pub(crate) const fn file_count(&self) -> u32 {
         (self.files.len() + self.link_times.len()) as u32
     }
 
     /// A number that tells the source from others of its name: a hash of its path.
-    pub(super) fn source_id(&self) -> u64 {
+    pub(crate) fn source_id(&self) -> u64 {
         let hash = blake3::hash(self.source.as_os_str().as_encoded_bytes());
         u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 
     /// The names in the path `into` that the source or a folder above it has too.
-    pub(super) fn folders_above_among(&self, into: &str) -> Vec<String> {
+    pub(crate) fn folders_above_among(&self, into: &str) -> Vec<String> {
         let names = into.split(std::path::is_separator);
         names.filter(|name| self.source.iter().any(|above| above == *name)).map(str::to_owned).collect()
     }

@@ -1,5 +1,12 @@
 //! A *parcel*: something that this node sends, as a package whose files are read where they lie.
 
+mod hashing;
+mod listing;
+mod read_ahead;
+mod relisting;
+mod remembered;
+mod walk;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fs::File,
@@ -15,17 +22,20 @@ use banyan_library::{
     sentinel::{SENTINEL, Title},
     unstable::{Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
 };
+use banyan_system::lock;
 use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
     time::sleep_until,
 };
 
-use super::{
-    hashing::{Hashes, KeepGoing},
+pub(crate) use self::hashing::SentHashes;
+use self::{hashing::KeepGoing, walk::SPECIAL};
+pub use self::{
     listing::{Listing, Unread},
+    walk::Links,
 };
-use crate::library::{LibraryError, lock};
+use crate::library::error::LibraryError;
 
 /// A request to the command, to read for the node.
 #[derive(Debug)]
@@ -42,17 +52,17 @@ pub struct Errand {
 
 /// The files of a listing. Those that the node cannot open are read by the command.
 #[derive(Debug, Clone)]
-pub(super) struct Files {
-    pub(super) listing: Listing,
+pub(crate) struct Files {
+    pub(crate) listing: Listing,
     /// `None` if the command does not stay.
-    pub(super) command: Option<mpsc::Sender<Errand>>,
+    pub(crate) command: Option<mpsc::Sender<Errand>>,
     /// The files that could not be read during an earlier attempt, by index.
-    pub(super) left_out: BTreeMap<usize, Unread>,
+    pub(crate) left_out: BTreeMap<usize, Unread>,
 }
 
 /// Why a file was not read.
 #[derive(Debug, Clone)]
-pub(super) enum ReadFault {
+pub(crate) enum ReadFault {
     /// The other files can be sent without this one.
     OfFile(Unread),
     OfSending(LibraryError),
@@ -60,20 +70,20 @@ pub(super) enum ReadFault {
 
 /// How something is sent.
 #[derive(Debug, Clone)]
-pub(super) struct Manner {
-    pub(super) sender: Sender,
-    pub(super) is_dry_run: bool,
+pub(crate) struct Manner {
+    pub(crate) sender: Sender,
+    pub(crate) is_dry_run: bool,
     /// Whether the parcel is listed for all nodes.
-    pub(super) is_for_all: bool,
+    pub(crate) is_for_all: bool,
     /// The limit of what leaves this node, in bytes a second.
-    pub(super) rate: Option<u64>,
-    pub(super) terms: Terms,
-    pub(super) wishes: Wishes,
+    pub(crate) rate: Option<u64>,
+    pub(crate) terms: Terms,
+    pub(crate) wishes: Wishes,
 }
 
 /// An open file of a parcel.
 #[derive(Debug)]
-pub(in crate::library) enum ParcelFile {
+pub(crate) enum ParcelFile {
     /// The content of the sentinel or of the link list.
     Made(Bytes),
     /// A file's index in the listing, and the file if the node could open it.
@@ -82,16 +92,16 @@ pub(in crate::library) enum ParcelFile {
 
 /// Something that this node is sending.
 #[derive(Debug)]
-pub(in crate::library) struct Parcel {
-    pub(in crate::library) heading: Heading,
-    pub(in crate::library) manifest: Arc<Manifest>,
-    pub(in crate::library) attributes: Attributes,
-    pub(in crate::library) terms: Terms,
-    pub(in crate::library) wishes: Wishes,
+pub(crate) struct Parcel {
+    pub(crate) heading: Heading,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) attributes: Attributes,
+    pub(crate) terms: Terms,
+    pub(crate) wishes: Wishes,
     /// The paths from the source that are not sent, each with the reason.
-    pub(in crate::library) skipped: Vec<(String, String)>,
+    pub(crate) skipped: Vec<(String, String)>,
     /// Whether it only [stands in](Self::stand_in) for a source that is missing.
-    pub(in crate::library) is_stand_in: bool,
+    pub(crate) is_stand_in: bool,
     manner: Manner,
     /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
     made: Vec<(&'static str, Bytes)>,
@@ -105,12 +115,12 @@ pub(in crate::library) struct Parcel {
 }
 
 impl Files {
-    pub(super) const fn new(listing: Listing, command: Option<mpsc::Sender<Errand>>) -> Self {
+    pub(crate) const fn new(listing: Listing, command: Option<mpsc::Sender<Errand>>) -> Self {
         Self { listing, command, left_out: BTreeMap::new() }
     }
 
     /// Opens the file with the index `file`. `None` if the command has to read it.
-    pub(super) fn open(&self, file: usize) -> Result<Option<File>, ReadFault> {
+    pub(crate) fn open(&self, file: usize) -> Result<Option<File>, ReadFault> {
         match self.listing.open(file) {
             Ok(opened) => Ok(Some(opened)),
             // A service may not see the file, or see another one at its path. The command can tell.
@@ -145,7 +155,7 @@ impl Files {
     }
 
     /// Fills `buffer` from `offset` of a file. Blocks.
-    pub(super) fn read(
+    pub(crate) fn read(
         &self,
         (file, opened): (usize, Option<&File>),
         offset: u64,
@@ -172,12 +182,12 @@ impl Files {
 }
 
 impl Parcel {
-    /// Hashes `files`, and makes a package of those that can be read. The same content from the same sender has the
+    /// SentHashes `files`, and makes a package of those that can be read. The same content from the same sender has the
     /// same id. Blocks.
-    pub(super) fn pack(
+    pub(crate) fn pack(
         files: Files,
         manner: Manner,
-        hashes: &Hashes,
+        hashes: &SentHashes,
         keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
@@ -217,11 +227,7 @@ impl Parcel {
         let wishes = Wishes {
             name: listing.name.clone(),
             skipped: skipped.iter().map(|(path, _)| path.clone()).collect(),
-            special: skipped
-                .iter()
-                .filter(|(_, why)| why == super::walk::SPECIAL)
-                .map(|(path, _)| path.clone())
-                .collect(),
+            special: skipped.iter().filter(|(_, why)| why == SPECIAL).map(|(path, _)| path.clone()).collect(),
             link_list: if heading.is_dry_run || link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
                 link_list
             } else {
@@ -247,32 +253,32 @@ impl Parcel {
     }
 
     /// A parcel that holds the place of an offer until its source can be listed again. It has no file, and is in no catalog.
-    pub(super) fn stand_in(listing: Listing, manner: Manner) -> Result<Self, LibraryError> {
+    pub(crate) fn stand_in(listing: Listing, manner: Manner) -> Result<Self, LibraryError> {
         let unlisted = Manner { is_for_all: false, ..manner.clone() };
-        let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &Hashes::default(), &|| true)?;
+        let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &SentHashes::default(), &|| true)?;
         Ok(Self { is_stand_in: true, manner, files: Files::new(listing, None), ..empty })
     }
 
     /// Whether a file has failed since it was hashed, and the others can be sent without it.
-    pub(in crate::library) fn can_go_on(&self) -> bool {
+    pub(crate) fn can_go_on(&self) -> bool {
         matches!(self.fault.get(), Some((_, ReadFault::OfFile(_))))
     }
 
     /// Whether a file was found changed since it was hashed.
-    pub(in crate::library) fn has_changed(&self) -> bool {
+    pub(crate) fn has_changed(&self) -> bool {
         matches!(
             self.fault.get(),
             Some((_, ReadFault::OfFile(Unread::Changed) | ReadFault::OfSending(LibraryError::Changed(_))))
         )
     }
 
-    pub(super) const fn manner(&self) -> &Manner {
+    pub(crate) const fn manner(&self) -> &Manner {
         &self.manner
     }
 
     /// What to pack in place of this parcel: its files without the one that has failed, and without all others that have
     /// changed by now. Blocks.
-    pub(super) fn remainder(&self) -> (Files, Manner) {
+    pub(crate) fn remainder(&self) -> (Files, Manner) {
         let mut files = self.files.clone();
         let all = 0..files.listing.files.len();
         let unread: Vec<Option<Unread>> = all.map(|file| files.listing.open(file).err()).collect();
@@ -287,17 +293,17 @@ impl Parcel {
         (files, self.manner.clone())
     }
 
-    pub(in crate::library) const fn listing(&self) -> &Listing {
+    pub(crate) const fn listing(&self) -> &Listing {
         &self.files.listing
     }
 
     /// Whether only receivers that carry out link lists can hold the parcel.
-    pub(in crate::library) const fn has_links(&self) -> bool {
+    pub(crate) const fn has_links(&self) -> bool {
         self.files.listing.has_links()
     }
 
     /// Opens the manifest's file with the index `file`. Blocks.
-    pub(in crate::library) fn open(&self, file: usize) -> Option<ParcelFile> {
+    pub(crate) fn open(&self, file: usize) -> Option<ParcelFile> {
         let Some(index) = *self.listed.get(file)? else {
             let path = self.manifest.files().get(file)?.path.as_str();
             return self.made.iter().find(|(made, _)| *made == path).map(|(_, bytes)| ParcelFile::Made(bytes.clone()));
@@ -306,7 +312,7 @@ impl Parcel {
     }
 
     /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
-    pub(in crate::library) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
+    pub(crate) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
         match file {
             ParcelFile::Made(bytes) => {
                 buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
@@ -323,7 +329,7 @@ impl Parcel {
     }
 
     /// Fails if a file could not be read as it was hashed.
-    pub(in crate::library) fn check(&self) -> Result<(), LibraryError> {
+    pub(crate) fn check(&self) -> Result<(), LibraryError> {
         match self.fault.get().cloned() {
             Some((file, ReadFault::OfFile(unread))) => Err(self.files.error(file, unread)),
             Some((_, ReadFault::OfSending(error))) => Err(error),
@@ -332,7 +338,7 @@ impl Parcel {
     }
 
     /// Waits until the rate limit lets `bytes` more leave this node.
-    pub(in crate::library) async fn wait_for_rate(&self, bytes: u64) {
+    pub(crate) async fn wait_for_rate(&self, bytes: u64) {
         let Some((rate, used_until)) = &self.pace else { return };
         let due = {
             let mut used_until = lock(used_until);
@@ -407,7 +413,7 @@ mod tests {
 
     use banyan_gossip::PeerId;
 
-    use super::{super::walk::Links, *};
+    use super::*;
 
     #[test]
     fn files_that_the_node_cannot_open_are_read_by_the_command() {
@@ -427,7 +433,7 @@ mod tests {
                 terms,
                 wishes: Wishes::default(),
             };
-            Parcel::pack(Files::new(listing.clone(), command), manner, &Hashes::default(), &|| true)
+            Parcel::pack(Files::new(listing.clone(), command), manner, &SentHashes::default(), &|| true)
         };
         let id = pack(&listing, None).expect("packs").manifest.id();
         assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));

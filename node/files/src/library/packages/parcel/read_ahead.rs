@@ -18,15 +18,15 @@ use crate::side_by_side::in_parts;
 const FOLDERS_MIN: usize = 8;
 
 /// The names in a folder, sorted, each with its metadata. Links are not followed.
-pub(super) type Entries = Vec<(OsString, io::Result<Metadata>)>;
+pub(crate) type Entries = Vec<(OsString, io::Result<Metadata>)>;
 
 /// The entries of the folders that were read ahead.
-pub(super) struct ReadAhead(HashMap<PathBuf, Entries>);
+pub(crate) struct ReadAhead(HashMap<PathBuf, Entries>);
 
 impl ReadAhead {
     /// Reads `source` and the folders below it, level by level, as far as a package could hold them and they are
     /// not among the `excludes`. Blocks.
-    pub(super) fn of(source: &Path, excludes: &Excludes) -> Self {
+    pub(crate) fn of(source: &Path, excludes: &Excludes) -> Self {
         let (mut all, mut level, seen) = (HashMap::new(), vec![source.to_owned()], AtomicUsize::new(0));
         let read_ahead = |folder: &PathBuf| {
             let entries = (seen.load(Ordering::Relaxed) <= FILES_MAX).then(|| read(folder).ok())??;
@@ -49,7 +49,7 @@ impl ReadAhead {
     }
 
     /// The entries of `folder`. It is read now if it was not read ahead, or was taken before.
-    pub(super) fn take(&mut self, folder: &Path) -> io::Result<Entries> {
+    pub(crate) fn take(&mut self, folder: &Path) -> io::Result<Entries> {
         self.0.remove(folder).map_or_else(|| read(folder), Ok)
     }
 }

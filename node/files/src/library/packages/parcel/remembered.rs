@@ -21,7 +21,7 @@ const SOURCES_MAX: usize = 256;
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The hashes of a source's files, by path.
-pub(super) type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
+pub(crate) type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
 
 /// The file for the hashes of the source with the id `source`.
 pub(super) fn file_of(data_dir: &Path, source: u64) -> PathBuf {
@@ -29,7 +29,7 @@ pub(super) fn file_of(data_dir: &Path, source: u64) -> PathBuf {
 }
 
 /// `None` if they are missing or lost, so that the source is read again. Blocks.
-pub(super) fn load(file: &Path) -> Option<SourceHashes> {
+pub(crate) fn load(file: &Path) -> Option<SourceHashes> {
     StateFile::new(file.to_owned(), FILE_BYTES_MAX).read(|bytes| decode(bytes).ok_or("it is malformed")).ok()?
 }
 
@@ -44,7 +44,7 @@ fn decode(bytes: &[u8]) -> Option<SourceHashes> {
 }
 
 /// Blocks.
-pub(super) fn save(file: &Path, hashes: &SourceHashes) -> io::Result<()> {
+pub(crate) fn save(file: &Path, hashes: &SourceHashes) -> io::Result<()> {
     let mut saved = Vec::new();
     for (path, (stamp, hashes)) in hashes.iter().filter(|(_, (stamp, _))| stamp.size >= SIZE_MIN) {
         saved.push((path, stamp, ciborium::Value::Bytes([&hashes.root[..], hashes.pieces.as_flattened()].concat())));

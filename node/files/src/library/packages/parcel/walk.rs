@@ -24,7 +24,7 @@ use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
     read_ahead::{Entries, ReadAhead},
 };
-use crate::{fs_store::keeps_inodes, library::root::now_ns};
+use crate::{fs_store::keeps_inodes, library::packages::root::now_ns};
 
 /// The reason for which something without content is skipped.
 pub(super) const SPECIAL: &str = "a socket, a named pipe or a device";

@@ -9,20 +9,25 @@ use banyan_library::{
     manifest::Manifest,
     sentinel::SENTINEL,
     transaction::{Cancel, TransactionError},
-    unpack::{Installer, UnpackError},
+    unpack::{Installer, Limits, UnpackError, Unpacker},
 };
-use banyan_system::logging;
+use banyan_system::{lock, logging};
 use serde::{Deserialize, Serialize};
 
-use super::{Content, DiskLibrary, Root, lock};
-use crate::library::{checking::unpacker, record::Record};
+use super::{DiskLibrary, Root, local::Content};
+use crate::library::packages::record::Record;
 
 /// The file with the results.
 const CHECKS: Record = Record { path: ".banyan/archives", bytes_max: 16 * 1024 * 1024 };
 
+/// The unpacker and the limits with which packages are installed.
+pub(crate) fn unpacker() -> (&'static dyn Unpacker, Limits) {
+    (&Installer::FULL, Limits::default())
+}
+
 /// The results, by folder.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Checks(BTreeMap<String, Check>);
+pub(crate) struct Checks(BTreeMap<String, Check>);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Check {
@@ -64,7 +69,7 @@ impl Root {
     }
 
     /// Runs test installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
-    pub(in crate::library) fn check_archives(&self, cancel: &Cancel) {
+    pub(in crate::library::packages) fn check_archives(&self, cancel: &Cancel) {
         let mut has_changed = false;
         for folder in std::mem::take(&mut *lock(&self.unchecked)) {
             let manifest = match self.packages().get(&folder).map(|local| &local.content) {

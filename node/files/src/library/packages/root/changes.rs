@@ -17,7 +17,7 @@ const FOLDERS_MAX: usize = 16_384;
 
 /// Whether a file change is likely to complete a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::library) enum Change {
+pub(crate) enum Change {
     /// This may be the last change.
     Final,
     /// More changes are likely to follow.
@@ -26,7 +26,7 @@ pub(in crate::library) enum Change {
 
 /// Why a folder is scanned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::library) enum ScanReason {
+pub(crate) enum ScanReason {
     /// No change has been seen for a while.
     Quiet,
     /// The folder keeps changing.
@@ -37,7 +37,7 @@ pub(in crate::library) enum ScanReason {
 
 /// The folders that have changed since their last scan.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(crate) struct Changes {
     folders: BTreeMap<String, Pending>,
     /// Whether changes were lost, so that any folder may have changed.
     overflowed: bool,

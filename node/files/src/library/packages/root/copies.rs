@@ -9,13 +9,14 @@ use banyan_library::{
 use banyan_system::logging;
 
 use super::{
-    Local, Root,
+    Root,
     downloads::{folder_for, is_named_after},
+    local::Local,
 };
 
 /// The order among folders that hold the same package. Commands act on the least, which is taken for the original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::library) struct Rank {
+pub(crate) struct Rank {
     is_users: bool,
     has_another_name: bool,
     /// When the folder was created, if the disk tells.
@@ -24,7 +25,7 @@ pub(in crate::library) struct Rank {
 
 impl Local {
     /// The rank of this package, which lies in `folder`.
-    pub(in crate::library) fn rank(&self, folder: &str) -> Rank {
+    pub(in crate::library::packages) fn rank(&self, folder: &str) -> Rank {
         Rank { is_users: !self.fetched, has_another_name: folder != self.title.name, created: self.created }
     }
 }

@@ -10,10 +10,11 @@ use banyan_library::{
     store::Store,
     unstable::Sender,
 };
+use banyan_system::lock;
 use serde::{Deserialize, Serialize};
 
-use super::{DiskLibrary, LibraryError, Local, Root, lock};
-use crate::library::record::Record;
+use super::{DiskLibrary, Root, local::Local};
+use crate::library::{error::LibraryError, packages::record::Record};
 
 /// The file that stores the `Purpose` of each download.
 const PURPOSES: Record = Record { path: ".banyan/wanted", bytes_max: 16 * 1024 * 1024 };
@@ -24,34 +25,34 @@ const SOURCES_MAX: usize = 16;
 
 /// The parameters of a download, saved so that it can resume after a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::library) struct Purpose {
-    pub(in crate::library) package: PackageId,
-    pub(in crate::library) name: String,
-    pub(in crate::library) version: String,
+pub(crate) struct Purpose {
+    pub(crate) package: PackageId,
+    pub(crate) name: String,
+    pub(crate) version: String,
     /// Whether to install the package after the download.
-    pub(in crate::library) install: bool,
+    pub(crate) install: bool,
     /// The pushing peer that decides when to install, if any.
-    pub(in crate::library) held_by: Option<PeerId>,
+    pub(crate) held_by: Option<PeerId>,
     /// The peers that had the complete package when the download began.
     #[serde(default)]
-    pub(in crate::library) had_by: Vec<PeerId>,
+    pub(crate) had_by: Vec<PeerId>,
     /// The authors of the package.
     #[serde(default)]
-    pub(in crate::library) authors: Vec<Author>,
+    pub(crate) authors: Vec<Author>,
     /// The node that has sent the package; `None` if it is no sending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::library) sender: Option<Sender>,
+    pub(crate) sender: Option<Sender>,
     /// The peer that has pushed the package; `None` if this node's user has asked for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::library) pushed_by: Option<PeerId>,
+    pub(crate) pushed_by: Option<PeerId>,
     /// The Unix time in seconds at which the sender withdrew the package. The download then waits for a repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::library) withdrawn_s: Option<u64>,
+    pub(crate) withdrawn_s: Option<u64>,
 }
 
 /// The peers that had a package when it was fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sources {
+pub(crate) struct Sources {
     package: PackageId,
     peers: Vec<PeerId>,
 }
@@ -64,7 +65,7 @@ pub(super) fn load_sources(library: &DiskLibrary, root: &Path) -> BTreeMap<Strin
 impl Root {
     /// Reserves a folder for a download, and saves its `purpose`. Returns the folder, and the purpose merged with the
     /// record of an earlier attempt. Blocks.
-    pub(in crate::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
+    pub(crate) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
         let _alone = lock(&self.purposes_lock);
         let folder = self.folder_reserved_for(purpose.package);
         let folder = folder.unwrap_or_else(|| self.folder_for_title(&purpose.name, purpose.sender.as_ref()));
@@ -82,18 +83,18 @@ impl Root {
     }
 
     /// The folder of the unfinished download of `package`. Blocks.
-    pub(in crate::library) fn folder_reserved_for(&self, package: PackageId) -> Option<String> {
+    pub(in crate::library::packages) fn folder_reserved_for(&self, package: PackageId) -> Option<String> {
         self.saved_purposes().into_iter().find(|(_, purpose)| purpose.package == package).map(|(folder, _)| folder)
     }
 
     /// Whether a package is being fetched into `folder`. A sending only borrows such a name for its work folder. Blocks.
-    pub(in crate::library) fn is_reserved_for_package(&self, folder: &str) -> bool {
+    pub(crate) fn is_reserved_for_package(&self, folder: &str) -> bool {
         self.saved_purposes().get(folder).is_some_and(|purpose| Sender::of_version(&purpose.version).is_none())
     }
 
     /// The folder to fetch the title `name` into, which `sender` has sent or an author shares: the title's existing
     /// folder, or else a folder that no other title uses or has reserved. Blocks.
-    pub(in crate::library) fn folder_for_title(&self, name: &str, sender: Option<&Sender>) -> String {
+    pub(crate) fn folder_for_title(&self, name: &str, sender: Option<&Sender>) -> String {
         let (plain, wanted) = (folder_for(name), self.saved_purposes());
         let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name && purpose.sender.as_ref() == sender);
         if let Some((folder, _)) = on_its_way {
@@ -142,7 +143,7 @@ impl Root {
     }
 
     /// The saved purpose of the download of `package` in `folder`. Blocks.
-    pub(in crate::library) fn saved_purpose(&self, folder: &str, package: PackageId) -> Option<Purpose> {
+    pub(crate) fn saved_purpose(&self, folder: &str, package: PackageId) -> Option<Purpose> {
         let purpose = self.saved_purposes().remove(folder).filter(|purpose| purpose.package == package)?;
         Title::new(&purpose.name, &purpose.version).is_ok().then_some(purpose)
     }
@@ -153,7 +154,7 @@ impl Root {
     }
 
     /// Saves the purpose of the download in `folder`; `None` removes the record. Blocks.
-    pub(in crate::library) fn save_purpose(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
+    pub(crate) fn save_purpose(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
         let _alone = lock(&self.purposes_lock);
         self.write_purpose(folder, purpose)
     }
@@ -166,7 +167,7 @@ impl Root {
     }
 
     /// The peers that had `package` when it was fetched into `folder`.
-    pub(in crate::library) fn sources(&self, folder: &str, package: PackageId) -> Vec<PeerId> {
+    pub(crate) fn sources(&self, folder: &str, package: PackageId) -> Vec<PeerId> {
         let sources = lock(&self.sources);
         let found = sources.get(folder).filter(|sources| sources.package == package);
         found.map(|sources| sources.peers.clone()).unwrap_or_default()
@@ -178,7 +179,7 @@ impl Root {
     }
 
     /// Saves the `peers` that had `package` when it was fetched into `folder`. Blocks.
-    pub(in crate::library) fn save_sources(
+    pub(crate) fn save_sources(
         &self,
         folder: &str,
         package: PackageId,
@@ -204,7 +205,7 @@ pub(super) fn is_named_after(folder: &str, plain: &str) -> bool {
 }
 
 /// The folder name for the title `name`, with unsafe characters replaced.
-pub(in crate::library) fn folder_for(name: &str) -> String {
+pub(crate) fn folder_for(name: &str) -> String {
     let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
     let mut folder: String = name.chars().map(plain).collect();
     while folder.len() > 200 {

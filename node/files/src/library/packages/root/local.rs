@@ -18,20 +18,20 @@ use super::rewritten::Rewritten;
 
 /// A package in a folder.
 #[derive(Debug, Clone)]
-pub(in crate::library) struct Local {
-    pub(in crate::library) title: Title,
-    pub(in crate::library) content: Content,
-    pub(in crate::library) installed: bool,
+pub(crate) struct Local {
+    pub(crate) title: Title,
+    pub(crate) content: Content,
+    pub(crate) installed: bool,
     /// Whether this library fetched the package. The library never replaces or removes a folder that the user created
     /// or copied.
-    pub(in crate::library) fetched: bool,
+    pub(crate) fetched: bool,
     /// When the folder was created, if the disk tells.
     pub(super) created: Option<SystemTime>,
 }
 
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
-pub(in crate::library) enum Content {
+pub(crate) enum Content {
     /// Created by the user: the folder's files define the package. Holds the manifest, a cache of the encoded
     /// attributes, which is filled when a peer first requests them, and copies of the files that may be rewritten.
     Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>, Arc<Rewritten>),
@@ -46,7 +46,7 @@ pub(in crate::library) enum Content {
 }
 
 impl Local {
-    pub(in crate::library) fn package(&self) -> PackageId {
+    pub(crate) fn package(&self) -> PackageId {
         match &self.content {
             Content::Made(manifest, ..) => manifest.id(),
             Content::Copy(receipt, _) => receipt.manifest.id(),
@@ -55,7 +55,7 @@ impl Local {
         }
     }
 
-    pub(in crate::library) fn manifest(&self) -> Option<&Arc<Manifest>> {
+    pub(crate) fn manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
             Content::Made(manifest, ..) => Some(manifest),
             Content::Copy(receipt, _) => Some(&receipt.manifest),
@@ -65,14 +65,14 @@ impl Local {
     }
 
     /// The manifest, if all files that it lists are intact.
-    pub(in crate::library) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
+    pub(crate) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
             Content::Copy(_, audit) | Content::Sent(_, audit) if !audit.is_intact() => None,
             _ => self.manifest(),
         }
     }
 
-    pub(in crate::library) fn receipt(&self) -> Option<&Receipt> {
+    pub(crate) fn receipt(&self) -> Option<&Receipt> {
         match &self.content {
             Content::Copy(receipt, _) => Some(receipt),
             Content::Sent(mirror, _) => Some(&mirror.receipt),
@@ -81,19 +81,19 @@ impl Local {
     }
 
     /// The known authors of a fetched package; empty for other packages.
-    pub(in crate::library) fn authors(&self) -> &[Author] {
+    pub(crate) fn authors(&self) -> &[Author] {
         self.receipt().map_or(&[], |receipt| &receipt.authors)
     }
 
     /// The node that has sent this package; `None` if it is no sending.
-    pub(in crate::library) fn sender(&self) -> Option<Sender> {
+    pub(crate) fn sender(&self) -> Option<Sender> {
         match self.receipt() {
             Some(receipt) => Sender::of_package(&self.title, &receipt.manifest, &receipt.authors),
             None => Sender::of_version(&self.title.version),
         }
     }
 
-    pub(in crate::library) fn entry(&self) -> Entry {
+    pub(crate) fn entry(&self) -> Entry {
         let holding = if self.installed { Holding::Installed } else { Holding::Complete };
         let (bytes, files) =
             self.manifest().map_or((0, 0), |manifest| (manifest.bytes(), manifest.files().len() as u32));
@@ -101,12 +101,12 @@ impl Local {
     }
 
     /// Whether it differs from its manifest only by later sendings of parts. It is as it should be, but cannot be passed on.
-    pub(in crate::library) fn has_only_newer_parts(&self) -> bool {
+    pub(in crate::library::packages) fn has_only_newer_parts(&self) -> bool {
         matches!(&self.content, Content::Sent(_, audit) if !audit.is_intact() && !audit.is_damaged())
     }
 
     /// Describes how the folder differs from what it should hold; `None` if it does not.
-    pub(in crate::library) fn damage(&self) -> Option<String> {
+    pub(crate) fn damage(&self) -> Option<String> {
         match &self.content {
             Content::Made(..) => None,
             Content::Copy(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
@@ -117,7 +117,7 @@ impl Local {
 }
 
 /// Lists the `missing` and `changed` paths for a message, each with `prefix`; `None` if there are none.
-pub(in crate::library) fn differences<'a>(
+pub(crate) fn differences<'a>(
     missing: impl IntoIterator<Item = &'a String>,
     changed: impl IntoIterator<Item = &'a String>,
     prefix: &str,
@@ -130,11 +130,7 @@ pub(in crate::library) fn differences<'a>(
 }
 
 /// Lists `paths` after the label `what`, each with `prefix`; `None` if there are no paths.
-pub(in crate::library) fn list_paths<'a>(
-    what: &str,
-    paths: impl IntoIterator<Item = &'a String>,
-    prefix: &str,
-) -> Option<String> {
+pub(crate) fn list_paths<'a>(what: &str, paths: impl IntoIterator<Item = &'a String>, prefix: &str) -> Option<String> {
     let mut listing = Listing::default();
     listing.extend(paths.into_iter().map(|path| format!("{prefix}{path}")));
     listing.after(what)

@@ -10,13 +10,17 @@ use banyan_library::{
     transaction::{Audit, TransactionError},
     unstable::{Inner, Mirror, Sender},
 };
-use banyan_system::logging;
+use banyan_system::{lock, logging};
 
-use super::{Content, Local, Root, changes::Change, lock};
+use super::{
+    Root,
+    changes::Change,
+    local::{Content, Local},
+};
 
 impl Root {
     /// Reads the records of all mirrors, and lets them be scanned. Blocks.
-    pub(in crate::library) fn load_mirrors(&self) {
+    pub(crate) fn load_mirrors(&self) {
         match self.library.mirrors() {
             Ok(mirrors) => {
                 for mirror in mirrors {
@@ -31,7 +35,7 @@ impl Root {
     }
 
     /// The record of the mirror at `top`, unless that is gone or a package has taken its place. Blocks.
-    pub(in crate::library) fn mirror(&self, top: &str) -> Option<Arc<Mirror>> {
+    pub(crate) fn mirror(&self, top: &str) -> Option<Arc<Mirror>> {
         let mirror = lock(&self.mirrors).get(top).cloned()?;
         self.library.store().metadata(top).ok()??;
         if self.library.owned(top).is_ok_and(|owned| owned.is_some()) {
@@ -50,26 +54,26 @@ impl Root {
     }
 
     /// The records of the mirrors that are there. Blocks.
-    pub(in crate::library) fn all_mirrors(&self) -> Vec<Arc<Mirror>> {
+    pub(crate) fn all_mirrors(&self) -> Vec<Arc<Mirror>> {
         let tops: Vec<String> = lock(&self.mirrors).keys().cloned().collect();
         tops.iter().filter_map(|top| self.mirror(top)).collect()
     }
 
     /// The mirrors that lie within the folder `top`. Blocks.
-    pub(in crate::library) fn mirrors_within(&self, top: &str) -> Inner {
+    pub(crate) fn mirrors_within(&self, top: &str) -> Inner {
         let below = format!("{top}/");
         let tops = tops_below(&lock(&self.mirrors), &below);
         tops.iter().filter_map(|inner| Some((inner[below.len()..].to_owned(), self.mirror(inner)?))).collect()
     }
 
     /// Whether a mirror is on record within the folder `top`.
-    pub(in crate::library) fn has_mirrors_within(&self, top: &str) -> bool {
+    pub(crate) fn has_mirrors_within(&self, top: &str) -> bool {
         !tops_below(&lock(&self.mirrors), &format!("{top}/")).is_empty()
     }
 
     /// Deletes the records of the mirrors within `outer` that it `overlaps`. Also those of mirrors that are gone, if `outer`
     /// brings their tops back. Blocks.
-    pub(in crate::library) fn forget_mirrors_in(&self, outer: &Mirror, overlaps: &[String]) -> Result<(), StoreError> {
+    pub(crate) fn forget_mirrors_in(&self, outer: &Mirror, overlaps: &[String]) -> Result<(), StoreError> {
         let below = format!("{}/", outer.site.top);
         let tops = tops_below(&lock(&self.mirrors), &below);
         for top in tops {
@@ -83,7 +87,7 @@ impl Root {
     }
 
     /// The record of what was sent to `place`: by itself, as a package, or as a part of the nearest mirror above. Blocks.
-    pub(in crate::library) fn sent_to(&self, place: &str) -> Option<Arc<Mirror>> {
+    pub(crate) fn sent_to(&self, place: &str) -> Option<Arc<Mirror>> {
         if let Some(own) = self.mirror(place).or_else(|| self.former_mirror(place)) {
             return Some(own);
         }
@@ -92,7 +96,7 @@ impl Root {
     }
 
     /// The record for `folder`, if an older version has put a sending there as a package. Blocks.
-    pub(in crate::library) fn former_mirror(&self, folder: &str) -> Option<Arc<Mirror>> {
+    fn former_mirror(&self, folder: &str) -> Option<Arc<Mirror>> {
         let package = self.library.owned(folder).ok()??;
         let receipt = self.known_receipt(folder, package).ok()??;
         let sender = Sender::of_package(receipt.title.as_ref()?, &receipt.manifest, &receipt.authors);
@@ -103,13 +107,13 @@ impl Root {
     }
 
     /// Whether `folder` is a package, or a user's copy of one. Blocks.
-    pub(in crate::library) fn is_package(&self, folder: &str) -> bool {
+    pub(crate) fn is_package(&self, folder: &str) -> bool {
         self.library.place(folder).is_ok_and(|place| place.is_some())
             || self.library.fetched(folder).is_ok_and(|package| package.is_some())
     }
 
     /// The sending or fetched package that is at `folder`, also before the first scan. Blocks.
-    pub(in crate::library) fn package_in(&self, folder: &str) -> Option<PackageId> {
+    pub(crate) fn package_in(&self, folder: &str) -> Option<PackageId> {
         match self.mirror(folder) {
             Some(mirror) => Some(mirror.receipt.manifest.id()),
             None => self.library.owned(folder).ok()?,
@@ -117,7 +121,7 @@ impl Root {
     }
 
     /// Lists `mirror`. It is compared with the disk unless it `is_whole`. Blocks.
-    pub(in crate::library) fn set_mirror(&self, mirror: Arc<Mirror>, is_whole: bool) -> Option<Local> {
+    pub(crate) fn set_mirror(&self, mirror: Arc<Mirror>, is_whole: bool) -> Option<Local> {
         let top = mirror.site.top.clone();
         lock(&self.mirrors).insert(top.clone(), Arc::clone(&mirror));
         let local = if is_whole { self.listed(mirror, Audit::default()) } else { self.read_mirror(mirror) };
@@ -135,7 +139,7 @@ impl Root {
     }
 
     /// Forgets the mirror at `top`, which was removed.
-    pub(in crate::library) fn forget_mirror(&self, top: &str) {
+    pub(crate) fn forget_mirror(&self, top: &str) {
         lock(&self.mirrors).remove(top);
         self.packages().remove(top);
         lock(&self.remarks).remove(top);

@@ -30,7 +30,7 @@ use banyan_library::{
     transaction::{self, Depth, LibraryId, OWNER, Recovered},
     unstable::Mirror,
 };
-use banyan_system::{logging, platform::files::canonical};
+use banyan_system::{lock, logging, platform::files::canonical};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -40,12 +40,15 @@ use self::{
     downloads::{Sources, load_sources},
     scanning::{Hashes, Remarks},
 };
-pub(super) use self::{
+pub(crate) use self::{
+    archives::unpacker,
     downloads::{Purpose, folder_for},
     local::{Content, Local, differences, list_paths},
 };
-use super::{LibraryError, Shared, lock};
-use crate::fs_store::FsStore;
+use crate::{
+    fs_store::FsStore,
+    library::{context::Context, error::LibraryError},
+};
 
 /// The file that marks a library folder as an *outbox*, which the `banyan send` of version 0.1.1 shares for a single
 /// push. Nothing is fetched into an outbox, and it is not shared again after a restart.
@@ -64,7 +67,7 @@ const UNSHARED_MAX: usize = 64;
 
 /// A fault that affects a whole root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The node's catalog has no room for all packages.
     TooMany,
     /// The folder cannot be watched, so changes are found only by periodic scans.
@@ -76,15 +79,15 @@ pub(super) enum Fault {
 }
 
 /// A library on this machine's disk.
-pub(super) type DiskLibrary = transaction::Library<FsStore>;
+pub(crate) type DiskLibrary = transaction::Library<FsStore>;
 
 /// An open shared folder, with the packages in it.
 #[derive(Debug)]
-pub(super) struct Root {
-    pub(super) path: PathBuf,
-    pub(super) library: Arc<DiskLibrary>,
+pub(crate) struct Root {
+    pub(crate) path: PathBuf,
+    pub(crate) library: Arc<DiskLibrary>,
     /// Whether this root is shared only for a single push. See [`OUTBOX_MARKER`].
-    pub(super) is_outbox: bool,
+    pub(crate) is_outbox: bool,
     /// The packages, by folder.
     packages: Mutex<BTreeMap<String, Local>>,
     /// The records of what was sent, by the path of its top. Those that are there are also in `packages`.
@@ -105,21 +108,21 @@ pub(super) struct Root {
     /// Held while the record of downloads is rewritten.
     purposes_lock: Mutex<()>,
     /// Held while the record of debts is rewritten.
-    pub(super) debts_lock: Mutex<()>,
+    pub(crate) debts_lock: Mutex<()>,
     /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
     pub(super) scanning: AtomicBool,
     /// The package that was last refused as too large for the disk.
-    pub(super) too_large: Mutex<Option<PackageId>>,
+    pub(crate) too_large: Mutex<Option<PackageId>>,
     /// The number of running or waiting operations. Scans stop while it is not zero, so that operations go first.
     operations: AtomicUsize,
     /// Held by the running operation or scan.
     operation_lock: tokio::sync::Mutex<()>,
-    pub(super) closed_token: CancellationToken,
+    pub(crate) closed_token: CancellationToken,
 }
 
 /// Whether a root's folder still exists on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Presence {
+pub(crate) enum Presence {
     There,
     /// The library's metadata in the folder was deleted.
     Emptied,
@@ -129,7 +132,7 @@ pub(super) enum Presence {
 
 /// The error of a scan that stopped so that an operation could run.
 #[derive(Debug)]
-pub(super) struct Interrupted;
+pub(crate) struct Interrupted;
 
 impl Root {
     /// Opens a folder and recovers interrupted operations. A folder that is not yet a library becomes one with `id`. Blocks.
@@ -174,7 +177,7 @@ impl Root {
     }
 
     #[cfg(test)]
-    pub(super) fn open(path: &Path) -> Result<(Arc<Self>, Recovered), LibraryError> {
+    pub(crate) fn open(path: &Path) -> Result<(Arc<Self>, Recovered), LibraryError> {
         Self::open_as(path, new_id())
     }
 
@@ -203,12 +206,12 @@ impl Root {
         }
     }
 
-    pub(super) fn packages(&self) -> MutexGuard<'_, BTreeMap<String, Local>> {
+    pub(crate) fn packages(&self) -> MutexGuard<'_, BTreeMap<String, Local>> {
         lock(&self.packages)
     }
 
     /// The messages for the user: the root's faults, then the problems of its folders, then other notes on the folders.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let faults: Vec<String> = lock(&self.faults).values().cloned().collect();
         let of_archives = self.archive_problems();
         let remarks = lock(&self.remarks);
@@ -229,7 +232,7 @@ impl Root {
 
     /// Makes a folder a package by writing its sentinel. A fetched folder becomes the user's own package if the user
     /// has changed the name or version in its sentinel. Returns whether a sentinel was written. Blocks.
-    pub(super) fn make_package(&self, folder: &str) -> Result<bool, LibraryError> {
+    pub(crate) fn make_package(&self, folder: &str) -> Result<bool, LibraryError> {
         let refused = || {
             LibraryError::NotFound(format!("{folder} is not a folder in {} that is not shared", self.path.display()))
         };
@@ -288,7 +291,7 @@ impl Root {
         };
     }
 
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.library.read_only().is_some()
     }
 
@@ -301,22 +304,22 @@ impl Root {
     }
 
     /// Runs `operation` on a blocking thread, and returns its result. Nothing else changes the root meanwhile.
-    pub(super) async fn operate<T: Send + 'static>(
+    pub(crate) async fn operate<T: Send + 'static>(
         self: &Arc<Self>,
-        shared: &Shared,
+        cx: &Context,
         operation: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         self.operations.fetch_add(1, Ordering::Relaxed);
         let turn = self.operation_lock.lock().await;
         let root = Arc::clone(self);
-        let done = shared.spawn_blocking(move || operation(&root)).await;
+        let done = cx.spawn_blocking(move || operation(&root)).await;
         self.operations.fetch_sub(1, Ordering::Relaxed);
         drop(turn);
         done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     /// Records that `package` was put in place in `folder`. Blocks.
-    pub(super) fn record_arrival(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
+    pub(crate) fn record_arrival(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
         let receipt = self.library.receipt(folder)?.map(Arc::new);
         if receipt.as_ref().is_some_and(|receipt| receipt.title.is_none()) {
             self.title(folder, folder).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
@@ -326,7 +329,7 @@ impl Root {
     }
 
     /// Updates the record of `folder` after an install, an uninstall or a removal. Blocks.
-    pub(super) fn refresh_record(&self, folder: &str) {
+    pub(crate) fn refresh_record(&self, folder: &str) {
         if self.forget_if_gone(folder) {
             return;
         }
@@ -337,7 +340,7 @@ impl Root {
     }
 
     /// Forgets `folder` if it no longer exists. Returns whether it is gone.
-    pub(super) fn forget_if_gone(&self, folder: &str) -> bool {
+    pub(crate) fn forget_if_gone(&self, folder: &str) -> bool {
         let is_gone = !self.is_folder(folder) && self.mirror(folder).is_none();
         if is_gone {
             self.packages().remove(folder);
@@ -347,7 +350,7 @@ impl Root {
     }
 
     /// Compares a fetched folder with its receipt, and records the result. Blocks.
-    pub(super) fn audit(
+    pub(crate) fn audit(
         &self,
         folder: &str,
         package: PackageId,
@@ -365,7 +368,7 @@ impl Root {
     }
 
     /// If `folder` holds the fetched package of `manifest`, writes its missing receipt and rescans it. Blocks.
-    pub(super) fn restore_receipt(&self, folder: &str, manifest: Arc<Manifest>, keep_going: &dyn Fn() -> bool) {
+    pub(crate) fn restore_receipt(&self, folder: &str, manifest: Arc<Manifest>, keep_going: &dyn Fn() -> bool) {
         let package = manifest.id();
         if self.library.owned(folder).is_ok_and(|owned| owned == Some(package)) {
             let receipt = self.add_receipt(folder, manifest);
@@ -376,7 +379,7 @@ impl Root {
     }
 
     /// Computes the manifest of a user-created package by hashing all its files, ignoring cached hashes. Blocks.
-    pub(super) fn hash_again(&self, folder: &str, read: &mut dyn FnMut(u64) -> bool) -> Result<Manifest, LibraryError> {
+    pub(crate) fn hash_again(&self, folder: &str, read: &mut dyn FnMut(u64) -> bool) -> Result<Manifest, LibraryError> {
         let dir = self.library.place(folder)?.ok_or_else(|| LibraryError::NotFound(folder.to_owned()))?;
         let mut index = lock(&self.hashes).index.without_hashes();
         scan::scan(self.library.store(), &dir, &mut index, 0, read).map_err(|error| match error {
@@ -392,16 +395,16 @@ pub(super) fn new_id() -> LibraryId {
 }
 
 /// The current Unix time in nanoseconds, the unit of file modification times.
-pub(super) fn now_ns() -> i128 {
+pub(crate) fn now_ns() -> i128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128)
 }
 
 /// The current Unix time in milliseconds.
-pub(super) fn now_ms() -> i64 {
+pub(crate) fn now_ms() -> i64 {
     (now_ns() / 1_000_000) as i64
 }
 
 /// The current Unix time in seconds.
-pub(super) fn now_s() -> u64 {
+pub(crate) fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

@@ -18,8 +18,9 @@ use banyan_library::{
     sentinel::SENTINEL,
     store::read_all,
 };
+use banyan_system::lock;
 
-use super::{Content, Root, changes::ScanReason, lock, now_ns};
+use super::{Root, changes::ScanReason, local::Content, now_ns};
 
 /// A file that was written within this time may be written again soon. Programs save every few minutes.
 const RECENT_NS: i128 = 600_000_000_000;
@@ -32,7 +33,7 @@ const IN_USE: Duration = Duration::from_secs(10);
 
 /// The copies for one listing of a package.
 #[derive(Debug, Default)]
-pub(in crate::library) struct Rewritten {
+pub(crate) struct Rewritten {
     /// The content of each file, by its index in the manifest.
     copies: BTreeMap<usize, Vec<u8>>,
     last_read_at: Mutex<Option<Instant>>,
@@ -40,7 +41,7 @@ pub(in crate::library) struct Rewritten {
 
 impl Rewritten {
     /// Notes that a peer reads the file with the index `file`, and returns its copy if there is one.
-    pub(in crate::library) fn read(&self, file: usize) -> Option<Vec<u8>> {
+    pub(crate) fn read(&self, file: usize) -> Option<Vec<u8>> {
         *lock(&self.last_read_at) = Some(Instant::now());
         self.copies.get(&file).cloned()
     }

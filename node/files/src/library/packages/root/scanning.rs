@@ -15,13 +15,13 @@ use banyan_library::{
     store::{Kind, Store, StoreError, path_of, read_all},
     transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError},
 };
-use banyan_system::logging;
+use banyan_system::{lock, logging};
 
 use super::{
     INDEX_FILE, Interrupted, Root,
     changes::{Change, QUIET_UNMARKED, ScanReason},
     local::{Content, Local},
-    lock, now_ns,
+    now_ns,
 };
 
 /// Minimum interval between saves of the hash index, which covers all packages and is large. A full scan ignores the
@@ -35,7 +35,7 @@ const UNKNOWN_VERSION: &str = "0";
 
 /// The problems and notes about one folder, for the user.
 #[derive(Debug, Default)]
-pub(super) struct Remarks {
+pub(crate) struct Remarks {
     /// The reason why the folder is not shared.
     pub(super) problem: Option<String>,
     pub(super) others: Vec<String>,
@@ -47,7 +47,7 @@ pub(super) struct Remarks {
 
 /// The hashes of a root's files, and whether they are saved.
 #[derive(Debug)]
-pub(super) struct Hashes {
+pub(crate) struct Hashes {
     pub(super) index: Index,
     is_saved: bool,
     saved_at: Option<Instant>,
@@ -70,7 +70,7 @@ enum Reading {
 
 /// A folder cannot be read as a package.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
+pub(crate) enum ReadError {
     #[error(transparent)]
     Scan(#[from] ScanError),
     #[error(transparent)]
@@ -83,7 +83,7 @@ pub(super) enum ReadError {
 
 impl Root {
     /// Scans every folder, but stops early if an operation is waiting. Blocks for as long as the disk needs.
-    pub(in crate::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
+    pub(in crate::library::packages) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
         self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
@@ -113,7 +113,7 @@ impl Root {
     }
 
     /// Scans the changed folders that are due, but stops early if an operation is waiting. Blocks.
-    pub(in crate::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
+    pub(in crate::library::packages) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let due = lock(&self.changes).poll_due(Instant::now());
         self.read_folders(&due, stop).map_err(|done| {
@@ -144,7 +144,7 @@ impl Root {
     }
 
     /// Scans one folder and records the result. The caller must hold the root's `operation_lock`. Blocks.
-    pub(in crate::library) fn read_folder(
+    pub(super) fn read_folder(
         &self,
         folder: &str,
         due: ScanReason,
@@ -404,7 +404,7 @@ impl Root {
     }
 
     /// Handles a file system event at `path`. `is_in_place` means a modification, not a creation, removal or rename.
-    pub(in crate::library) fn on_change(&self, path: &Path, is_in_place: bool) {
+    pub(in crate::library::packages) fn on_change(&self, path: &Path, is_in_place: bool) {
         let Ok(path) = path.strip_prefix(&self.path) else { return self.on_overflow() };
         let parts: Vec<_> = path.iter().map(|part| part.to_string_lossy()).collect();
         let parts: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
@@ -431,7 +431,7 @@ impl Root {
     }
 
     /// Handles the loss of file system events by requesting a full scan.
-    pub(in crate::library) fn on_overflow(&self) {
+    pub(in crate::library::packages) fn on_overflow(&self) {
         lock(&self.changes).handle_overflow();
         self.change_signal.notify_one();
     }
@@ -442,7 +442,7 @@ impl Root {
     }
 
     /// Returns whether a full scan is needed, and when the next changed folder is due.
-    pub(in crate::library) fn poll_changes(&self) -> (bool, Option<Instant>) {
+    pub(in crate::library::packages) fn poll_changes(&self) -> (bool, Option<Instant>) {
         let mut changes = lock(&self.changes);
         (changes.poll_overflow(), changes.poll_timeout())
     }

@@ -7,25 +7,22 @@ use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
     transaction::Receipt,
-    unstable::{LINK_LIST_TOLD_BYTES_MAX, Mirror, Outcome, Question, SUMMARIES_MAX, Sender, Summary, Wishes},
+    unstable::{LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes},
 };
-use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::{sleep, timeout};
+use serde::Serialize;
+use tokio::time::sleep;
 
 use crate::library::{
-    Job, LibraryError, Phase, Shared,
-    held::Held,
-    lock,
-    placing::Paused,
-    root::{Content, Local, now_ms},
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::{Content, Held, Local, Paused, now_ms},
+    receiver::Receiver,
 };
 
 /// Delay before peers are asked again for the attributes of a resumed sending.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Timeout for the wishes and for an outcome.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Shared {
+impl Receiver {
     /// The attributes for the `paused` download of a sending. If the node stopped before they were saved, waits for
     /// them: otherwise private files would arrive readable for all, and the terms would be lost. `None` if the job is cancelled.
     pub(super) async fn resumed_attributes(
@@ -38,7 +35,7 @@ impl Shared {
             let was_pushed = root.saved_purpose(&folder, manifest.id()).is_some_and(|it| it.pushed_by.is_some());
             Ok((root.library.paused_attributes(&folder, &manifest)?, was_pushed))
         };
-        let (mut attributes, was_pushed) = self.blocking(read).await?;
+        let (mut attributes, was_pushed) = self.cx.blocking(read).await?;
         while attributes.is_none() && !job.cancelled.is_cancelled() {
             // Other holders cannot stand in for the peer that has pushed.
             let peers = if was_pushed {
@@ -57,7 +54,7 @@ impl Shared {
 
     /// Adds to the `attributes` of the sending `package` the wishes of `sender`, if that has any. `None` if it does not
     /// tell them, or has begun another sending meanwhile.
-    pub(in crate::library) async fn with_wishes(
+    pub(in crate::library::receiver) async fn with_wishes(
         self: &Arc<Self>,
         sender: PeerId,
         package: PackageId,
@@ -66,31 +63,16 @@ impl Shared {
         if !attributes.has_wishes() {
             return Some(attributes);
         }
-        let (serial, wishes): (u32, Wishes) = self.ask(sender, Question::Wishes(package)).await?;
+        let (serial, wishes): (u32, Wishes) = self.transfers.ask(sender, Question::Wishes(package)).await?;
         (attributes.terms()?.serial == serial).then(|| attributes.with_wishes(wishes.heard(now_ms())))
     }
 
-    /// Asks `receiver` what the sending `package` has done there.
-    pub(in crate::library) async fn outcome_at(
-        self: &Arc<Self>,
-        receiver: PeerId,
-        package: PackageId,
-    ) -> Option<Outcome> {
-        self.ask(receiver, Question::Outcome(package)).await
-    }
-
-    pub(super) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<T> {
-        let bytes = timeout(ANSWER_TIMEOUT, self.question(peer, question)).await.ok()??.ok()?;
-        ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
-    }
-
     /// The wishes for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
-    pub(in crate::library) fn wishes_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
-        let sending = lock(&self.state).sendings.get(&package).cloned();
-        if let Some(sending) = sending {
-            return encode(&(sending.parcel.terms.serial, sending.parcel.wishes.clone().told(now_ms())));
+    pub(crate) fn wishes_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
+        if let Some(parcel) = self.packages.parcel(package) {
+            return encode(&(parcel.terms.serial, parcel.wishes.clone().told(now_ms())));
         }
-        let Held::Complete { local, .. } = self.held(package)? else { return None };
+        let Held::Complete { local, .. } = self.packages.held(package)? else { return None };
         let Content::Sent(mirror, _) = &local.content else { return None };
         if !may_pass_on(mirror, peer) {
             return None;
@@ -103,12 +85,12 @@ impl Shared {
     }
 
     /// The summaries of the sendings here that may be passed on to `peer`, the newest first.
-    pub(in crate::library) fn summaries_blob(&self, peer: &PeerId) -> Option<Vec<u8>> {
+    pub(crate) fn summaries_blob(&self, peer: &PeerId) -> Option<Vec<u8>> {
         let mut summaries = Vec::new();
         for local in self.sent_here() {
             if let Content::Sent(mirror, _) = &local.content
                 && may_pass_on(mirror, peer)
-                && self.allow.permits(&local.entry())
+                && self.packages.permits(&local.entry())
                 && let Some(sender) = author_of(&mirror.receipt)
                 && let Some(terms) = mirror.receipt.attributes.as_ref().and_then(Attributes::terms)
             {
@@ -132,16 +114,15 @@ impl Shared {
     /// The mirrors of all libraries, as they were last scanned.
     pub(super) fn sent_here(&self) -> Vec<Local> {
         let mut sent = Vec::new();
-        for root in lock(&self.state).roots() {
+        for root in self.packages.roots() {
             sent.extend(root.packages().values().filter(|local| matches!(local.content, Content::Sent(..))).cloned());
         }
         sent
     }
 
     /// What the sending `package` has done here.
-    pub(in crate::library) fn outcome_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let job = lock(&self.state).jobs.last_on_package(package).cloned()?;
-        encode(lock(&job.outcome).as_ref()?)
+    pub(crate) fn outcome_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        encode(&self.jobs.last_on_package(package)?.outcome()?)
     }
 }
 

@@ -23,9 +23,10 @@ use tokio::time::{sleep, timeout};
 
 use super::site::{held_for, mirror_around, sender_of};
 use crate::library::{
-    Job, Kind, LibraryError, Root, Selector, Shared, lock,
-    operations::find,
-    root::{Content, now_ms},
+    error::LibraryError,
+    jobs::{Job, Kind},
+    packages::{Content, Root, Selector, now_ms},
+    receiver::Receiver,
     transfer::TICK_INTERVAL,
 };
 
@@ -44,7 +45,7 @@ const SLEPT_MS: i64 = 20_000;
 
 /// A sending that peers have told of.
 #[derive(Debug)]
-pub(in crate::library) struct Candidate {
+pub(crate) struct Candidate {
     summary: Summary,
     /// When it began, by this node's clock.
     begun_ms: i64,
@@ -54,7 +55,7 @@ pub(in crate::library) struct Candidate {
 
 /// The newest sendings that peers have for each place, and that this node would take from their senders.
 #[derive(Debug, Default)]
-pub(in crate::library) struct Sendings {
+pub(crate) struct Sendings {
     /// Those for which this node has an older one, the newest first.
     updates: Vec<Candidate>,
     /// Those that it lacks within one of its mirrors.
@@ -62,7 +63,7 @@ pub(in crate::library) struct Sendings {
     /// Those that it lacks elsewhere.
     lacking: Vec<Candidate>,
     /// The ids of those that are no newer than what is here, or than another of them.
-    pub(in crate::library) outdated: BTreeSet<PackageId>,
+    pub(in crate::library::receiver) outdated: BTreeSet<PackageId>,
 }
 
 impl Candidate {
@@ -88,29 +89,28 @@ impl Candidate {
 
 impl Sendings {
     /// Takes the sendings that bring what is here up to date.
-    pub(in crate::library) fn take_updates(&mut self) -> Vec<Candidate> {
+    pub(in crate::library::receiver) fn take_updates(&mut self) -> Vec<Candidate> {
         self.updates.drain(..).chain(self.parts.drain(..)).collect()
     }
 
     /// Takes the newest sending called `name` that this node has no place for yet.
-    pub(in crate::library) fn take_lacking(&mut self, name: &str) -> Option<Candidate> {
+    pub(in crate::library::receiver) fn take_lacking(&mut self, name: &str) -> Option<Candidate> {
         self.lacking.drain(..).find(|candidate| candidate.summary.name == name)
     }
 }
 
-impl Shared {
+impl Receiver {
     /// Asks peers about the sendings called `name`, and those into it. The result is empty if `name` means a package.
-    pub(in crate::library) async fn look_for_newer(self: &Arc<Self>, name: &str) -> Sendings {
+    pub(in crate::library::receiver) async fn look_for_newer(self: &Arc<Self>, name: &str) -> Sendings {
         let mut peers: Vec<PeerId> = {
-            let state = lock(&self.state);
-            let mut titles = state.titles();
+            let mut titles = self.packages.titles();
             titles.retain(|(_, title)| title.name == name);
             if titles.iter().any(|(sender, _)| sender.is_none())
-                || find(&state, &Selector::from(name), |_| true).is_ok_and(|found| found.name != name)
+                || self.packages.find(&Selector::from(name), |_| true).is_ok_and(|found| found.name != name)
             {
                 return Sendings::default();
             }
-            let mut peers: Vec<PeerId> = state.members.iter().copied().collect();
+            let mut peers: Vec<PeerId> = self.packages.members().into_iter().collect();
             fastrand::shuffle(&mut peers);
             // Catalogs list only what was sent to all. The holders of what is not here come first.
             let listed = titles.iter().flat_map(|(_, title)| &title.versions).filter(|it| it.here.is_none());
@@ -129,13 +129,13 @@ impl Shared {
         sendings
     }
 
-    /// Until the node stops, updates its mirrors from the first peers that it meets after each absence.
-    pub(in crate::library) async fn catch_up_after_absences(self: Arc<Self>) {
+    /// Updates the mirrors from the first peers that this node meets after each absence.
+    pub(crate) async fn catch_up_after_absences(self: Arc<Self>) {
         let (mut asked, mut tried, mut back_ms) = (BTreeSet::new(), BTreeSet::new(), now_ms());
         loop {
             let before_ms = now_ms();
             sleep(LOOK_INTERVAL).await;
-            let mut peers: Vec<PeerId> = lock(&self.state).members.iter().copied().collect();
+            let mut peers: Vec<PeerId> = self.packages.members().into_iter().collect();
             if peers.is_empty() || now_ms() - before_ms > SLEPT_MS {
                 (asked, tried, back_ms) = (BTreeSet::new(), BTreeSet::new(), now_ms());
                 // The peer table of a machine that has just woken is stale.
@@ -163,26 +163,26 @@ impl Shared {
     /// Fetches `update`, and returns when that has ended. Nobody would cancel the job, so it ends when its holders are gone.
     async fn catch_up_unasked(self: &Arc<Self>, update: Candidate) {
         let (package, holders) = (update.summary.package, update.holders.clone());
-        if lock(&self.state).jobs.on_package(package).is_some() {
+        if self.jobs.on_package(package).is_some() {
             return;
         }
         if let Err(error) = self.catch_up(Kind::Update, vec![update]) {
             logging::info!(%error, "not catching up on a missed transfer");
             return;
         }
-        let Some(job) = lock(&self.state).jobs.on_package(package).cloned() else { return };
+        let Some(job) = self.jobs.on_package(package) else { return };
         while !job.is_over() {
             sleep(TICK_INTERVAL).await;
-            let state = lock(&self.state);
+            let members = self.packages.members();
             // A sender that has offered the same meanwhile may still bring it.
-            if job.pusher().is_none() && !holders.iter().any(|holder| state.members.contains(holder)) {
+            if job.pusher().is_none() && !holders.iter().any(|holder| members.contains(holder)) {
                 job.withdraw();
             }
         }
     }
 
     /// Begins the jobs that fetch the `newer` sendings, the oldest first. Returns the last, which fails if any does.
-    pub(in crate::library) fn catch_up(
+    pub(in crate::library::receiver) fn catch_up(
         self: &Arc<Self>,
         kind: Kind,
         mut newer: Vec<Candidate>,
@@ -190,39 +190,37 @@ impl Shared {
         sort::by_key(&mut newer, |candidate| candidate.begun_ms);
         let mut jobs: Vec<(Arc<Job>, Candidate)> = Vec::new();
         let (mut joined, mut failure) = (None, None);
-        let mut state = lock(&self.state);
         for candidate in newer.into_iter().take(SENDINGS_MAX) {
             let Summary { package, name, sender, .. } = candidate.summary.clone();
             let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
             // One name may have been sent into several folders, also with the same content.
             let begun = if jobs.iter().any(|(job, _)| job.subject == subject) {
-                state.jobs.enqueue(kind, package, subject, &self.port, None)
-            } else if let Some(job) = state.jobs.on_package(package) {
-                lock(&job.offered_by).extend(&candidate.holders);
+                self.jobs.enqueue(kind, package, subject)
+            } else if let Some(job) = self.jobs.on_package(package) {
+                job.note_offered_by(candidate.holders.iter().copied());
                 joined = Some(job.view());
                 continue;
             } else {
-                state.jobs.begin(kind, package, subject, &self.port, None)
+                self.jobs.begin(kind, package, subject, None)
             };
             match begun {
                 Ok(job) => {
-                    lock(&job.offered_by).extend(&candidate.holders);
+                    job.note_offered_by(candidate.holders.iter().copied());
                     jobs.push((job, candidate));
                 }
                 Err(error) => failure = Some(error),
             }
         }
-        drop(state);
         let Some(last) = jobs.last().map(|(job, _)| job.view()) else {
             return match failure {
                 Some(error) => Err(error),
                 None => joined.ok_or(LibraryError::Unavailable),
             };
         };
-        let (shared, last_id) = (Arc::clone(self), last.id);
-        self.spawn(async move {
+        let (receiver, last_id) = (Arc::clone(self), last.id);
+        self.cx.spawn(async move {
             for (job, candidate) in jobs {
-                let mut result = shared.fetch_missed(&job, candidate).await;
+                let mut result = receiver.fetch_missed(&job, candidate).await;
                 if let Err(error) = &result {
                     logging::info!(job = job.id, name = job.name, %error, "cannot catch up on a missed transfer");
                     failure.get_or_insert_with(|| error.clone());
@@ -233,7 +231,7 @@ impl Shared {
                     result = Err(error);
                 }
                 job.end(result);
-                shared.news.send_replace(());
+                receiver.transfers.announce();
             }
         });
         Ok(last)
@@ -244,7 +242,7 @@ impl Shared {
         let Candidate { summary: Summary { package, name, into, .. }, begun_ms, holders } = candidate;
         let mut answers = FuturesUnordered::new();
         for peer in holders.into_iter().take(HOLDERS_MAX) {
-            answers.push(timeout(TIMEOUT, self.ask::<(u32, Wishes)>(peer, Question::Wishes(package))));
+            answers.push(timeout(TIMEOUT, self.transfers.ask::<(u32, Wishes)>(peer, Question::Wishes(package))));
         }
         let told = loop {
             match answers.next().await {
@@ -264,7 +262,7 @@ impl Shared {
     /// What `peers` have that was meant for this node, the newest first. Those of version 0.3.0 or older tell nothing.
     async fn candidates(self: &Arc<Self>, peers: &[PeerId]) -> Vec<Candidate> {
         let ask = |peer: PeerId| async move {
-            let told = timeout(TIMEOUT, self.ask::<Vec<Summary>>(peer, Question::Sendings)).await;
+            let told = timeout(TIMEOUT, self.transfers.ask::<Vec<Summary>>(peer, Question::Sendings)).await;
             (peer, now_ms(), told.ok().flatten().unwrap_or_default())
         };
         let mut found: BTreeMap<(PackageId, Option<String>), Candidate> = BTreeMap::new();
@@ -289,16 +287,16 @@ impl Shared {
 
     /// Compares `candidates`, of which the newest is the first, with the mirrors here.
     async fn compare(self: &Arc<Self>, candidates: Vec<Candidate>) -> Sendings {
-        let shared = Arc::clone(self);
+        let receiver = Arc::clone(self);
         let compare = move || {
-            let roots = shared.writable_roots()?;
+            let roots = receiver.packages.writable_roots()?;
             let (mut sendings, mut places) = (Sendings::default(), BTreeSet::new());
             for candidate in candidates {
                 let Summary { package, name, into, sender, .. } = candidate.summary.clone();
                 let held = held_for(&roots, &name, into.as_deref()).map(|(_, mirror)| mirror);
                 let here = held.clone().or_else(|| mirror_around(&roots, into.as_deref()?));
                 let is_same_sender = held.as_deref().and_then(sender_of) == Some(Sender::of_peer(sender));
-                if !is_same_sender && !shared.accept.permits(&sender) {
+                if !is_same_sender && !receiver.accept.permits(&sender) {
                     continue;
                 }
                 if !places.insert((name, into)) || here.as_ref().is_some_and(|here| !candidate.is_newer_than(here)) {
@@ -313,20 +311,20 @@ impl Shared {
             }
             Ok(sendings)
         };
-        self.blocking(compare).await.unwrap_or_default()
+        self.cx.blocking(compare).await.unwrap_or_default()
     }
 
     /// Compares the mirrors called `name` with the disk, which the user may have changed a moment ago.
     async fn audit_sent(self: &Arc<Self>, name: &str) {
         for local in self.sent_here().into_iter().filter(|local| local.title.name == name) {
-            let Ok((root, top, _)) = self.find_local(local.package()) else { continue };
+            let Ok((root, top, _)) = self.packages.find_local(local.package()) else { continue };
             let audit = move |root: &Root| match root.mirror(&top) {
                 Some(mirror) => root.set_mirror(mirror, false).is_some(),
                 None => root.forget_if_gone(&top),
             };
-            root.operate(self, audit).await;
+            root.operate(&self.cx, audit).await;
         }
-        self.refresh();
+        self.packages.refresh();
     }
 
     /// Whether a mirror here has had no sending since the Unix time `since_ms`.

@@ -6,15 +6,24 @@ use banyan_library::{
     transaction::{Listing, TransactionError},
     unstable::{Applied, Changes, Effects, Made, Outcome, Refusal, Removal, Sequel, Survey, Unfetched, Update, Wishes},
 };
-use banyan_system::logging;
+use banyan_system::{lock, logging};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Coming, Destination, Fetched, Progress, SharedProgress, answers::author_of, site::superseded};
+use super::{
+    Coming, Fetched, SharedProgress,
+    answers::author_of,
+    preparing::Progress,
+    site::{Destination, superseded},
+};
 use crate::library::{
-    Job, LibraryError, Phase, Root, Shared,
-    arrival::Debt,
-    inbox::{has_other_names, note_link_in_inbox},
-    lock,
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::Root,
+    receiver::{
+        Receiver,
+        arrival::Debt,
+        inbox::{has_other_names, note_link_in_inbox},
+    },
 };
 
 /// The end of a commit.
@@ -82,11 +91,11 @@ impl Coming {
         let path = self.path_at(to).display().to_string();
         let top = to.root.path.join(&to.site.top).display().to_string();
         let earlier_sender = job.earlier_sender.get().copied().flatten();
-        *lock(&job.outcome) = Some(Outcome { serial, path, top, earlier_sender, ..outcome });
+        job.set_outcome(Outcome { serial, path, top, earlier_sender, ..outcome });
     }
 }
 
-impl Shared {
+impl Receiver {
     /// Ends the job if the mirror holds the sending, and lacks at most its modes and dates. Returns whether it does.
     pub(super) async fn commit_shallow(
         self: &Arc<Self>,
@@ -99,17 +108,17 @@ impl Shared {
         }
         let Some(made) = coming.known_made(to) else { return Ok(false) };
         let turn = self.turn_for(job, (&to.root, &to.site.top)).await?;
-        let (shared, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let touch_up = move |root: &Root| {
-            let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
             // Another sending may have had its turn meanwhile.
-            let again = at.chosen_again(&shared.writable_roots()?, &known)?;
+            let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
             let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
             let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
             let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
             let is_change = update.changes().is_any();
             if is_change {
-                shared.owe_for(&running, &known, &at)?;
+                receiver.owe_for(&running, &known, &at)?;
             }
             root.forget_mirrors_in(update.record(), update.overlaps())?;
             remark_on(&running, &update);
@@ -123,7 +132,7 @@ impl Shared {
             }
             Ok::<_, LibraryError>(Some(effects))
         };
-        let Some(committed) = to.root.operate(self, touch_up).await? else { return Ok(false) };
+        let Some(committed) = to.root.operate(&self.cx, touch_up).await? else { return Ok(false) };
         let bytes = coming.receipt.manifest.bytes();
         job.set_bytes(bytes, bytes);
         job.note([format!("{} {} is here already", job.name, job.version)]);
@@ -139,12 +148,12 @@ impl Shared {
         progress: &SharedProgress,
     ) -> Result<Sequel, LibraryError> {
         let _turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
-        let (shared, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
+        let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
         let clear = move |root: &Root| {
             let mut progress = lock(&progress);
-            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            if let Some(to) = planned.chosen_again(&shared.writable_roots()?, &coming)?
+            let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+            if let Some(to) = planned.chosen_again(&receiver.packages.writable_roots()?, &coming)?
                 && let Some(made) = coming.known_made(&to)
                 && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &keep_going)?
             {
@@ -153,7 +162,7 @@ impl Shared {
             }
             Ok(progress.reception.handle_overtaken())
         };
-        root.operate(self, clear).await
+        root.operate(&self.cx, clear).await
     }
 
     /// Commits the complete download `fetched`, which was made for the mirror at `planned`.
@@ -166,15 +175,15 @@ impl Shared {
     ) -> Result<Sequel, LibraryError> {
         let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
         job.set_running(Phase::Committing);
-        let (shared, running, known, so_far) =
+        let (receiver, running, known, so_far) =
             (Arc::clone(self), Arc::clone(job), coming.clone(), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
-        let commit = move |_: &Root| shared.commit_download(&running, (known, &planned), fetched, &mut lock(&so_far));
-        let to = match root.operate(self, commit).await? {
+        let commit = move |_: &Root| receiver.commit_download(&running, (known, &planned), fetched, &mut lock(&so_far));
+        let to = match root.operate(&self.cx, commit).await? {
             Committed::All(to) => to,
             Committed::Less(sequel) => return Ok(sequel),
         };
-        lock(&self.state).partials.remove(&job.package);
+        self.packages.remove_partial(job.package);
         let effects = lock(progress).reception.take_effects();
         let Changes { added, changed, removed, .. } = effects.changes;
         job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
@@ -192,12 +201,12 @@ impl Shared {
         if job.first_offer.get().is_some() {
             download.set_attributes(coming.attributes())?;
         }
-        let Some(to) = planned.chosen_again(&self.writable_roots()?, &coming)? else {
+        let Some(to) = planned.chosen_again(&self.packages.writable_roots()?, &coming)? else {
             return Ok(Committed::Less(progress.reception.handle_overtaken()));
         };
         to.check_users_folder(&coming, &unfetched)?;
         let made = download.seal()?;
-        let keep_going = || !job.cancel.is_cancelled() && !self.stop.is_cancelled();
+        let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();
         let coming = self.without_hidden_copies(coming, &to);
         let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), &keep_going)? else {
             return Ok(Committed::Less(progress.reception.handle_overtaken()));
@@ -256,30 +265,31 @@ impl Shared {
         Effects { changes, set_aside, faults, postpones_removals }: Effects,
         turn: OwnedMutexGuard<()>,
     ) -> Result<(), LibraryError> {
-        self.refresh();
+        self.packages.refresh();
         coming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
         if let Some(remark) = set_aside.after(&format!("{} is now", coming.what_makes_way())) {
             job.note(job.view().note.into_iter().chain([remark.clone()]));
             job.add_remark(remark);
         }
-        let (shared, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let (receiver, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let deliver = move || {
             if let Some(text) = faults.after("the rest has arrived, but not") {
                 // The program must not run on a part. The sending that completes the folder owes it anew.
                 at.root.strike_debt(&at.site.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
             }
-            let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            let owe = || shared.owe_for(&running, &coming, &at);
-            let delivered = shared.deliver((&at.root, &at.site.top), coming.wishes().overwrite, (&owe, &keep_going))?;
+            let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+            let owe = || receiver.owe_for(&running, &coming, &at);
+            let delivered =
+                receiver.deliver((&at.root, &at.site.top), coming.wishes().overwrite, (&owe, &keep_going))?;
             let Some(delivered) = delivered else { return Ok(false) };
             delivered.tell(&running, "is now");
             running.delivered.get_or_init(|| delivered.place);
             Ok(delivered.is_new)
         };
-        if self.blocking(deliver).await? {
+        if self.cx.blocking(deliver).await? {
             let top = to.site.top.clone();
-            to.root.operate(self, move |root| note_link_in_inbox(root, &top)).await;
+            to.root.operate(&self.cx, move |root| note_link_in_inbox(root, &top)).await;
         }
         self.pay_for(job, (&to.root, &to.site.top), turn).await;
         Ok(())
@@ -293,7 +303,7 @@ fn record(root: &Root, Applied { mirror, effects }: Applied, has_all: bool) -> E
 }
 
 /// The error with `text` on the paths that fail. It carries the job's remarks, for which the sender asks only after a success.
-pub(super) fn failure(job: &Job, mut text: String, postpones_removals: bool) -> LibraryError {
+pub(crate) fn failure(job: &Job, mut text: String, postpones_removals: bool) -> LibraryError {
     if postpones_removals {
         text += "; until then, files that were removed from the source are kept";
     }

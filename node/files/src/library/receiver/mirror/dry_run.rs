@@ -3,19 +3,21 @@
 use banyan_library::unstable::{Effects, Outcome, raw_names::shown};
 
 use super::{
-    Coming, Destination, Leeway, Progress,
+    Coming,
     commit::{failure, plan, remark_on},
+    preparing::{Leeway, Progress},
+    site::Destination,
 };
-use crate::library::{Job, LibraryError, Shared};
+use crate::library::{error::LibraryError, jobs::Job, receiver::Receiver};
 
 /// Maximum number of paths that a dry run lists. With the longest paths, the answer fits into that for a manifest.
 const LISTED_MAX: usize = 10_000;
 
-impl Shared {
+impl Receiver {
     /// Notes what the sending would change at `to`, and fails as the sending would. Blocks.
     pub(super) fn dry_run(&self, job: &Job, coming: Coming, to: &Destination) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NoSource(format!("the links of {}", job.name));
-        let keep_going = || !job.cancel.is_cancelled() && !self.stop.is_cancelled();
+        let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();
         let overwrite = coming.wishes().overwrite;
         let coming = self.without_hidden_copies(coming, to);
         let library = &to.root.library;

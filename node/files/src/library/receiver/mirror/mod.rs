@@ -23,19 +23,21 @@ use banyan_library::{
     transaction::{Receipt, TransactionError},
     unstable::{LINK_LIST, Made, Mirror, Opening, Sender, Sequel, Unfetched, Unfinished, Wishes, Work},
 };
+use banyan_system::lock;
 
 use self::{
     preparing::{Leeway, Progress},
     site::Destination,
 };
 use super::{
-    Job, LibraryError, Phase, Shared,
-    disk::DiskDownload,
-    held::Partial,
-    lock,
-    placing::Paused,
+    Receiver,
     reuse::{self, Places},
-    root::{Content, Purpose, now_ms},
+};
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::{Content, Partial, Paused, Purpose, now_ms},
+    transfer::DiskDownload,
 };
 
 /// A sending, as far as it is known before its pieces arrive.
@@ -118,9 +120,9 @@ impl Coming {
     }
 }
 
-impl Shared {
+impl Receiver {
     /// Brings the mirror of the job's sending up to date, or only compares the two if that is a dry run.
-    pub(super) async fn receive(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
+    pub(crate) async fn receive(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
         if install {
             let text = format!("{} was sent as plain files, and has nothing to install", job.name);
             return Err(LibraryError::NotFound(text));
@@ -140,26 +142,26 @@ impl Shared {
 
     /// Decides what becomes of the pieces of a sending that has failed with `error`, and returns that.
     async fn clear_up(self: &Arc<Self>, job: &Job, error: LibraryError) -> Result<(), LibraryError> {
-        if !self.stop.is_cancelled()
-            && let Ok(roots) = self.writable_roots()
-            && let Some(Paused { root, folder, .. }) = self.paused_download(job, roots).await?
+        if !self.cx.stop.is_cancelled()
+            && let Ok(roots) = self.packages.writable_roots()
+            && let Some(Paused { root, folder, .. }) = self.packages.paused_download(job, roots).await?
         {
             // Nobody at this machine has asked for what was sent, so what cannot arrive must not take up the disk.
             let is_hopeless = matches!(error, LibraryError::DiskFull(_) | LibraryError::BadPackage(_));
             if is_hopeless || (job.cancelled.is_cancelled() && !job.is_withdrawn()) {
                 self.abandon(&root, folder).await?;
-                root.operate(self, |root| root.load_mirrors()).await;
+                root.operate(&self.cx, |root| root.load_mirrors()).await;
             } else {
                 self.shelve(&root, folder, job.package).await?;
             }
         }
-        self.refresh();
+        self.packages.refresh();
         Err(error)
     }
 
     async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Sequel, LibraryError> {
-        let roots = self.writable_roots()?;
-        let paused = self.paused_download(job, roots.clone()).await?;
+        let roots = self.packages.writable_roots()?;
+        let paused = self.packages.paused_download(job, roots.clone()).await?;
         let (mut coming, liars) = self.learn(job, paused.as_ref()).await?;
         job.set_running(Phase::Checking);
         let (choosing, is_dry_run) = (coming.clone(), job.is_dry_run());
@@ -171,11 +173,11 @@ impl Shared {
             }
             Destination::choose(&roots, &choosing)
         };
-        let to = self.blocking(choose).await?;
+        let to = self.cx.blocking(choose).await?;
         job.earlier_sender.get_or_init(|| to.colleague(&coming));
         if is_dry_run {
-            let (shared, job) = (Arc::clone(self), Arc::clone(job));
-            return self.blocking(move || shared.dry_run(&job, coming, &to)).await.map(|()| Sequel::Done);
+            let (receiver, job) = (Arc::clone(self), Arc::clone(job));
+            return self.cx.blocking(move || receiver.dry_run(&job, coming, &to)).await.map(|()| Sequel::Done);
         }
         let download = match &paused {
             None => Unfinished::Nowhere,
@@ -196,7 +198,7 @@ impl Shared {
         if !fetched.download.have().is_full()
             && coming.pushed_by.is_none()
             && to.earlier.is_some()
-            && self.holders(job).is_empty()
+            && self.transfers.holders(job).is_empty()
         {
             // A repair does not wait for a source to appear.
             drop(fetched.download);
@@ -222,10 +224,9 @@ impl Shared {
             deferred,
             have: Mutex::new(have),
         });
-        lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
-        self.refresh();
+        self.packages.add_partial(Arc::clone(&partial));
         let result = async {
-            fetched.download = self.fetch_pieces(job, fetched.download, &partial, liars).await?;
+            fetched.download = self.transfers.fetch_pieces(job, fetched.download, &partial, liars).await?;
             // An offer that has joined the running job may be a repeat with other terms, wishes or modes.
             if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
                 && let (_, Some(attributes)) = self.fetch_metadata(job, &coming.receipt.manifest, &[pusher]).await?
@@ -236,8 +237,7 @@ impl Shared {
             self.commit(job, (coming, to), fetched, progress).await
         };
         let result = result.await;
-        lock(&self.state).partials.remove(&job.package);
-        self.refresh();
+        self.packages.remove_partial(job.package);
         result
     }
 
@@ -247,11 +247,11 @@ impl Shared {
         job: &Arc<Job>,
         paused: Option<&Paused>,
     ) -> Result<(Coming, BTreeSet<PeerId>), LibraryError> {
-        let local = self.find_local(job.package).ok().map(|(_, _, local)| local);
+        let local = self.packages.find_local(job.package).ok().map(|(_, _, local)| local);
         let here = local.as_ref().and_then(|local| local.receipt().cloned());
         let (manifest, liars) = match paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest)) {
             Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
-            None => self.fetch_manifest(job).await?,
+            None => self.transfers.fetch_manifest(job).await?,
         };
         let (authors, attributes) = match (&job.pushed, paused, here) {
             // The authors are saved with the download.
@@ -289,18 +289,19 @@ impl Shared {
         progress: &SharedProgress,
         is_resumed: bool,
     ) -> Result<(Work, Unfetched), LibraryError> {
-        let (shared, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
+        let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let (coming, to) = (coming.clone(), to.clone());
-        self.blocking(move || {
-            let work = to.root.folder_for_title(&job.name, Some(&coming.sender));
-            let library = &to.root.library;
-            let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
-            // A sender repeats for the sake of other machines, and must not fill this disk by that.
-            let leeway = Leeway { paused_bytes, is_resumed, may_insist: job.pushed.is_none() };
-            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            lock(&progress).next_step((&shared.without_hidden_copies(coming, &to), &to), leeway, &keep_going)
-        })
-        .await
+        self.cx
+            .blocking(move || {
+                let work = to.root.folder_for_title(&job.name, Some(&coming.sender));
+                let library = &to.root.library;
+                let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
+                // A sender repeats for the sake of other machines, and must not fill this disk by that.
+                let leeway = Leeway { paused_bytes, is_resumed, may_insist: job.pushed.is_none() };
+                let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+                lock(&progress).next_step((&receiver.without_hidden_copies(coming, &to), &to), leeway, &keep_going)
+            })
+            .await
     }
 
     /// Starts or resumes the download, and copies the pieces that exist locally. Completes `coming` by what an earlier
@@ -312,17 +313,17 @@ impl Shared {
         to: &Destination,
         unfetched: Unfetched,
     ) -> Result<Fetched, LibraryError> {
-        let (shared, job, known, to) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let (receiver, job, known, to) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let open = move || {
             let root = &to.root;
-            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
             let (work, purpose) = root.reserve(Purpose {
                 package: job.package,
                 name: job.name.clone(),
                 version: job.version.clone(),
                 install: false,
                 held_by: None,
-                had_by: lock(&job.past_holders).iter().copied().collect(),
+                had_by: job.past_holders().into_iter().collect(),
                 authors: known.receipt.authors.clone(),
                 sender: Some(known.sender.clone()),
                 pushed_by: known.pushed_by,
@@ -336,12 +337,12 @@ impl Shared {
             let mut download = opened?;
             download.set_attributes(known.attributes())?;
             copy_made(&mut download, &to)?;
-            let donors = shared.donors(root, &to.site.top);
+            let donors = receiver.donors(root, &to.site.top);
             reuse::fill(&mut download, (root, &[Places::Mirror(to.site.clone())]), &donors, &job, &keep_going)?;
-            lock(&job.past_holders).extend(&purpose.had_by);
+            job.note_holders(purpose.had_by.iter().copied());
             Ok((Fetched { download, work, unfetched }, purpose))
         };
-        let (fetched, purpose) = self.blocking(open).await?;
+        let (fetched, purpose) = self.cx.blocking(open).await?;
         coming.receipt.authors = purpose.authors;
         coming.pushed_by = purpose.pushed_by;
         Ok(fetched)

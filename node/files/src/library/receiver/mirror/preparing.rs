@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::Path};
 use banyan_library::unstable::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
 use banyan_system::platform::files::{free_bytes, identity};
 
-use super::{Coming, Destination, commit::plan};
-use crate::library::{LibraryError, room};
+use super::{Coming, commit::plan, site::Destination};
+use crate::library::{error::LibraryError, receiver::room};
 
 /// The unit in which disks give room to a file.
 const BLOCK_BYTES: u64 = 4096;
@@ -15,7 +15,7 @@ const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 
 /// What the attempts at one sending have learned and done.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     pub(super) survey: Survey,
     pub(super) reception: Reception,
     /// The room that each file takes, as far as that was worked out.
@@ -24,7 +24,7 @@ pub(super) struct Progress {
 
 /// What the room for a download depends on, beside the disk.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Leeway {
+pub(crate) struct Leeway {
     /// The room that an unfinished download of this name takes, and would reuse or free.
     pub(super) paused_bytes: u64,
     /// Whether that download is of this very sending, which then has passed the check before.

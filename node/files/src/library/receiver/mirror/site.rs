@@ -14,14 +14,17 @@ use banyan_library::{
 use banyan_system::platform::files::canonical;
 
 use super::{Coming, answers::author_of};
-use crate::library::{LibraryError, Root, root::folder_for};
+use crate::library::{
+    error::LibraryError,
+    packages::{Root, folder_for},
+};
 
 /// Deepest nesting of the folder that a sender names. The store walks 256 levels, and a source has up to 240.
 const INTO_DEPTH_MAX: usize = 12;
 
 /// The place of a sending, and the records of what was sent there before.
 #[derive(Debug, Clone)]
-pub(super) struct Destination {
+pub(crate) struct Destination {
     pub(super) root: Arc<Root>,
     pub(super) site: Site,
     pub(super) earlier: Option<Arc<Mirror>>,

@@ -5,19 +5,16 @@ use std::sync::Arc;
 use banyan_library::{
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
-    unpack::{Archives, Installer, Limits, Unpacker},
+    unpack::{Archives, Limits},
     unstable::Mirror,
 };
 
-use super::{
-    Job, LibraryError, Phase, Root, Shared,
-    root::{Content, Local, differences, list_paths, now_ns},
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::{Content, Local, Root, differences, list_paths, now_ns, unpacker},
+    receiver::Receiver,
 };
-
-/// The unpacker and the limits with which packages are installed.
-pub(super) fn unpacker() -> (&'static dyn Unpacker, Limits) {
-    (&Installer::FULL, Limits::default())
-}
 
 /// The result of checking the local copy of a package that a job is to fetch.
 enum Finding {
@@ -28,13 +25,17 @@ enum Finding {
     Damaged(Local),
 }
 
-impl Shared {
+impl Receiver {
     /// Fetches the job's package, or repairs the local copy. Installs the package if `install` is set; an existing
     /// installation is repaired in any case.
-    pub(super) async fn fetch_or_repair(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
-        self.check_folders(true).await;
+    pub(in crate::library::receiver) async fn fetch_or_repair(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        install: bool,
+    ) -> Result<(), LibraryError> {
+        self.packages.check_folders(true).await;
         // The folder may have been deleted a moment ago.
-        let here = self.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
+        let here = self.packages.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
         // A sending can be installed only while it lies here as the package that version 0.2.0 has made of it.
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
         // To fetch the same whole again would take its newer parts back, which only a sender may do.
@@ -58,8 +59,8 @@ impl Shared {
         // If the push has `hold` set, the pushing peer decides when to install.
         let install_now = install && job.pushed.as_ref().is_none_or(|pushed| !pushed.hold);
         let checked = (Arc::clone(&root), folder.clone(), Arc::clone(job));
-        let finding = self.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
-        self.refresh();
+        let finding = self.cx.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
+        self.packages.refresh();
         let title = format!("{} {}", job.name, job.version);
         match finding? {
             Finding::Fine(edited) => {
@@ -81,8 +82,8 @@ impl Shared {
                     root.refresh_record(&folder);
                     done
                 };
-                let report = root.operate(self, install).await;
-                self.refresh();
+                let report = root.operate(&self.cx, install).await;
+                self.packages.refresh();
                 let lead = damage.map(|damage| format!("mended {title}: {damage}"));
                 job.note_outcome(lead, &report?);
                 Ok(())
@@ -93,7 +94,7 @@ impl Shared {
 
 impl Job {
     /// Sets the job's note from `report`, if there is anything to report. `lead` replaces the default first clause.
-    pub(super) fn note_outcome(&self, lead: Option<String>, report: &Report) {
+    pub(crate) fn note_outcome(&self, lead: Option<String>, report: &Report) {
         if lead.is_some() || *report != Report::default() {
             let lead = lead.unwrap_or_else(|| format!("{} {} {}", self.kind.past_tense(), self.name, self.version));
             self.note([lead].into_iter().chain(report.clauses()));
@@ -146,7 +147,7 @@ fn edited_note(installed: &Audit) -> Option<String> {
 }
 
 /// Rereads a package and its installed files. The error lists the files that differ. Blocks.
-pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Result<(), LibraryError> {
+pub(crate) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Result<(), LibraryError> {
     let (total, mut bytes) = (job.view().bytes_total, 0);
     let mut progress = |more| {
         if more > 0 {

@@ -1,4 +1,4 @@
-//! The steps of a job that fetches a package: gets the manifest, opens the download, runs the [transfer](super::transfer), and
+//! The steps of a job that fetches a package: gets the manifest, opens the download, runs the [transfer](crate::library::transfer), and
 //! puts the package in place.
 
 use std::{
@@ -11,7 +11,6 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     attributes::Attributes,
     author::Author,
-    catalog::Holding,
     manifest::Manifest,
     sentinel::Title,
     store::{StoreError, path_of},
@@ -21,25 +20,23 @@ use banyan_library::{
 use banyan_system::logging;
 use tokio::time::sleep;
 
-use super::{
-    Kind, LibraryError, Phase, Shared, State,
-    arrival::Debt,
-    checking::unpacker,
-    disk::DiskDownload,
-    held::Partial,
-    jobs::Job,
-    lock,
-    placing::Paused,
-    reuse::{self, Places},
-    room,
-    root::{Local, Purpose, Root},
-    transfer::TICK_INTERVAL,
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Kind, Phase},
+    packages::{Local, Partial, Paused, Purpose, Root, unpacker},
+    receiver::{
+        Receiver,
+        arrival::Debt,
+        reuse::{self, Places},
+        room,
+    },
+    transfer::{DiskDownload, TICK_INTERVAL},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
 const PUSHER_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl Shared {
+impl Receiver {
     /// Fetches the job's package and puts it in place, replacing any other version or the `damaged` copy.
     pub(super) async fn fetch(
         self: &Arc<Self>,
@@ -57,8 +54,8 @@ impl Shared {
         install: bool,
         damaged: Option<Local>,
     ) -> Result<(), LibraryError> {
-        let roots = self.writable_roots()?;
-        let paused = self.paused_download(job, roots.clone()).await?;
+        let roots = self.packages.writable_roots()?;
+        let paused = self.packages.paused_download(job, roots.clone()).await?;
         // A damaged copy is repaired from local data if possible. The job does not wait for a source to appear.
         let needs_holder = damaged.is_some() && paused.is_none();
         let no_source = || LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version));
@@ -68,8 +65,8 @@ impl Shared {
             .or_else(|| damaged.as_ref()?.manifest().cloned())
         {
             Some(manifest) => (manifest, BTreeSet::new()),
-            None if needs_holder && self.holders(job).is_empty() => return Err(no_source()),
-            None => self.fetch_manifest(job).await?,
+            None if needs_holder && self.transfers.holders(job).is_empty() => return Err(no_source()),
+            None => self.transfers.fetch_manifest(job).await?,
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
@@ -80,7 +77,7 @@ impl Shared {
         let sender = Sender::of_package(&title, &manifest, &authors);
         let root = match paused {
             Some(paused) => paused.root,
-            None => self.root_for(roots, title.name.clone(), sender.clone()).await?,
+            None => self.packages.root_for(roots, title.name.clone(), sender.clone()).await?,
         };
         let purpose = Purpose {
             package: job.package,
@@ -88,7 +85,7 @@ impl Shared {
             version: title.version.clone(),
             install,
             held_by: job.pushed.as_ref().filter(|pushed| pushed.hold).map(|pushed| pushed.by),
-            had_by: lock(&job.past_holders).iter().copied().collect(),
+            had_by: job.past_holders().into_iter().collect(),
             authors,
             sender,
             pushed_by: job.pusher(),
@@ -96,16 +93,16 @@ impl Shared {
         };
         let (folder, Purpose { had_by, authors, pushed_by, .. }, opened) =
             self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
-        lock(&job.past_holders).extend(had_by);
+        job.note_holders(had_by);
         let Some((opened, attributes)) = opened else {
             let turn = self.turn_for(job, (&root, &folder)).await?;
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
-            self.refresh();
+            self.packages.refresh();
             result?;
             self.pay_for(job, (&root, &folder), turn).await;
             return Ok(());
         };
-        if needs_holder && !opened.have().is_full() && self.holders(job).is_empty() {
+        if needs_holder && !opened.have().is_full() && self.transfers.holders(job).is_empty() {
             drop(opened);
             self.abandon(&root, folder).await?;
             return Err(no_source());
@@ -123,31 +120,29 @@ impl Shared {
             deferred: Vec::new(),
             have: Mutex::new(opened.have().clone()),
         });
-        lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
-        self.refresh();
+        self.packages.add_partial(Arc::clone(&partial));
         let result = async {
-            let download = self.fetch_pieces(job, opened, &partial, liars).await?;
+            let download = self.transfers.fetch_pieces(job, opened, &partial, liars).await?;
             self.wait_for_pusher(job).await?;
             let turn = self.turn_for(job, (&root, &folder)).await?;
             if let Some(pusher) = job.pusher().or(pushed_by) {
-                let (shared, root, debt) = (Arc::clone(self), Arc::clone(&root), Debt::new(job, &folder, pusher));
-                self.blocking(move || shared.owe(&root, debt)).await?;
+                let (receiver, root, debt) = (Arc::clone(self), Arc::clone(&root), Debt::new(job, &folder, pusher));
+                self.cx.blocking(move || receiver.owe(&root, debt)).await?;
             }
             self.put_in_place(job, &root, &folder, Some(download), authors, install).await.map(|()| turn)
         };
         let result = result.await;
-        lock(&self.state).partials.remove(&job.package);
+        self.packages.remove_partial(job.package);
         if job.cancelled.is_cancelled() && result.is_err() {
             self.abandon(&root, folder.clone()).await?;
         }
-        self.refresh();
         self.pay_for(job, (&root, &folder), result?).await;
         Ok(())
     }
 
     /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.
-    pub(super) fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
-        let mut holders: Vec<PeerId> = self.holders(job).difference(liars).copied().collect();
+    pub(in crate::library::receiver) fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
+        let mut holders: Vec<PeerId> = self.transfers.holders(job).difference(liars).copied().collect();
         fastrand::shuffle(&mut holders);
         job.pusher().map_or(holders, |pusher| vec![pusher])
     }
@@ -163,48 +158,54 @@ impl Shared {
         (manifest, attributes): (&Arc<Manifest>, Option<Attributes>),
     ) -> Result<(String, Purpose, Option<(DiskDownload, Option<Attributes>)>), LibraryError> {
         job.set_running(Phase::Checking);
-        let (shared, job, root, manifest) = (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
-        self.blocking(move || {
-            let (folder, purpose) = root.reserve(purpose)?;
-            let unchanged = if job.may_link() {
-                root.library.unchanged(&folder, &manifest, attributes.as_ref())?
-            } else {
-                Vec::new()
-            };
-            let opened = begin(&root, &folder, (&manifest, attributes.as_ref()), &unchanged);
-            if opened.is_err() && root.library.paused(&folder)?.is_none() {
-                // Forget the download, or it would fail again at each start of the node.
-                root.save_purpose(&folder, None)?;
-            }
-            let Some(mut download) = opened? else { return Ok((folder, purpose, None)) };
-            let attributes = match attributes {
-                Some(attributes) => download.set_attributes(&attributes).map(|()| Some(attributes))?,
-                None => download.attributes()?,
-            };
-            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            download.link_unchanged(&unchanged, &keep_going)?;
-            let old = [folder.clone(), path_of(&folder, INSTALLED_DIR)].map(Places::Package);
-            reuse::fill(&mut download, (&root, &old), &shared.donors(&root, &folder), &job, &keep_going)?;
-            Ok((folder, purpose, Some((download, attributes))))
-        })
-        .await
+        let (receiver, job, root, manifest) =
+            (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
+        self.cx
+            .blocking(move || {
+                let (folder, purpose) = root.reserve(purpose)?;
+                let unchanged = if job.may_link() {
+                    root.library.unchanged(&folder, &manifest, attributes.as_ref())?
+                } else {
+                    Vec::new()
+                };
+                let opened = begin(&root, &folder, (&manifest, attributes.as_ref()), &unchanged);
+                if opened.is_err() && root.library.paused(&folder)?.is_none() {
+                    // Forget the download, or it would fail again at each start of the node.
+                    root.save_purpose(&folder, None)?;
+                }
+                let Some(mut download) = opened? else { return Ok((folder, purpose, None)) };
+                let attributes = match attributes {
+                    Some(attributes) => download.set_attributes(&attributes).map(|()| Some(attributes))?,
+                    None => download.attributes()?,
+                };
+                let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+                download.link_unchanged(&unchanged, &keep_going)?;
+                let old = [folder.clone(), path_of(&folder, INSTALLED_DIR)].map(Places::Package);
+                reuse::fill(&mut download, (&root, &old), &receiver.donors(&root, &folder), &job, &keep_going)?;
+                Ok((folder, purpose, Some((download, attributes))))
+            })
+            .await
     }
 
-    pub(super) async fn abandon(&self, root: &Arc<Root>, folder: String) -> Result<(), LibraryError> {
+    pub(in crate::library::receiver) async fn abandon(
+        &self,
+        root: &Arc<Root>,
+        folder: String,
+    ) -> Result<(), LibraryError> {
         let abandon = move |root: &Root| {
             // The files go first: a full disk has no room to rewrite the record.
             root.library.abandon(&folder)?;
             root.save_purpose(&folder, None)
         };
-        root.operate(self, abandon).await
+        root.operate(&self.cx, abandon).await
     }
 
     /// Removes the partial download that a finished job has left behind.
-    pub(super) async fn discard(&self, job: &Job) -> Result<(), LibraryError> {
-        if lock(&self.state).jobs.on_package(job.package).is_some() {
+    pub(crate) async fn discard(&self, job: &Job) -> Result<(), LibraryError> {
+        if self.jobs.on_package(job.package).is_some() {
             return Err(LibraryError::Busy(format!("another job is fetching {}", job.name)));
         }
-        match self.paused_download(job, self.writable_roots()?).await? {
+        match self.packages.paused_download(job, self.packages.writable_roots()?).await? {
             Some(Paused { root, folder, .. }) => self.abandon(&root, folder).await,
             None => Ok(()),
         }
@@ -218,10 +219,10 @@ impl Shared {
             tokio::select! {
                 () = pushed.proceed.cancelled() => return Ok(()),
                 () = job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.stop.cancelled() => return Err(LibraryError::Unavailable),
+                () = self.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
                 () = sleep(TICK_INTERVAL) => {}
             }
-            if lock(&pushed.last_heard).elapsed() > PUSHER_TIMEOUT {
+            if pushed.silence() > PUSHER_TIMEOUT {
                 return Err(LibraryError::PusherGone(job.name.clone()));
             }
         }
@@ -239,12 +240,8 @@ impl Shared {
     ) -> Result<(), LibraryError> {
         job.set_running(if install { Phase::Unpacking } else { Phase::Committing });
         let (job, folder) = (Arc::clone(job), folder.to_owned());
-        let holders = |state: &State| -> Vec<PeerId> {
-            let all = state.merged.holders(job.package).filter(|(_, holding)| *holding > Holding::Partial);
-            all.map(|(peer, _)| peer).collect()
-        };
-        let sources = holders(&lock(&self.state));
-        root.operate(self, move |root| {
+        let sources: Vec<PeerId> = self.packages.swarm(job.package).seeders.into_iter().collect();
+        root.operate(&self.cx, move |root| {
             let installed = root.library.installed(&folder)?;
             let before = root.packages().get(&folder).cloned();
             if let Some(before) = before.as_ref().filter(|_| authors.is_empty() && job.kind == Kind::Update) {

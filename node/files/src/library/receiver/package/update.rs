@@ -1,85 +1,37 @@
-//! Package updates: asks peers for the authors of packages, and chooses the newest version that has the same author as the
-//! local copy.
+//! Package updates: chooses the newest version that has the same author as the local copy.
 
-use std::{cmp::Ordering, sync::Arc, time::Duration};
+use std::{cmp::Ordering, sync::Arc};
 
 use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
-    author::{self, AUTHORS_MAX, Author, Current, Provenance},
+    author::{Current, Provenance},
     catalog::{
         Holding,
         merged::{ListedTitle, ListedVersion},
     },
-    manifest::PackageId,
-    transaction::LibraryId,
-    unstable::{Question, Subject},
+    unstable::Subject,
 };
 use banyan_proto::views::library::JobView;
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{Instant, timeout_at};
+use futures::future::join_all;
 
-use super::{
-    Kind, LibraryError, Shared,
-    held::Held,
-    lock,
-    operations::{Found, short_id},
-    root::Content,
-    selector::compare_versions,
+use crate::library::{
+    error::LibraryError,
+    jobs::Kind,
+    packages::{Found, compare_versions, short_id},
+    receiver::Receiver,
 };
 
-/// Timeout for asking peers for the authors of a package.
-const AUTHORS_TIMEOUT: Duration = Duration::from_secs(5);
-/// After the first response that names an author, the other peers have this long to respond.
-const AUTHORS_GRACE: Duration = Duration::from_millis(300);
 /// Maximum number of versions that an update considers, newest first.
 const CANDIDATES_MAX: usize = 16;
 
-impl Shared {
-    /// The response to a request for the authors of `package`; `None` if this node does not offer it.
-    pub(super) fn authors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let authors = match self.held(package)? {
-            Held::Complete { root, local, .. } if matches!(local.content, Content::Made(..)) => {
-                vec![Author::new(self.me, root.library.id())]
-            }
-            Held::Complete { local, .. } => local.authors().to_vec(),
-            Held::Partial(partial) => partial.authors.clone(),
-            Held::Sent(_) => {
-                // No library holds it, so an id that no other node has stands for one.
-                let hash = blake3::hash(self.me.to_string().as_bytes());
-                vec![Author::new(self.me, LibraryId(std::array::from_fn(|at| hash.as_bytes()[at])))]
-            }
-        };
-        Some(author::encode(&authors))
-    }
-
-    /// Asks the first `AUTHORS_MAX` of `peers` for the authors of `package`. Returns the authors, and the peers that
-    /// named any.
-    pub(super) async fn ask_authors(
-        self: &Arc<Self>,
-        package: PackageId,
-        peers: &[PeerId],
-    ) -> (Vec<Author>, Vec<PeerId>) {
-        let ask = |peer: PeerId| async move { (peer, self.question(peer, Question::Authors(package)).await) };
-        let mut asked: FuturesUnordered<_> = peers.iter().copied().take(AUTHORS_MAX).map(ask).collect();
-        let (mut authors, mut informed, mut deadline) = (Vec::new(), Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
-        while let Ok(Some((peer, answer))) = timeout_at(deadline, asked.next()).await {
-            let named = answer.and_then(Result::ok).map(|bytes| author::decode(&bytes)).unwrap_or_default();
-            if !named.is_empty() {
-                author::merge(&mut authors, named);
-                informed.push(peer);
-                deadline = deadline.min(Instant::now() + AUTHORS_GRACE);
-            }
-        }
-        (authors, informed)
-    }
-
-    pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
+impl Receiver {
+    pub(crate) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
         let mut sendings = self.look_for_newer(name).await;
         let newer = sendings.take_updates();
         if !newer.is_empty() {
             return self.catch_up(Kind::Update, newer);
         }
-        let mut titles = lock(&self.state).titles();
+        let mut titles = self.packages.titles();
         titles.retain(|(_, title)| title.name == name);
         // Several places may hold a sending of that name.
         let is_confirmed = titles
@@ -112,12 +64,13 @@ impl Shared {
         };
         let others = versions.iter().filter(|version| !is_in_place(version) && order(version) != Ordering::Less);
         let others: Vec<&ListedVersion> = others.take(CANDIDATES_MAX).collect();
-        let (root, folder, local) = self.find_local(here.package)?;
+        let (root, folder, local) = self.packages.find_local(here.package)?;
         let mut current = Current {
             provenance: Provenance { authors: local.authors().to_vec(), holders: here.peers.clone() },
             sources: root.sources(&folder, here.package),
         };
-        current.sources.retain(|peer| lock(&self.state).members.contains(peer));
+        let members = self.packages.members();
+        current.sources.retain(|peer| members.contains(peer));
         if current.provenance.authors.is_empty() && local.fetched && !others.is_empty() {
             current.provenance.authors = self.ask_authors(here.package, &here.peers).await.0;
         }
@@ -129,7 +82,7 @@ impl Shared {
             let refused = refused.map(|other| self.why_not_taken(name, other, order(other)));
             let damage = local.damage().map(|damage| format!("{damage}; `banyan library get` repairs it"));
             let subject = Subject::of_title(name, &here.version);
-            let job = lock(&self.state).jobs.begin(Kind::Update, here.package, subject, &self.port, None)?;
+            let job = self.jobs.begin(Kind::Update, here.package, subject, None)?;
             job.set_bytes(here.bytes, here.bytes);
             let finding = if !is_sent {
                 format!("{name} {} is here already", here.version)
@@ -169,8 +122,7 @@ impl Shared {
     }
 
     fn why_not_taken(&self, name: &str, other: &ListedVersion, order: Ordering) -> String {
-        let who = other.peers.first().map(ToString::to_string).unwrap_or_default();
-        let who = lock(&self.state).labels.get(&who).cloned().unwrap_or(who);
+        let who = other.peers.first().map(|peer| self.packages.name_of(peer)).unwrap_or_default();
         let get = format!("`banyan library get {}`", short_id(other.package));
         match order {
             Ordering::Equal => {

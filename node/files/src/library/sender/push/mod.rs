@@ -27,16 +27,19 @@ use futures::{
     stream::FuturesUnordered,
 };
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, timeout},
 };
 
 use super::{
-    Job, Kind, LibraryError, Selector, Shared, lock,
-    operations::find,
-    send::Sending,
-    source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
+    Sender, Sending,
     targets::{self, Absence, Absent},
+};
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Kind},
+    packages::{Held, Selector},
+    transfer::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
 };
 
 /// The interval between progress reports.
@@ -48,28 +51,28 @@ const NAMED_MAX: usize = 20;
 /// Maximum number of queued events that are handled before more pieces are offered.
 const EVENT_BATCH_MAX: usize = 64;
 
-impl Shared {
-    pub(super) async fn push(
+impl Sender {
+    pub(crate) async fn push(
         self: &Arc<Self>,
         selector: &Selector,
         to: &Targets,
         activate_when: Option<u8>,
     ) -> Result<JobView, LibraryError> {
-        let live = self.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
-        let (peers, mut absent) = targets::select(to, &live, &self.port.peers().await.unwrap_or_default());
+        let live = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
+        let (peers, mut absent) = targets::select(to, &live, &self.cx.port.peers().await.unwrap_or_default());
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
-        let found = find(&lock(&self.state), selector, |version| complete.contains(&version.here))?;
+        let found = self.packages.find(selector, |version| complete.contains(&version.here))?;
         let package = found.version.package;
-        let (root, _, local) = self.find_local(package)?;
+        let (root, _, local) = self.packages.find_local(package)?;
         // For `banyan send`, the target `all` means every node. Otherwise it means only the nodes that share a folder.
         let is_strict = *to != Targets::All || root.is_outbox;
         absent.retain(|absent| is_strict || absent.why != Absence::NoLibrary);
-        let mut state = lock(&self.state);
-        let Some(super::Held::Complete { manifest, .. }) = state.held.get(&package).cloned() else {
+        let inventory = self.packages.inventory();
+        let Some(Held::Complete { manifest, .. }) = inventory.held.get(&package).cloned() else {
             let damage = local.damage().unwrap_or_default();
             return Err(LibraryError::Damaged(format!("{} is not what was fetched: {damage}", found.name)));
         };
-        if state.announced.entry(package).is_none() && !state.unlisted.contains(&package) {
+        if !inventory.is_served(package) {
             return Err(LibraryError::NotFound(format!(
                 "{} is not offered to others: see --library-allow",
                 found.name
@@ -86,9 +89,8 @@ impl Shared {
             return Err(LibraryError::Busy(text));
         }
         let subject = Subject::of_title(&local.title.name, &local.title.version);
-        let job = state.jobs.begin(Kind::Push, package, subject, &self.port, None)?;
+        let job = self.jobs.begin(Kind::Push, package, subject, None)?;
         job.set_bytes(0, manifest.bytes() * peers.len() as u64);
-        drop(state);
         let mut targets = Roll::new(activate_when);
         for peer in peers {
             targets.add(peer, Standing::Able, None);
@@ -96,9 +98,9 @@ impl Shared {
         for Absent { peer, label, why } in missed {
             targets.add(peer, if why == Absence::NoLibrary { Standing::NoLibrary } else { Standing::Gone }, label);
         }
-        let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
+        let (sender, job_running) = (Arc::clone(self), Arc::clone(&job));
         let push = Push {
-            shared,
+            sender,
             job: job_running,
             manifest,
             activate_when,
@@ -107,19 +109,11 @@ impl Shared {
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
             sending: None,
+            offers: None,
             asks_for_paths: root.is_outbox,
         };
-        self.spawn(push.run());
+        self.cx.spawn(push.run());
         Ok(job.view())
-    }
-
-    /// The pieces of `held` to advertise to `peer`: normally all. The target of a push sees only the pieces offered to it.
-    pub(super) fn advertised_pieces(&self, peer: &PeerId, held: &super::Held) -> PieceSet {
-        let state = lock(&self.state);
-        let offers = state.pushes.get(&held.manifest().id());
-        let known = offers.and_then(|offers| offers.known(peer)).cloned();
-        drop(state);
-        known.unwrap_or_else(|| self.promised_pieces(held))
     }
 }
 
@@ -131,7 +125,7 @@ fn join_clauses(clauses: impl Iterator<Item = String>) -> String {
 }
 
 struct Push {
-    shared: Arc<Shared>,
+    sender: Arc<Sender>,
     job: Arc<Job>,
     manifest: Arc<Manifest>,
     /// The percentage of targets that must have the package before any installs it; `None`: no installation.
@@ -145,6 +139,8 @@ struct Push {
     left_out: BTreeMap<String, String>,
     /// Set if this is the push of something that this node sends.
     sending: Option<Arc<Sending>>,
+    /// During a round: the pieces offered to each target. The server reads them.
+    offers: Option<watch::Sender<Offers>>,
     /// Whether to ask each target at the end for the path at which it stored the package.
     asks_for_paths: bool,
 }
@@ -166,14 +162,17 @@ impl Push {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
         self.job.set_bytes(bytes * done as u64, bytes * (done + self.targets.pending().count()) as u64);
         let offers = Offers::for_ring(self.manifest.piece_sizes(), self.targets.pending());
-        lock(&self.shared.state).pushes.insert(self.manifest.id(), offers);
+        let offers = self.offers.insert(watch::Sender::new(offers));
+        self.sender.transfers.set_offers(self.manifest.id(), Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(&events, &mut inbox).await;
         drop(inbox);
         let Respondents { served, answered } = self.targets.end_round(result.is_err());
         self.send_signals();
         self.commands.clear();
-        if let Some(offers) = lock(&self.shared.state).pushes.remove(&self.manifest.id()) {
+        self.sender.transfers.set_offers(self.manifest.id(), None);
+        if let Some(offers) = self.offers.take() {
+            let offers = offers.borrow();
             self.targets.iter_mut().for_each(|(peer, target)| target.bytes = offers.have_bytes(peer));
         }
         if self.asks_for_paths {
@@ -194,9 +193,9 @@ impl Push {
 
     /// Asks the `served` targets where they have stored the package, and what had to make way.
     async fn ask_for_paths(&self, served: &[PeerId]) -> Vec<(PeerId, (Option<String>, Option<String>))> {
-        let (shared, package) = (&self.shared, self.manifest.id());
+        let (sender, package) = (&self.sender, self.manifest.id());
         let text = |peer, what| async move {
-            let bytes = timeout(PATH_TIMEOUT, shared.question(peer, what)).await.ok()??.ok()?;
+            let bytes = timeout(PATH_TIMEOUT, sender.transfers.question(peer, what)).await.ok()??.ok()?;
             String::from_utf8(bytes).ok().filter(|text| text.len() <= PATH_BYTES_MAX)
         };
         let ask = |peer| async move {
@@ -217,7 +216,7 @@ impl Push {
             peers: others.filter(|(_, it)| it.can_succeed()).map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect(),
         };
         let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
-        let commands = self.shared.source(peer);
+        let commands = self.sender.transfers.source(peer);
         if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
             self.targets.handle_attached(peer);
             self.commands.insert(peer, commands);
@@ -250,7 +249,7 @@ impl Push {
         for peer in self.targets.pending().collect::<Vec<_>>() {
             match self.sending.clone() {
                 Some(sending) => {
-                    let cleared = Arc::clone(&self.shared).clear(peer, sending);
+                    let cleared = Arc::clone(&self.sender).clear(peer, sending);
                     clearing.push(async move { (peer, cleared.await) });
                 }
                 None => self.attach(peer, events),
@@ -262,7 +261,7 @@ impl Push {
         loop {
             tokio::select! {
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
+                () = self.sender.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
                 Some((peer, clearance)) = clearing.next() => self.on_clearance(peer, clearance, events),
                 Some((peer, event)) = inbox.recv() => {
                     self.on_event(peer, event);
@@ -292,31 +291,32 @@ impl Push {
     /// Offers all pieces at once to the targets in other sites.
     async fn exempt_far(&self) {
         // Each survey of full links may find a site that is none.
-        let is_keeping_up = lock(&self.shared.state).pushes.get(&self.manifest.id()).is_some_and(Offers::is_keeping_up);
-        let Some(peers) = self.shared.port.positions(!is_keeping_up).await else { return };
+        let is_keeping_up = self.offers.as_ref().is_some_and(|offers| offers.borrow().is_keeping_up());
+        let Some(peers) = self.sender.cx.port.positions(!is_keeping_up).await else { return };
         let targets: Vec<PeerId> =
             self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
-        let far = Surroundings { me: self.shared.me, peers, pusher: None }.exempt(&targets);
-        if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.manifest.id()) {
-            far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer));
-        }
+        let far = Surroundings { me: self.sender.cx.me, peers, pusher: None }.exempt(&targets);
+        self.change_offers(|offers| far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer)));
     }
 
     fn give_up_lost(&mut self) {
         for peer in &self.targets.handle_timeout(Instant::now()) {
-            if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.manifest.id()) {
-                offers.handle_out(peer);
-            }
+            self.change_offers(|offers| offers.handle_out(peer));
         }
     }
 
     /// Offers more pieces to the targets.
     fn offer_pieces(&self) {
-        let mut state = lock(&self.shared.state);
-        if let Some(offers) = state.pushes.get_mut(&self.manifest.id())
-            && std::iter::from_fn(|| offers.poll_offer(Instant::now())).count() > 0
-        {
-            self.shared.news.send_replace(());
+        let mut count = 0;
+        self.change_offers(|offers| count = std::iter::from_fn(|| offers.poll_offer(Instant::now())).count());
+        if count > 0 {
+            self.sender.transfers.announce();
+        }
+    }
+
+    fn change_offers(&self, change: impl FnOnce(&mut Offers)) {
+        if let Some(offers) = &self.offers {
+            offers.send_modify(change);
         }
     }
 
@@ -324,10 +324,9 @@ impl Push {
         if !self.targets.contains_key(&peer) {
             return;
         }
-        let mut state = lock(&self.shared.state);
-        let Some(offers) = state.pushes.get_mut(&self.manifest.id()) else { return };
+        let Some(offers) = &self.offers else { return };
         let now = Instant::now();
-        match event {
+        offers.send_modify(|offers| match event {
             SourceEvent::Push(said) => {
                 if matches!(said, PushState::Refused(_) | PushState::Failed(_)) {
                     offers.handle_out(&peer);
@@ -352,7 +351,7 @@ impl Push {
             }
             // A push fetches nothing, so it ignores these events.
             SourceEvent::Up(_) | SourceEvent::Block { .. } | SourceEvent::Ended(..) => {}
-        }
+        });
     }
 
     fn failure_error(&self, what: String) -> LibraryError {
@@ -379,28 +378,29 @@ impl Push {
 
     /// A clause for each selected node that will not get the package.
     fn describe_failures(&self) -> String {
-        let state = lock(&self.shared.state);
         let failed = self.targets.iter().filter(|(_, target)| !target.can_succeed()).map(|(peer, target)| {
-            let peer = peer.to_string();
-            format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.state_text())
+            format!("{}: {}", self.label(peer, target).unwrap_or_else(|| peer.to_string()), target.state_text())
         });
         let unknown = self.targets.unknown().iter().map(|choice| format!("{choice} is not known"));
         join_clauses(failed.chain(self.excused.iter().map(Absent::describe)).chain(unknown))
     }
 
+    /// The present label of a target, or else its last known one.
+    fn label(&self, peer: &PeerId, target: &Recipient) -> Option<String> {
+        self.sender.packages.label(peer).or_else(|| target.label.clone())
+    }
+
     fn report_progress(&self) {
-        let state = lock(&self.shared.state);
-        let offers = state.pushes.get(&self.manifest.id());
         let whole = self.manifest.bytes();
         let view = |(peer, target): (&PeerId, &Recipient)| {
             let peer_id = peer.to_string();
             SourceView {
-                label: state.labels.get(&peer_id).or(target.label.as_ref()).cloned(),
+                label: self.label(peer, target),
                 peer_id,
                 bytes: if target.is_ready() {
                     whole
                 } else {
-                    offers.map_or(target.bytes, |offers| offers.have_bytes(peer))
+                    self.offers.as_ref().map_or(target.bytes, |offers| offers.borrow().have_bytes(peer))
                 },
                 rate: 0.0,
                 state: target.state_text(),
@@ -415,7 +415,6 @@ impl Push {
         };
         let targets: Vec<SourceView> =
             self.targets.iter().map(view).chain(self.targets.unknown().iter().map(unknown)).collect();
-        drop(state);
         self.report_receivers(&targets);
         // While a round of a sending runs, targets that have dropped out do not count.
         let is_round = self.sending.is_some() && self.targets.pending().next().is_some();

@@ -9,7 +9,8 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     unstable::{
-        Change, Condition, Ending, Known, Outcome, Recipient, Roll, Rounds, Step, TARGETS_MAX, raw_names::shown,
+        Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, TARGETS_MAX,
+        raw_names::shown,
     },
     wire::PushState,
 };
@@ -17,15 +18,16 @@ use banyan_proto::views::{
     library::SourceView,
     sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
-use banyan_system::{problems::Kind, text::some_of};
+use banyan_system::{lock, problems::Kind, text::some_of};
 use futures::future::join_all;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{NAMED_MAX, Push};
 use crate::library::{
-    Job, LibraryError, Phase, Shared, lock,
-    send::{Clearance, Sending},
-    source::SourceEvent,
+    error::LibraryError,
+    jobs::{Job, Phase},
+    sender::{Sender, Sending, unguarded::Clearance},
+    transfer::SourceEvent,
 };
 
 const OFFER_STALLED: Kind = Kind::harm("offer_stalled");
@@ -35,15 +37,15 @@ const SKIPPED_LISTED_MAX: usize = 1000;
 const TWINS: &str = "two machines have its identity, and at most one was reached: its data directory was copied; \
                      on the clone, stop the node and remove the file `identity` there";
 
-impl Shared {
+impl Sender {
     /// Carries out the job of a sending, and ends it.
-    pub(in crate::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
+    pub(in crate::library::sender) async fn run_sending(self: Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
         let mut targets = Roll::new(None);
         for peer in sending.done() {
             targets.add_done(peer);
         }
         let mut push = Push {
-            shared: Arc::clone(&self),
+            sender: Arc::clone(&self),
             job,
             manifest: Arc::clone(&sending.parcel.manifest),
             activate_when: None,
@@ -51,6 +53,7 @@ impl Shared {
             excused: Vec::new(),
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
+            offers: None,
             asks_for_paths: true,
             sending: Some(Arc::clone(&sending)),
         };
@@ -67,8 +70,8 @@ impl Shared {
             push.note_colleagues().await;
             self.forget(sending.saved.clone()).await;
         }
-        lock(&self.state).sendings.remove(&push.manifest.id());
-        self.refresh();
+        lock(&self.sendings).running.remove(&push.manifest.id());
+        self.packages.remove_parcel(push.manifest.id());
         push.job.verdict.get_or_init(|| push.verdict(&result, sending.expect));
         push.end(result);
     }
@@ -91,7 +94,7 @@ impl Push {
         let mut skipped = self.left_out.clone();
         skipped.extend(self.current().parcel.skipped.iter().cloned());
         let listed = skipped.into_iter().take(SKIPPED_LISTED_MAX);
-        *lock(&self.job.skipped) = listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect();
+        self.job.set_skipped(listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect());
     }
 
     /// Carries out the steps of the sending until it has ended.
@@ -101,21 +104,21 @@ impl Push {
             let sending = self.current();
             Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
         };
-        let rows = self.shared.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
-        rounds.set_sender(self.shared.me, rows.label);
+        let rows = self.sender.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
+        rounds.set_sender(self.sender.cx.me, rows.label);
         if self.current().parcel.is_stand_in {
             rounds.handle_stand_in();
         }
-        let alarm = self.shared.port.problems().alarm(OFFER_STALLED, &self.job.name);
+        let alarm = self.sender.cx.port.problems().alarm(OFFER_STALLED, &self.job.name);
         let mut step = Step::Look;
         loop {
             let sending = self.current();
             step = match step {
                 Step::Look => {
-                    let (known, condition) = (self.shared.known_nodes().await?, self.condition());
+                    let (known, condition) = (self.sender.known_nodes().await?, self.condition());
                     rounds.handle_known(&mut self.targets, known, condition)
                 }
-                Step::Relist => match self.shared.relist(&sending).await {
+                Step::Relist => match self.sender.relist(&sending).await {
                     Err(error @ LibraryError::BadSource(_)) => {
                         rounds.handle_unlisted(Instant::now(), &mut self.targets, error)
                     }
@@ -126,12 +129,12 @@ impl Push {
                     }
                 },
                 Step::Repack => {
-                    self.switch_to(self.shared.repack(&sending).await?);
+                    self.switch_to(self.sender.repack(&sending).await?);
                     rounds.handle_packed(&mut self.targets)
                 }
                 Step::Check => {
                     if sending.parcel.has_links() {
-                        let unable = self.shared.without_links(self.targets.pending().collect()).await;
+                        let unable = self.sender.without_links(self.targets.pending().collect()).await;
                         self.targets
                             .fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
                     }
@@ -175,18 +178,18 @@ impl Push {
         Condition {
             has_changed: sending.parcel.has_changed(),
             can_go_on: sending.parcel.can_go_on(),
-            is_over: self.job.cancelled.is_cancelled() || self.shared.stop.is_cancelled() || sending.is_late(),
+            is_over: self.job.cancelled.is_cancelled() || self.sender.cx.stop.is_cancelled() || sending.is_late(),
         }
     }
 
     /// Runs a round, as soon as few enough other sendings do. Fails only if it is cut short.
     async fn round_in_turn(&mut self) -> Result<(), LibraryError> {
         self.job.set_running(Phase::Pushing);
-        let shared = Arc::clone(&self.shared);
+        let sender = Arc::clone(&self.sender);
         let _permit = tokio::select! {
-            permit = shared.rounds.acquire() => permit,
+            permit = sender.rounds.acquire() => permit,
             () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-            () = shared.stop.cancelled() => return Err(LibraryError::Unavailable),
+            () = sender.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
         };
         match self.round().await {
             // Whether the sending has failed is decided after the last round.
@@ -200,17 +203,17 @@ impl Push {
         self.report_progress();
         tokio::select! {
             () = self.job.cancelled.cancelled() => Err(LibraryError::Cancelled),
-            () = self.shared.stop.cancelled() => Err(LibraryError::Unavailable),
+            () = self.sender.cx.stop.cancelled() => Err(LibraryError::Unavailable),
             () = sleep(time) => self.check_sending(),
         }
     }
 
     /// Checks what the targets that were `asked` in a round have said, and saves it.
     async fn record(&mut self, sending: &Sending, asked: &[PeerId], known: &Known) {
-        let twins = self.shared.port.twins().await;
+        let twins = self.sender.cx.port.twins().await;
         self.targets.fail(&twins, TWINS);
         if self.targets.values().filter_map(Recipient::reason).any(|it| it.ends_with("while it was being sent")) {
-            self.shared.distrust_hashes(sending);
+            self.sender.distrust_hashes(sending);
         }
         let served = self.targets.those_of(asked, Recipient::is_done);
         if !served.is_empty() {
@@ -218,16 +221,16 @@ impl Push {
         }
         if sending.parcel.has_links() {
             // An older node that could not be asked before has taken the link list for a plain file.
-            let unsure = self.shared.unconfirmed_links(served).await;
+            let unsure = self.sender.unconfirmed_links(served).await;
             self.targets.fail(&unsure, "it has the files, but does not confirm their links");
         }
         self.save_done().await;
         let unguarded = self.targets.those_of(asked, |target| target.is_done() && target.caveat.is_some());
-        self.shared.note_unguarded(sending, unguarded).await;
+        self.sender.note_unguarded(sending, unguarded).await;
         // One that has failed or was cut off is meant tomorrow, too.
         let took = self.targets.those_of(asked, |target| !target.has_refused());
         let took = took.into_iter().filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
-        self.shared.remember_receivers(took).await;
+        self.sender.remember_receivers(took).await;
     }
 
     /// Offers the sending to `peer`, or leaves that target out.
@@ -250,7 +253,8 @@ impl Push {
     pub(super) async fn ask_for_outcomes(&self, targets: &[PeerId]) -> Vec<Option<Outcome>> {
         let ask = |peer: PeerId| async move {
             let serial = self.sending.as_ref()?.parcel.terms.serial;
-            self.shared.outcome_at(peer, self.manifest.id()).await.filter(|outcome| outcome.serial == serial)
+            let outcome: Outcome = self.sender.transfers.ask(peer, Question::Outcome(self.manifest.id())).await?;
+            (outcome.serial == serial).then_some(outcome)
         };
         join_all(targets.iter().copied().map(ask)).await
     }
@@ -260,7 +264,7 @@ impl Push {
         let Some(sending) = &self.sending else { return };
         let mut targets = self.targets.values();
         let inner = &sending.parcel.listing().place;
-        *lock(&self.job.receivers) = views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect();
+        self.job.set_receivers(views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect());
     }
 
     /// Notes the other senders whose files this sending replaces or removes. Its source may be the older one.
@@ -271,11 +275,11 @@ impl Push {
                 senders.extend(outcome.earlier_sender);
             }
         }
-        senders.remove(&self.shared.me);
+        senders.remove(&self.sender.cx.me);
         if senders.is_empty() {
             return;
         }
-        let peers = self.shared.port.peers().await.unwrap_or_default();
+        let peers = self.sender.cx.port.peers().await.unwrap_or_default();
         let mut names = Vec::new();
         for sender in senders {
             let id = sender.to_string();
@@ -290,7 +294,7 @@ impl Push {
     pub(super) async fn save_done(&self) {
         if let Some(sending) = &self.sending {
             let done = self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer);
-            self.shared.save_done(sending, done.collect()).await;
+            self.sender.save_done(sending, done.collect()).await;
         }
     }
 

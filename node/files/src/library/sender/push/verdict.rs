@@ -4,7 +4,7 @@ use banyan_library::unstable::Recipient;
 use banyan_proto::views::sending::VerdictView;
 
 use super::Push;
-use crate::library::LibraryError;
+use crate::library::error::LibraryError;
 
 impl Push {
     /// The verdict on the sending that has ended with `result`, and that at least `expected` nodes should have.

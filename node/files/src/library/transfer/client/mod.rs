@@ -25,32 +25,35 @@ use banyan_library::{
         WireError,
     },
 };
-use banyan_system::{activity::Activity, logging};
+use banyan_system::{activity::Activity, lock, logging};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use serde::de::DeserializeOwned;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
 
-use super::{Shared, buffers::Buffers, lock, passing::Passing};
-use table::Table;
+use self::table::Table;
+use super::{Transfers, buffers::Buffers, passing::Passing};
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
 /// Maximum number of questions queued for a peer while there is no stream to it.
 const QUESTIONS_MAX: usize = 64;
 /// Capacity of a job's queue of events from its sources.
-pub(super) const EVENT_QUEUE_MAX: usize = 256;
+pub(crate) const EVENT_QUEUE_MAX: usize = 256;
 /// Idle timeout: after this time without a request, the stream is closed and the link is released.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum and maximum backoff between attempts to reach a peer that jobs need.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// Timeout for an answer in CBOR.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for writing requests. A healthy peer reads them at once.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A command to the task that sends requests to one peer.
 #[derive(Debug)]
-pub(super) enum Command {
+pub(crate) enum Command {
     /// (job id, attachment): subscribes the job to the pieces that the peer has of a package, or starts the job's push.
     Attach(u64, Attachment),
     /// The job with this id no longer needs the peer.
@@ -68,15 +71,15 @@ pub(super) enum Command {
 
 /// A question that waits for its answer.
 #[derive(Debug)]
-pub(super) struct OpenQuestion {
-    pub(super) what: Question,
+pub(crate) struct OpenQuestion {
+    pub(crate) what: Question,
     /// Receives the blob, or an error if the peer violated the protocol before the blob was complete.
-    pub(super) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
+    pub(crate) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
 }
 
 /// An event from a peer to a job.
 #[derive(Debug)]
-pub(super) enum SourceEvent {
+pub(crate) enum SourceEvent {
     /// The peer is ready to serve the package, and has these pieces.
     Up(PieceSet),
     /// The ranges of pieces that the peer has gained, each as (first, exclusive end).
@@ -98,7 +101,7 @@ pub(super) enum SourceEvent {
 
 /// The command queues of the peers that this node sends requests to.
 #[derive(Debug, Default)]
-pub(super) struct Sources(Mutex<BTreeMap<PeerId, mpsc::Sender<Command>>>);
+pub(crate) struct Clients(Mutex<BTreeMap<PeerId, mpsc::Sender<Command>>>);
 
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -117,19 +120,19 @@ enum StreamError {
     Moved,
 }
 
-impl Shared {
+impl Transfers {
     /// Returns the command queue for `peer`, starting the peer's task if needed.
-    pub(super) fn source(self: &Arc<Self>, peer: PeerId) -> mpsc::Sender<Command> {
-        let mut sources = lock(&self.sources.0);
+    pub(crate) fn source(self: &Arc<Self>, peer: PeerId) -> mpsc::Sender<Command> {
+        let mut sources = lock(&self.clients.0);
         if let Some(source) = sources.get(&peer).filter(|source| !source.is_closed()) {
             return source.clone();
         }
         let (commands, queue) = mpsc::channel(COMMANDS_MAX);
         sources.insert(peer, commands.clone());
-        let shared = Arc::clone(self);
-        let stop = self.stop.clone();
-        self.spawn(async move {
-            let mut client = PeerClient { shared, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
+        let transfers = Arc::clone(self);
+        let stop = self.cx.stop.clone();
+        self.cx.spawn(async move {
+            let mut client = PeerClient { transfers, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
             tokio::select! {
                 () = client.run() => {}
                 () = stop.cancelled() => {}
@@ -142,15 +145,21 @@ impl Shared {
     ///
     /// # Errors
     /// The peer broke the protocol.
-    pub(super) async fn question(self: &Arc<Self>, peer: PeerId, what: Question) -> Option<Result<Vec<u8>, WireError>> {
+    pub(crate) async fn question(self: &Arc<Self>, peer: PeerId, what: Question) -> Option<Result<Vec<u8>, WireError>> {
         let (answer, answered) = oneshot::channel();
         self.source(peer).send(Command::Question(OpenQuestion { what, answer })).await.ok()?;
         answered.await.ok()
     }
+
+    /// Asks `peer` a question whose answer is CBOR. `None` if no valid answer comes in time.
+    pub(crate) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<T> {
+        let bytes = timeout(ANSWER_TIMEOUT, self.question(peer, question)).await.ok()??.ok()?;
+        ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
+    }
 }
 
 struct PeerClient {
-    shared: Arc<Shared>,
+    transfers: Arc<Transfers>,
     peer: PeerId,
     queue: mpsc::Receiver<Command>,
     jobs: BTreeMap<u64, Attachment>,
@@ -160,7 +169,7 @@ struct PeerClient {
 
 /// A job's registration with the task of one peer.
 #[derive(Debug, Clone)]
-pub(super) struct Attachment {
+pub(crate) struct Attachment {
     manifest: Arc<Manifest>,
     events: mpsc::Sender<(PeerId, SourceEvent)>,
     /// Set if the job pushes the package to the peer instead of fetching it.
@@ -170,7 +179,7 @@ pub(super) struct Attachment {
 }
 
 impl Attachment {
-    pub(super) const fn new(manifest: Arc<Manifest>, events: mpsc::Sender<(PeerId, SourceEvent)>) -> Self {
+    pub(crate) const fn new(manifest: Arc<Manifest>, events: mpsc::Sender<(PeerId, SourceEvent)>) -> Self {
         Self { manifest, events, offer: None, passing: None }
     }
 
@@ -178,7 +187,7 @@ impl Attachment {
         Self { passing: Some(passing), ..self }
     }
 
-    pub(super) fn pushing(self, offer: Arc<Offer>) -> Self {
+    pub(crate) fn pushing(self, offer: Arc<Offer>) -> Self {
         Self { offer: Some(offer), ..self }
     }
 }
@@ -191,7 +200,7 @@ impl PeerClient {
                 match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
                     Ok(Some(command)) => self.handle_while_disconnected(command),
                     _ => {
-                        let mut sources = lock(&self.shared.sources.0);
+                        let mut sources = lock(&self.transfers.clients.0);
                         if self.queue.is_empty() {
                             self.queue.close();
                             sources.remove(&self.peer);
@@ -207,7 +216,7 @@ impl PeerClient {
                     asked
                 }
             };
-            self.shared.port.release_link(self.peer).await;
+            self.transfers.cx.port.release_link(self.peer).await;
             logging::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
             self.questions.clear();
@@ -244,14 +253,14 @@ impl PeerClient {
 
     /// Opens a stream and sends requests until it ends. Returns why it ended, or `Err` if it could not be opened.
     async fn run_stream(&mut self) -> Result<String, String> {
-        let link = self.shared.port.link(self.peer).await.ok_or("there is no link")?;
-        let stream = self.shared.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
+        let link = self.transfers.cx.port.link(self.peer).await.ok_or("there is no link")?;
+        let stream = self.transfers.cx.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
         let (from_peer, to_peer) = stream.split();
         let table = Mutex::new(Table::default());
         let error = {
-            let (peer, shared) = (self.peer, Arc::clone(&self.shared));
+            let (peer, transfers) = (self.peer, Arc::clone(&self.transfers));
             tokio::select! {
-                Err(error) = read(peer, from_peer, &table, &link.activity, &shared.buffers) => error,
+                Err(error) = read(peer, from_peer, &table, &link.activity, &transfers.buffers) => error,
                 Err(error) = self.send_requests(to_peer, &table, &link.moved) => error,
                 else => StreamError::Idle,
             }

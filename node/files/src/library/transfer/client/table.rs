@@ -18,7 +18,7 @@ const GREETING: u64 = 0;
 
 /// The pending requests on one stream, by request id.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(crate) struct Table {
     next: u64,
     /// The form in which the peer takes questions. Until it has answered the greeting, they wait in `unasked`.
     dialect: Option<Dialect>,
@@ -27,7 +27,7 @@ pub(super) struct Table {
     pub(super) questions: BTreeMap<u64, (OpenQuestion, Blob)>,
     /// The follow and push requests, each as (job id, attachment, response blob).
     follows: BTreeMap<u64, (u64, Attachment, Blob)>,
-    pub(super) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
+    pub(crate) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
     /// Maps (job id, the download's request id) to the request id on the stream.
     ids: BTreeMap<(u64, RequestId), u64>,
 }
@@ -56,7 +56,7 @@ impl Table {
         }
     }
 
-    pub(super) fn attach(&mut self, job: u64, attached: Attachment, out: &mut Vec<u8>) {
+    pub(crate) fn attach(&mut self, job: u64, attached: Attachment, out: &mut Vec<u8>) {
         let id = self.id();
         match &attached.offer {
             Some(offer) => Ask::Push(id, Offer::clone(offer)),
@@ -67,11 +67,11 @@ impl Table {
     }
 
     /// The id of the follow or push request of `job`.
-    pub(super) fn follow(&self, job: u64) -> Option<u64> {
+    pub(crate) fn follow(&self, job: u64) -> Option<u64> {
         self.follows.iter().find(|(_, (other, ..))| *other == job).map(|(id, _)| *id)
     }
 
-    pub(super) fn detach(&mut self, job: u64, out: &mut Vec<u8>) {
+    pub(crate) fn detach(&mut self, job: u64, out: &mut Vec<u8>) {
         let follows = self.follows.iter().filter(|(_, (other, ..))| *other == job);
         for id in follows.map(|(id, _)| *id).collect::<Vec<_>>() {
             Ask::Unfollow(id).put(out);
@@ -84,7 +84,7 @@ impl Table {
         self.ids.retain(|(other, _), _| *other != job);
     }
 
-    pub(super) fn question(&mut self, question: OpenQuestion, out: &mut Vec<u8>) {
+    pub(crate) fn question(&mut self, question: OpenQuestion, out: &mut Vec<u8>) {
         let Some(dialect) = self.dialect else {
             // A silent peer must not let the questions pile up that their callers have given up.
             self.unasked.retain(|question| !question.answer.is_closed());
@@ -96,7 +96,7 @@ impl Table {
         }
     }
 
-    pub(super) fn pieces(
+    pub(crate) fn pieces(
         &mut self,
         job: u64,
         attached: &Attachment,
@@ -110,7 +110,7 @@ impl Table {
         self.ids.insert((job, request), id);
     }
 
-    pub(super) fn cancel(&self, job: u64, request: RequestId, piece: Piece, out: &mut Vec<u8>) {
+    pub(crate) fn cancel(&self, job: u64, request: RequestId, piece: Piece, out: &mut Vec<u8>) {
         if let Some(id) = self.ids.get(&(job, request)) {
             Ask::Cancel(*id, piece.0).put(out);
         }

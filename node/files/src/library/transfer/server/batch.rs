@@ -2,12 +2,12 @@
 
 use banyan_library::piece::PIECE_BYTES;
 
-use super::buffers::Buffers;
+use crate::library::transfer::buffers::Buffers;
 
 /// The bytes of one write to a peer. The buffer is reused without being cleared, so only `filled` bytes are valid.
-pub(super) struct Batch {
-    pub(super) bytes: Vec<u8>,
-    pub(super) filled: usize,
+pub(crate) struct Batch {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) filled: usize,
     head: Vec<u8>,
 }
 
@@ -18,12 +18,12 @@ impl From<Vec<u8>> for Batch {
 }
 
 impl Batch {
-    pub(super) fn new(buffers: &Buffers) -> Self {
+    pub(crate) fn new(buffers: &Buffers) -> Self {
         Self { bytes: buffers.take(PIECE_BYTES as usize), filled: 0, head: Vec::new() }
     }
 
     /// Extends the batch by `bytes` bytes, and returns them for the caller to fill.
-    pub(super) fn room(&mut self, bytes: usize) -> &mut [u8] {
+    pub(crate) fn room(&mut self, bytes: usize) -> &mut [u8] {
         let start = self.filled;
         self.filled += bytes;
         if self.bytes.len() < self.filled {
@@ -33,7 +33,7 @@ impl Batch {
     }
 
     /// Appends the message, or the message header, that `put` encodes.
-    pub(super) fn put(&mut self, put: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn put(&mut self, put: impl FnOnce(&mut Vec<u8>)) {
         let mut head = std::mem::take(&mut self.head);
         put(&mut head);
         self.room(head.len()).copy_from_slice(&head);

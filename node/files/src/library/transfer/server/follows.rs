@@ -11,14 +11,16 @@ use banyan_library::{
     bitfield::PieceSet,
     manifest::PackageId,
     piece::Piece,
-    wire::{Answer, CHUNK_BYTES, RANGES_MAX, put_chunk},
+    wire::{Answer, Ask, CHUNK_BYTES, PushState, RANGES_MAX, put_chunk},
 };
+use banyan_system::lock;
 use tokio::{
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, sleep},
 };
 
-use super::{Shared, lock, pushed::IncomingPush};
+use super::Handler;
+use crate::library::transfer::Transfers;
 
 /// Maximum number of packages that one peer may follow or push at a time.
 const FOLLOWS_MAX: usize = 256;
@@ -27,71 +29,136 @@ const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two notifications. The pieces of many small files are told together.
 const NOTIFY_PAUSE: Duration = Duration::from_millis(4);
 
-impl Shared {
-    /// Periodically notifies `peer` of new pieces, removed packages, and the state of its pushes.
-    pub(super) async fn notify_followers(
-        self: &Arc<Self>,
-        peer: PeerId,
-        answers: &mpsc::Sender<Vec<u8>>,
-        follows: &Mutex<Follows>,
-    ) -> () {
-        let mut tick = interval(NOTIFY_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut news = self.news.subscribe();
-        loop {
-            tokio::select! {
-                _ = tick.tick() => {}
-                Ok(()) = news.changed() => {}
-            }
-            let mut out = Vec::new();
-            {
-                let mut following = lock(follows);
-                for (id, incoming) in &mut following.pushed {
-                    self.notify_pusher(peer, *id, incoming, &mut out);
-                }
-                following.packages.retain(|id, follow| {
-                    let Some(held) = self.held(follow.package) else {
-                        Answer::Gone(*id).put(&mut out);
-                        return false;
-                    };
-                    if !follow.announced.is_full() {
-                        put_new_pieces(*id, &mut follow.announced, self.advertised_pieces(&peer, &held), &mut out);
-                    }
-                    true
-                });
-            }
-            if !out.is_empty() && answers.send(out).await.is_err() {
-                return;
-            }
-            sleep(NOTIFY_PAUSE).await;
-        }
-    }
-}
-
-/// A peer's subscription to the new pieces of a package.
-#[derive(Debug)]
-pub(super) struct Follow {
-    pub(super) package: PackageId,
-    /// The pieces that were already announced to the peer.
-    pub(super) announced: PieceSet,
+/// A package that a peer pushes to this node, as the part of the library that receives it sees it.
+pub(crate) trait PushReceiver: Send {
+    /// The peer allows the package to be installed.
+    fn install(&mut self);
+    /// The peer no longer wants the package to be fetched.
+    fn withdraw(&self);
+    /// The state of the push, and the pieces that the peer need not offer, once they are known.
+    fn poll(&mut self) -> (PushState, Option<PieceSet>);
 }
 
 /// The packages whose changes are reported to one peer, by request id.
-#[derive(Debug, Default)]
-pub(super) struct Follows {
-    pub(super) packages: BTreeMap<u64, Follow>,
-    /// The packages that the peer pushes to this node.
-    pub(super) pushed: BTreeMap<u64, IncomingPush>,
+pub(crate) struct Follows {
+    transfers: Arc<Transfers>,
+    peer: PeerId,
+    packages: BTreeMap<u64, Follow>,
+    pushes: BTreeMap<u64, Pushing>,
+}
+
+/// A peer's subscription to the new pieces of a package.
+struct Follow {
+    package: PackageId,
+    /// The pieces that were already announced to the peer.
+    announced: PieceSet,
+}
+
+/// A push of the peer, and what the peer has been told of it.
+struct Pushing {
+    receiver: Box<dyn PushReceiver>,
+    state: Option<PushState>,
+    announced: PieceSet,
 }
 
 impl Follows {
-    pub(super) fn is_full(&self) -> bool {
-        self.packages.len() + self.pushed.len() >= FOLLOWS_MAX
+    pub(crate) const fn new(transfers: Arc<Transfers>, peer: PeerId) -> Self {
+        Self { transfers, peer, packages: BTreeMap::new(), pushes: BTreeMap::new() }
+    }
+
+    /// Handles a request that begins, changes or ends a subscription or a push. Returns the frames of the response.
+    pub(crate) fn handle(&mut self, ask: Ask, handler: &dyn Handler) -> Vec<u8> {
+        let mut out = Vec::new();
+        match ask {
+            Ask::Follow(id, _) | Ask::Push(id, _) if self.packages.len() + self.pushes.len() >= FOLLOWS_MAX => {
+                Answer::Gone(id).put(&mut out);
+            }
+            Ask::Follow(id, package) => self.follow(id, package, &mut out),
+            Ask::Unfollow(id) => {
+                self.packages.remove(&id);
+                self.pushes.remove(&id);
+            }
+            Ask::Push(id, offer) => {
+                let receiver = handler.receive(self.peer, offer);
+                self.pushes.insert(id, Pushing { receiver, state: None, announced: PieceSet::empty(0) });
+                self.transfers.announce();
+            }
+            Ask::Install(id) => {
+                if let Some(push) = self.pushes.get_mut(&id) {
+                    push.receiver.install();
+                }
+            }
+            Ask::Withdraw(id) => {
+                if let Some(push) = self.pushes.get(&id) {
+                    push.receiver.withdraw();
+                }
+            }
+            Ask::Catalog(..) | Ask::Manifest(..) | Ask::Pieces(..) | Ask::Cancel(..) => {}
+        }
+        out
+    }
+
+    fn follow(&mut self, id: u64, package: PackageId, out: &mut Vec<u8>) {
+        let Some(held) = self.transfers.packages.held(package) else { return Answer::Gone(id).put(out) };
+        let announced = self.transfers.advertised_pieces(&self.peer, &held);
+        out.extend(blob_frames(id, &announced.to_bytes()).flatten());
+        self.packages.insert(id, Follow { package, announced });
+    }
+
+    /// The frames that tell the peer of new pieces, removed packages, and the state of its pushes.
+    fn poll(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (id, push) in &mut self.pushes {
+            let (state, have) = push.receiver.poll();
+            if let Some(have) = have {
+                if push.announced.len() != have.len() {
+                    push.announced = PieceSet::empty(have.len());
+                }
+                put_new_pieces(*id, &mut push.announced, have, &mut out);
+            }
+            if push.state.as_ref() != Some(&state) {
+                Answer::Push(*id, state.clone()).put(&mut out);
+                push.state = Some(state);
+            }
+        }
+        self.packages.retain(|id, follow| {
+            let Some(held) = self.transfers.packages.held(follow.package) else {
+                Answer::Gone(*id).put(&mut out);
+                return false;
+            };
+            if !follow.announced.is_full() {
+                put_new_pieces(
+                    *id,
+                    &mut follow.announced,
+                    self.transfers.advertised_pieces(&self.peer, &held),
+                    &mut out,
+                );
+            }
+            true
+        });
+        out
+    }
+}
+
+/// Tells a peer what has changed about its `follows`: periodically, and soon after any `news`.
+pub(crate) async fn notify(follows: &Mutex<Follows>, mut news: watch::Receiver<()>, answers: &mpsc::Sender<Vec<u8>>) {
+    let mut tick = interval(NOTIFY_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = tick.tick() => {}
+            Ok(()) = news.changed() => {}
+        }
+        let out = lock(follows).poll();
+        if !out.is_empty() && answers.send(out).await.is_err() {
+            return;
+        }
+        sleep(NOTIFY_PAUSE).await;
     }
 }
 
 /// Appends to `out` the `Has` messages for the pieces in `have` that are not in `announced`, and updates `announced`.
-pub(super) fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
+fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
     if have.len() != announced.len() || have == *announced {
         return;
     }
@@ -108,16 +175,14 @@ pub(super) fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, 
     *announced = have;
 }
 
-pub(super) async fn send_blob(id: u64, bytes: &[u8], answers: &mpsc::Sender<Vec<u8>>) {
-    let mut out = Vec::new();
-    Answer::Blob(id, bytes.len() as u64).put(&mut out);
-    for chunk in bytes.chunks(CHUNK_BYTES) {
-        put_chunk(&mut out, id, chunk);
-        if answers.send(std::mem::take(&mut out)).await.is_err() {
-            return;
-        }
-    }
-    if !out.is_empty() {
-        let _ = answers.send(out).await;
-    }
+/// The frames of the blob `bytes` that answers the request `id`: its announcement, then each chunk.
+pub(super) fn blob_frames(id: u64, bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mut announcement = Vec::new();
+    Answer::Blob(id, bytes.len() as u64).put(&mut announcement);
+    let chunks = bytes.chunks(CHUNK_BYTES).map(move |chunk| {
+        let mut frame = Vec::new();
+        put_chunk(&mut frame, id, chunk);
+        frame
+    });
+    std::iter::once(announcement).chain(chunks)
 }

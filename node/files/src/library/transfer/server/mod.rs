@@ -1,5 +1,7 @@
 //! Serves the library requests of peers: one stream for each peer, with fair scheduling among them.
 
+mod batch;
+mod follows;
 mod passing_on;
 
 use std::{
@@ -19,26 +21,25 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     piece::Piece,
     serve::{Output, Refused, Serve},
-    unstable::{Request, is_zero},
-    wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
+    unstable::{Question, Request, is_zero},
+    wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, Offer, WireError},
 };
-use banyan_system::logging;
-use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use banyan_system::{lock, logging};
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future::BoxFuture};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
     time::timeout,
 };
 
-use self::passing_on::Begun;
-use super::{
-    Shared,
-    batch::Batch,
-    follows::{Follow, Follows, send_blob},
-    held::{Held, Opened},
-    lock,
-    passing::Passing,
+pub(crate) use self::{batch::Batch, follows::PushReceiver};
+use self::{
+    follows::{Follows, blob_frames},
+    passing_on::Begun,
+};
+use super::Transfers;
+use crate::library::{
+    packages::{Held, Opened, Parcel},
     port::Asking,
-    send::Parcel,
 };
 
 /// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes three times this much memory.
@@ -59,23 +60,29 @@ const READS_MAX: usize = 4;
 /// A peer that accepts no byte for this long is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The rest of the library, as far as peers address it.
+pub(crate) trait Handler: Send + Sync {
+    /// The answer to a question of `peer`. `None` if this node does not know it, or may not tell.
+    fn answer(&self, peer: PeerId, question: Question) -> BoxFuture<'_, Option<Vec<u8>>>;
+    /// Accepts or refuses a package that `peer` pushes.
+    fn receive(&self, peer: PeerId, offer: Offer) -> Box<dyn PushReceiver>;
+}
+
 /// The scheduler and the sessions of all peers that are being served.
 #[derive(Debug)]
-pub(super) struct Serving {
+pub(crate) struct Serving {
     /// The scheduler of the requested pieces. Lock it before `sessions`.
     serve: Mutex<Serve>,
     sessions: Mutex<BTreeMap<PeerId, Arc<PeerSession>>>,
     next: AtomicU64,
     reads: Semaphore,
     /// The bytes of pieces sent to each peer since the last report to the core task.
-    pub(super) served: Mutex<BTreeMap<PeerId, u64>>,
-    /// The pieces that are handed on while they arrive, by download.
-    pub(super) passing: Mutex<BTreeMap<PackageId, Arc<Passing>>>,
+    served: Mutex<BTreeMap<PeerId, u64>>,
 }
 
 impl Serving {
-    pub(super) fn passing(&self, package: PackageId) -> Option<Arc<Passing>> {
-        lock(&self.passing).get(&package).cloned()
+    pub(super) fn take_served(&self) -> BTreeMap<PeerId, u64> {
+        std::mem::take(&mut *lock(&self.served))
     }
 }
 
@@ -87,7 +94,6 @@ impl Default for Serving {
             next: AtomicU64::new(0),
             reads: Semaphore::new(READS_MAX),
             served: Mutex::default(),
-            passing: Mutex::default(),
         }
     }
 }
@@ -175,9 +181,9 @@ enum SessionError {
     Replaced,
 }
 
-impl Shared {
+impl Transfers {
     /// Serves a peer until its stream ends. Any earlier stream of that peer is closed.
-    pub(super) fn serve_peer(self: &Arc<Self>, asking: Asking) {
+    pub(crate) fn serve_peer(self: &Arc<Self>, asking: Asking, handler: Arc<dyn Handler>) {
         let Asking { peer, stream, activity } = asking;
         let number = self.serving.next.fetch_add(1, Ordering::Relaxed);
         let session = Arc::new(PeerSession {
@@ -194,24 +200,24 @@ impl Shared {
                 before.wake.notify_one();
             }
         }
-        let (shared, stop) = (Arc::clone(self), self.stop.clone());
-        self.spawn(async move {
+        let (transfers, stop) = (Arc::clone(self), self.cx.stop.clone());
+        self.cx.spawn(async move {
             let (from_peer, to_peer) = stream.split();
             let (answers, queue) = mpsc::channel(ANSWERS_MAX);
             let (blocks, read) = mpsc::channel(1);
-            let follows = Mutex::new(Follows::default());
+            let follows = Mutex::new(Follows::new(Arc::clone(&transfers), peer));
             let error = tokio::select! {
                 () = stop.cancelled() => None,
-                Err(error) = shared.read_requests(&session, from_peer, &answers, &follows, &activity) => Some(error),
-                Err(error) = shared.read_blocks(&session, &blocks) => Some(error),
-                Err(error) = shared.write_answers(&session, to_peer, queue, read) => Some(error),
-                () = shared.notify_followers(peer, &answers, &follows) => None,
+                Err(error) = transfers.read_requests(&session, from_peer, &answers, (&follows, &*handler), &activity) => Some(error),
+                Err(error) = transfers.read_blocks(&session, &blocks) => Some(error),
+                Err(error) = transfers.write_answers(&session, to_peer, queue, read) => Some(error),
+                () = follows::notify(&follows, transfers.news.subscribe(), &answers) => None,
                 else => None,
             };
             if let Some(error) = error {
                 logging::debug!(%peer, %error, "no longer serving a peer");
             }
-            let (mut serve, mut sessions) = (lock(&shared.serving.serve), lock(&shared.serving.sessions));
+            let (mut serve, mut sessions) = (lock(&transfers.serving.serve), lock(&transfers.serving.sessions));
             if sessions.get(&peer).is_some_and(|current| current.number == number) {
                 sessions.remove(&peer);
                 serve.handle_down(peer);
@@ -224,7 +230,7 @@ impl Shared {
         session: &Arc<PeerSession>,
         mut stream: impl AsyncRead + Unpin,
         answers: &mpsc::Sender<Vec<u8>>,
-        follows: &Mutex<Follows>,
+        (follows, handler): (&Mutex<Follows>, &dyn Handler),
         activity: &banyan_system::activity::Activity,
     ) -> Result<(), SessionError> {
         let mut frame = Vec::new();
@@ -242,45 +248,11 @@ impl Shared {
             let ask = match Request::decode(&frame)? {
                 Request::Ask(ask) => ask,
                 Request::Question(id, readings) => {
-                    self.answer(&session.peer, id, readings, answers).await;
+                    answer(handler, session.peer, (id, readings), answers).await;
                     continue;
                 }
             };
             match ask {
-                // These are read as questions.
-                Ask::Catalog(..) | Ask::Manifest(..) => {}
-                Ask::Follow(id, package) => match self.held(package) {
-                    Some(held) if !lock(follows).is_full() => {
-                        let announced = self.advertised_pieces(&session.peer, &held);
-                        send_blob(id, &announced.to_bytes(), answers).await;
-                        lock(follows).packages.insert(id, Follow { package, announced });
-                    }
-                    _ => Answer::Gone(id).put(&mut out),
-                },
-                Ask::Unfollow(id) => {
-                    let mut follows = lock(follows);
-                    follows.packages.remove(&id);
-                    follows.pushed.remove(&id);
-                }
-                Ask::Push(id, offer) => {
-                    if lock(follows).is_full() {
-                        Answer::Gone(id).put(&mut out);
-                    } else {
-                        let incoming = self.accept_push(session.peer, offer);
-                        lock(follows).pushed.insert(id, incoming);
-                        self.news.send_replace(());
-                    }
-                }
-                Ask::Install(id) => {
-                    if let Some(incoming) = lock(follows).pushed.get_mut(&id) {
-                        self.install_pushed(incoming);
-                    }
-                }
-                Ask::Withdraw(id) => {
-                    if let Some(incoming) = lock(follows).pushed.get(&id) {
-                        self.withdraw(session.peer, incoming);
-                    }
-                }
                 Ask::Pieces(id, package, first, count) => {
                     let end = first.checked_add(count).ok_or(SessionError::Invalid)?;
                     self.on_pieces(session, id, package, first..end, &mut out)?;
@@ -296,6 +268,7 @@ impl Shared {
                     // The session may be waiting for this piece to arrive.
                     session.wake.notify_one();
                 }
+                ask => out = lock(follows).handle(ask, handler),
             }
             self.schedule();
             if !out.is_empty() && answers.send(out).await.is_err() {
@@ -312,7 +285,7 @@ impl Shared {
         pieces: Range<u32>,
         out: &mut Vec<u8>,
     ) -> Result<(), SessionError> {
-        let Some(held) = self.held(package).filter(|held| self.promises(held, pieces.clone())) else {
+        let Some(held) = self.packages.held(package).filter(|held| self.promises(held, pieces.clone())) else {
             Answer::Gone(id).put(out);
             return Ok(());
         };
@@ -379,15 +352,16 @@ impl Shared {
             if let Some(Part::Block { manifest, piece, .. }) =
                 parts.iter().find(|part| matches!(part, Part::Block { .. }))
             {
-                self.wait_while_moving(manifest.id(), *piece).await;
-                parcel = lock(&self.state).sendings.get(&manifest.id()).map(|sending| Arc::clone(&sending.parcel));
+                self.packages.wait_while_moving(manifest.id(), *piece).await;
+                parcel = self.packages.parcel(manifest.id());
             }
-            let shared = Arc::clone(self);
+            let transfers = Arc::clone(self);
             let permit = self.serving.reads.acquire().await.map_err(io::Error::other)?;
             let read = self
+                .cx
                 .spawn_blocking({
                     let session = Arc::clone(session);
-                    move || shared.read_parts(&session, parts)
+                    move || transfers.read_parts(&session, parts)
                 })
                 .await
                 .map_err(io::Error::other)?;
@@ -408,7 +382,7 @@ impl Shared {
         {
             if let Part::Block { request, manifest, piece, bytes: block, .. } = part {
                 if held.as_ref().is_none_or(|held| held.manifest().id() != manifest.id()) {
-                    held = self.held(manifest.id());
+                    held = self.packages.held(manifest.id());
                 }
                 // What is on the disk by now may have come from another source than the piece's beginning.
                 let is_begun = begun.is_some_and(|begun| (begun.request, begun.piece) == (*request, *piece));
@@ -441,7 +415,7 @@ impl Shared {
                 Part::Block { request, manifest, piece, offset, bytes } => (request, manifest, piece, offset, bytes),
             };
             if held.as_ref().is_none_or(|held| held.manifest().id() != manifest.id()) {
-                (held, open) = (self.held(manifest.id()), None);
+                (held, open) = (self.packages.held(manifest.id()), None);
             }
             let place = held.as_ref().zip(manifest.locate(piece));
             let Some((held, at)) = place else {
@@ -484,13 +458,13 @@ impl Shared {
             };
             let begun = Instant::now();
             if let Some(bytes) = bytes {
-                self.pace.wait(bytes).await;
+                self.cx.pace.wait(bytes).await;
             }
             if let Some(parcel) = parcel {
                 parcel.wait_for_rate(out.filled as u64).await;
             }
             #[cfg(feature = "liars")]
-            let out = self.liar.change(out, &mut stream).await?;
+            let out = self.cx.liar.change(out, &mut stream).await?;
             let mut rest = &out.bytes[..out.filled];
             while !rest.is_empty() {
                 match timeout(STALL_TIMEOUT, stream.write(rest)).await.map_err(|_| SessionError::Stuck)?? {
@@ -516,4 +490,25 @@ impl Shared {
             }
         }
     }
+}
+
+/// Answers the request `id` of `peer` by the first of its `readings` that `handler` has an answer to, or else by `Gone`.
+async fn answer(
+    handler: &dyn Handler,
+    peer: PeerId,
+    (id, readings): (u64, Vec<Question>),
+    answers: &mpsc::Sender<Vec<u8>>,
+) {
+    // A failed send means that the stream has ended.
+    for question in readings {
+        if let Some(bytes) = handler.answer(peer, question).await {
+            for frame in blob_frames(id, &bytes) {
+                let _ = answers.send(frame).await;
+            }
+            return;
+        }
+    }
+    let mut gone = Vec::new();
+    Answer::Gone(id).put(&mut gone);
+    let _ = answers.send(gone).await;
 }

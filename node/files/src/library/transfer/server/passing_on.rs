@@ -5,18 +5,19 @@ use banyan_library::{
     unstable::is_zero,
     wire::{Answer, Block},
 };
+use banyan_system::lock;
 
-use super::{Blocks, Part, PeerSession};
-use crate::library::{Shared, batch::Batch, lock, passing::Beginning};
+use super::{Blocks, Part, PeerSession, batch::Batch};
+use crate::library::transfer::{Transfers, passing::Beginning};
 
-/// The [passing](crate::library::passing) piece that a session has begun to send.
-pub(super) struct Begun {
-    pub(super) request: u64,
-    pub(super) piece: Piece,
+/// The [passing](crate::library::transfer::passing) piece that a session has begun to send.
+pub(crate) struct Begun {
+    pub(crate) request: u64,
+    pub(crate) piece: Piece,
     bytes: Beginning,
 }
 
-impl Shared {
+impl Transfers {
     /// Dequeues what has arrived of the next block, which is of a passing piece. `None` if there was nothing to take; by
     /// then that may have changed.
     pub(super) async fn pass_on(&self, session: &PeerSession, begun: &mut Option<Begun>) -> Option<Blocks> {
@@ -46,9 +47,9 @@ impl Shared {
         };
         *begun = before.filter(|it| (it.request, it.piece) == (*request, *piece));
         if begun.is_none() {
-            let beginning = self.serving.passing(manifest.id()).and_then(|passing| passing.beginning(*piece));
+            let beginning = self.passing(manifest.id()).and_then(|passing| passing.beginning(*piece));
             *begun = beginning.map(|bytes| Begun { request: *request, piece: *piece, bytes });
-            if begun.is_none() && self.held(manifest.id()).is_none_or(|held| held.has(piece.0..piece.0 + 1)) {
+            if begun.is_none() && self.packages.held(manifest.id()).is_none_or(|held| held.has(piece.0..piece.0 + 1)) {
                 return None;
             }
         }

@@ -1,0 +1,113 @@
+//! The list of jobs. It keeps two jobs from working on one title at the same time.
+
+mod job;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
+
+use banyan_library::{manifest::PackageId, unstable::Subject};
+use banyan_proto::views::library::JobView;
+use banyan_system::lock;
+
+pub use self::job::Kind;
+pub(crate) use self::job::{Job, Phase, Pushed};
+use super::{error::LibraryError, port::Port};
+
+/// Maximum number of running or waiting jobs, apart from the sendings of this node.
+const RUNNING_MAX: usize = 64;
+/// Maximum number of those sendings. Most of them only wait for nodes to come on.
+pub(crate) const SENDINGS_MAX: usize = 1024;
+/// Number of finished jobs that are remembered.
+const ENDED_MAX: usize = 256;
+
+/// The running and the recently finished jobs.
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    port: Port,
+    /// By id. The newest job is never removed, so no id is used twice.
+    jobs: Mutex<BTreeMap<u64, Arc<Job>>>,
+}
+
+impl Jobs {
+    /// An empty list, whose jobs report their progress to `port`.
+    pub(crate) fn new(port: Port) -> Self {
+        Self { port, jobs: Mutex::default() }
+    }
+
+    /// Registers a new job. Fails if a job on the same title is running, or if too many jobs are.
+    pub(crate) fn begin(
+        &self,
+        kind: Kind,
+        package: PackageId,
+        subject: Subject,
+        pushed: Option<Pushed>,
+    ) -> Result<Arc<Job>, LibraryError> {
+        let mut jobs = lock(&self.jobs);
+        if let Some(job) = jobs.values().find(|job| works_on(job, &subject)) {
+            let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
+            return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
+        }
+        self.add(&mut jobs, (kind, package, subject), pushed)
+    }
+
+    /// Registers a job that the caller runs only after those on the same title have ended. Fails if too many jobs are running.
+    pub(crate) fn enqueue(&self, kind: Kind, package: PackageId, subject: Subject) -> Result<Arc<Job>, LibraryError> {
+        self.add(&mut lock(&self.jobs), (kind, package, subject), None)
+    }
+
+    fn add(
+        &self,
+        jobs: &mut BTreeMap<u64, Arc<Job>>,
+        (kind, package, subject): (Kind, PackageId, Subject),
+        pushed: Option<Pushed>,
+    ) -> Result<Arc<Job>, LibraryError> {
+        let running = jobs.values().filter(|job| !job.is_over());
+        let is_sent = kind == Kind::Push && subject.sending().is_some();
+        let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
+        if running.filter(|job| (job.kind == Kind::Push && job.is_sending()) == is_sent).count() >= most {
+            return Err(LibraryError::Busy(format!("{most} jobs are running")));
+        }
+        while jobs.values().filter(|job| job.is_over()).count() > ENDED_MAX {
+            let Some(oldest) = jobs.values().find(|job| job.is_over()).map(|job| job.id) else { break };
+            jobs.remove(&oldest);
+        }
+        let id = jobs.last_key_value().map_or(1, |(newest, _)| newest + 1);
+        let job = Arc::new(Job::new(id, kind, package, subject, self.port.clone(), pushed));
+        jobs.insert(id, Arc::clone(&job));
+        Ok(job)
+    }
+
+    pub(crate) fn job(&self, id: u64) -> Option<Arc<Job>> {
+        lock(&self.jobs).get(&id).cloned()
+    }
+
+    /// The running job on `package`, unless it is being cancelled.
+    pub(crate) fn on_package(&self, package: PackageId) -> Option<Arc<Job>> {
+        self.oldest(&|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
+    }
+
+    /// The running job on `subject`, or on another version of it.
+    pub(crate) fn on_subject(&self, subject: &Subject) -> Option<Arc<Job>> {
+        self.oldest(&|job| works_on(job, subject))
+    }
+
+    fn oldest(&self, suits: &dyn Fn(&Job) -> bool) -> Option<Arc<Job>> {
+        lock(&self.jobs).values().find(|job| suits(job)).cloned()
+    }
+
+    /// The newest job on `package`, running or not.
+    pub(crate) fn last_on_package(&self, package: PackageId) -> Option<Arc<Job>> {
+        lock(&self.jobs).values().rev().find(|job| job.package == package).cloned()
+    }
+
+    /// Views of all known jobs, newest first.
+    pub(crate) fn views(&self) -> Vec<JobView> {
+        lock(&self.jobs).values().rev().map(|job| job.view()).collect()
+    }
+}
+
+fn works_on(job: &Job, subject: &Subject) -> bool {
+    job.subject.is_like(subject) && !job.is_over()
+}

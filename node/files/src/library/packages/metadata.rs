@@ -1,0 +1,93 @@
+//! Tells peers what a package's manifest lacks: its authors, the attributes of its files, and the anchors of its pieces.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_library::{
+    attributes::Attributes,
+    author::{self, Author},
+    catalog::CATALOG_BYTES_MAX,
+    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
+    piece::Piece,
+    transaction::LibraryId,
+    unstable::{ANCHOR_BYTES, anchor},
+};
+
+use super::{
+    Packages,
+    held::{Held, Opened},
+    root::Content,
+};
+
+/// A source reads anchors for this long, and answers with those that it has by then. Other requests of the peer wait.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
+
+impl Packages {
+    /// The response to a request for the authors of `package`; `None` if this node does not offer it.
+    pub(crate) fn authors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let authors = match self.held(package)? {
+            Held::Complete { root, local, .. } if matches!(local.content, Content::Made(..)) => {
+                vec![Author::new(self.cx.me, root.library.id())]
+            }
+            Held::Complete { local, .. } => local.authors().to_vec(),
+            Held::Partial(partial) => partial.authors.clone(),
+            Held::Sent(_) => {
+                // No library holds it, so an id that no other node has stands for one.
+                let hash = blake3::hash(self.cx.me.to_string().as_bytes());
+                vec![Author::new(self.cx.me, LibraryId(std::array::from_fn(|at| hash.as_bytes()[at])))]
+            }
+        };
+        Some(author::encode(&authors))
+    }
+
+    /// The attributes of `package`, in a size that every version takes unless `is_exact`. `None` if they are unknown.
+    pub(crate) async fn attributes_blob(&self, package: PackageId, is_exact: bool) -> Option<Vec<u8>> {
+        // The terms of a running sending are newer than those of a copy here.
+        let held = self.parcel(package).map(Held::Sent).or_else(|| self.held(package))?;
+        let manifest = Arc::clone(held.manifest());
+        let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
+        let encode = move || match &held {
+            Held::Complete { root, folder, local, .. } => match &local.content {
+                Content::Made(manifest, known, _) => {
+                    let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
+                    known.get_or_init(read).clone()
+                }
+                _ => Some(encoded(&local.receipt()?.attributes.clone()?.into_second_hand())),
+            },
+            Held::Partial(partial) => Some(encoded(&partial.attributes.clone()?.into_second_hand())),
+            Held::Sent(parcel) => Some(encoded(&parcel.attributes)),
+        };
+        self.cx.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
+    }
+
+    /// The response to a request for anchors: a u64 BE for each. `None` if `package` is not complete here.
+    pub(crate) async fn anchors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let held = self.held(package).filter(|held| held.pieces().is_full())?;
+        let read = move || {
+            let (until, mut open, mut start) =
+                (Instant::now() + READ_TIME_MAX, None::<(usize, Opened)>, [0; ANCHOR_BYTES]);
+            let anchor_of = |piece| {
+                let at = held.manifest().locate(piece).filter(|_| Instant::now() < until)?;
+                let opened = open
+                    .take()
+                    .filter(|(file, _)| *file == at.file)
+                    .or_else(|| Some((at.file, held.open(at.file)?)))?;
+                open.insert(opened).1.read(at.offset, &mut start)?;
+                Some(anchor(&start).to_be_bytes())
+            };
+            anchored(held.manifest()).take(CATALOG_BYTES_MAX / 8).map_while(anchor_of).flatten().collect()
+        };
+        self.cx.spawn_blocking(read).await.ok()
+    }
+}
+
+/// The pieces that have anchors, in the order in which these are sent: all of files with several pieces, unless too short.
+pub(crate) fn anchored(manifest: &Manifest) -> impl Iterator<Item = Piece> {
+    let of_large = (0..manifest.files().len()).map(|file| manifest.pieces_of(file)).filter(|pieces| pieces.len() > 1);
+    of_large
+        .flatten()
+        .map(Piece)
+        .filter(|piece| manifest.locate(*piece).is_some_and(|at| at.bytes as usize >= ANCHOR_BYTES))
+}

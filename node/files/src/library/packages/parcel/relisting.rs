@@ -1,0 +1,51 @@
+//! Lists a source again, for a sending that is kept on offer.
+
+use std::collections::BTreeSet;
+
+use banyan_library::unstable::{Excludes, LinkList, Removal};
+
+use super::listing::{Listing, Unread};
+use crate::library::error::LibraryError;
+
+impl Listing {
+    /// Lists the source again, with the same `excludes`. Takes a confirmation out of `removal` if a file has vanished: the
+    /// user has confirmed only what was listed then. Blocks.
+    pub(crate) fn again(&self, excludes: &Excludes, removal: &mut Removal) -> Result<Self, LibraryError> {
+        let Some(links) = self.treatment else { return Ok(self.clone()) };
+        let source = self.source.display();
+        let again = Self::of(self.source.clone(), self.name.clone(), (links, excludes))
+            .map_err(|problems| LibraryError::BadSource(format!("{source} can no longer be sent: {problems}")))?;
+        if again.file_count() == 0 && self.file_count() > 0 {
+            return Err(LibraryError::BadSource(format!("{source} has no file any more")));
+        }
+        let paths: BTreeSet<&str> = again.files.iter().map(|file| file.path.as_str()).collect();
+        if *removal == Removal::Allowed && !self.files.iter().all(|file| paths.contains(file.path.as_str())) {
+            *removal = Removal::Guarded;
+        }
+        Ok(again)
+    }
+
+    /// A listing of this name without any content.
+    pub(super) fn emptied(&self) -> Self {
+        Self {
+            source: self.source.clone(),
+            name: self.name.clone(),
+            place: String::new(),
+            treatment: self.treatment,
+            files: Vec::new(),
+            folders: Vec::new(),
+            links: LinkList::default(),
+            link_times: Vec::new(),
+            hole_bytes: 0,
+            copied_links: Vec::new(),
+            stray_links: Vec::new(),
+            skipped: Vec::new(),
+        }
+    }
+
+    /// Whether the node sees the files that the command has just listed. As a service it may see none, or others. Blocks.
+    pub(crate) fn is_visible(&self) -> bool {
+        let unread: Vec<Option<Unread>> = (0..self.files.len()).map(|file| self.open(file).err()).collect();
+        unread.iter().any(Option::is_none) && !unread.iter().any(|unread| matches!(unread, Some(Unread::Failed(_))))
+    }
+}

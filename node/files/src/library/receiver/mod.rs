@@ -1,0 +1,88 @@
+//! Changes what is on this node's disks: fetches what its user asks for, and what peers push or send to it.
+//!
+//! A job begins in `operations` or `pushed`. It goes on in `package` for something that an author shares, and in `mirror`
+//! for something that was sent. Both fill a download with what is here already (`reuse`, `shifted`), have the rest
+//! [transferred](super::transfer), commit it, and then serve the `inbox` and the program for arrivals (`arrival`).
+
+mod arrival;
+mod inbox;
+mod metadata;
+mod mirror;
+mod operations;
+mod package;
+mod pushed;
+mod recovery;
+mod reuse;
+mod room;
+mod shifted;
+mod withdrawn;
+
+use std::{path::PathBuf, sync::Arc};
+
+use banyan_gossip::PeerId;
+use banyan_library::push::Accept;
+use banyan_proto::views::library::JobView;
+
+pub use self::operations::RemoveRecording;
+use self::{arrival::Turns, inbox::Inbox, operations::Recorder};
+use super::{
+    context::Context,
+    error::LibraryError,
+    jobs::{Jobs, Kind},
+    packages::{Packages, Selector},
+    transfer::Transfers,
+};
+
+/// The owner of the jobs that change this node's folders, of its inbox, and of its program for arrivals.
+#[derive(Debug)]
+pub(crate) struct Receiver {
+    cx: Arc<Context>,
+    jobs: Arc<Jobs>,
+    packages: Arc<Packages>,
+    transfers: Arc<Transfers>,
+    accept: Accept,
+    /// The program to run when something that was pushed is in place.
+    on_arrival: Option<PathBuf>,
+    turns: Turns,
+    recorder: Recorder,
+    inbox: Option<Inbox>,
+}
+
+impl Receiver {
+    pub(crate) fn new(
+        (cx, jobs): (Arc<Context>, Arc<Jobs>),
+        packages: Arc<Packages>,
+        transfers: Arc<Transfers>,
+        (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
+    ) -> Self {
+        let (turns, recorder, inbox) = (Turns::default(), Recorder::default(), inbox.map(Inbox::new));
+        Self { cx, jobs, packages, transfers, accept, on_arrival, turns, recorder, inbox }
+    }
+
+    /// Whether `peer` may push to this node.
+    pub(crate) fn accepts(&self, peer: &PeerId) -> bool {
+        self.accept.permits(peer)
+    }
+
+    /// Lets jobs delete this node's recordings.
+    pub(crate) fn set_recorder(&self, remove: RemoveRecording) {
+        let _ = self.recorder.0.set(remove);
+    }
+
+    /// Begins to fetch `package`. The name of something that was sent means its newest sending, unless `install` is set.
+    pub(crate) async fn get_newest(
+        self: &Arc<Self>,
+        package: &Selector,
+        install: bool,
+    ) -> Result<JobView, LibraryError> {
+        if !install {
+            let mut sendings = self.look_for_newer(package.as_str()).await;
+            let mut newer = sendings.take_updates();
+            newer.extend(sendings.take_lacking(package.as_str()));
+            if !newer.is_empty() {
+                return self.catch_up(Kind::Get, newer);
+            }
+        }
+        self.get(Kind::Get, package, install)
+    }
+}

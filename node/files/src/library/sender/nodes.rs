@@ -1,0 +1,162 @@
+//! The nodes that a sending may be meant for: those that are on, those on the roster, and what each can hold.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{Audience, Known, Names, Question, Standing};
+use banyan_system::{lock, logging};
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{POLL_INTERVAL, Sender};
+use crate::library::{error::LibraryError, packages::now_s, port::Rows};
+
+/// A node that has just started gets this long to learn of a node that is meant.
+const MEETING_TIME: Duration = Duration::from_secs(2);
+/// Timeout for the question whether a node carries out link lists.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Sender {
+    /// The other nodes: those of the peer table, and those of the roster.
+    pub(super) async fn known_nodes(&self) -> Result<Known, LibraryError> {
+        let Rows { rows: live, without_library, .. } =
+            self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
+        let peers = self.cx.port.peers().await.ok_or(LibraryError::Unavailable)?;
+        let mut known: Known = lock(&self.roster)
+            .nodes(now_s())
+            .map(|(peer, names)| (peer, (Names { has_taken: true, ..names.clone() }, Standing::Gone)))
+            .collect();
+        for view in peers {
+            if let Ok(peer) = view.peer_id.parse() {
+                let (names, _) = known.entry(peer).or_insert((Names::default(), Standing::Gone));
+                (names.label, names.tags) = (view.label, view.tags);
+            }
+        }
+        let mut bearers: BTreeMap<Option<String>, usize> = BTreeMap::new();
+        live.iter().for_each(|row| *bearers.entry(row.label.clone()).or_default() += 1);
+        for row in live {
+            let (names, standing) = known.entry(row.peer).or_insert((Names::default(), Standing::Gone));
+            names.has_twin |= bearers.get(&row.label).is_some_and(|count| *count > 1);
+            (names.label, names.site) = (row.label, row.site);
+            *standing = if row.library.is_some() { Standing::Able } else { Standing::NoLibrary };
+        }
+        for peer in without_library {
+            if let Some((names, _)) = known.get_mut(&peer) {
+                names.lacks_library = true;
+            }
+        }
+        known.remove(&self.cx.me);
+        let roster = lock(&self.roster);
+        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !roster.is_retired(peer));
+        Ok(known)
+    }
+
+    /// Fails if `audience` selects no node. Waits briefly for one that can take something.
+    pub(super) async fn meet(&self, audience: &Audience) -> Result<(), LibraryError> {
+        loop {
+            let known = self.known_nodes().await?;
+            let standings: Vec<Standing> = audience.select(&known).map(|(.., standing)| standing).collect();
+            let is_new = self.started.elapsed() < MEETING_TIME;
+            if standings.is_empty() && !is_new {
+                let which = match audience.is_everybody() {
+                    true => "no other node is known".to_owned(),
+                    false => format!("no node is known as {}", audience.unmatched(&known).join(" or ")),
+                };
+                return Err(LibraryError::NoTarget(which));
+            }
+            if !is_new || standings.contains(&Standing::Able) {
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. A peer
+    /// that does not answer at all is not among them.
+    pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let is_without = |peer| async move { (!self.knows(peer, Question::KnowsLinks).await?).then_some(peer) };
+        let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
+        asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
+    }
+
+    /// Whether `peer` knows `question`. It does not if it answers only another one. `None` if it has no library or is gone.
+    pub(super) async fn knows(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<bool> {
+        while self.transfers.question(peer, question).await.is_none() {
+            let catalog = self.cx.port.rows(None).await?.rows.into_iter().find(|row| row.peer == peer)?.library?;
+            if self.transfers.question(peer, Question::Catalog(catalog.digest)).await.is_some() {
+                // The first question may have been lost with a stream.
+                return Some(self.transfers.question(peer, question).await.is_some());
+            }
+            // Its catalog may have just changed, as by an earlier sending.
+            sleep(POLL_INTERVAL).await;
+        }
+        Some(true)
+    }
+
+    /// Those of `peers` that do not confirm in time that they carry out link lists.
+    pub(super) async fn unconfirmed_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let ask = |peer| async move {
+            let confirmed = async {
+                while !self.holds_links(peer).await {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            timeout(QUESTION_TIMEOUT, confirmed).await.is_err().then_some(peer)
+        };
+        join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// Whether `peer` answers that it carries out link lists.
+    async fn holds_links(self: &Arc<Self>, peer: PeerId) -> bool {
+        self.transfers.question(peer, Question::KnowsLinks).await.is_some()
+    }
+
+    /// Fails if the roster may lack nodes, so that a sending cannot tell whether all that are meant have it.
+    pub(super) async fn check_roster(self: &Arc<Self>) -> Result<(), LibraryError> {
+        let sender = Arc::clone(self);
+        self.cx
+            .blocking(move || match lock(&sender.roster).loss() {
+                Some(loss) => Err(LibraryError::ReceiversForgotten(format!(
+                    "offline receivers may have been forgotten, since {loss}"
+                ))),
+                None => Ok(()),
+            })
+            .await
+    }
+
+    /// Adds nodes that have taken something to the roster.
+    pub(super) async fn remember_receivers(self: &Arc<Self>, receivers: Vec<(PeerId, Names)>) {
+        let sender = Arc::clone(self);
+        let save = move || {
+            let mut roster = lock(&sender.roster);
+            receivers.into_iter().for_each(|(peer, names)| roster.note(now_s(), peer, names));
+            if let Err(error) = roster.save() {
+                logging::warn!(%error, "cannot record which nodes received the transfer");
+            }
+        };
+        // A panic shows in the log.
+        let _ = self.cx.spawn_blocking(save).await;
+    }
+
+    /// Stops counting the nodes that `choices` select, and that are off, among those that are meant. Returns their names.
+    pub(crate) async fn retire(self: &Arc<Self>, choices: &[String]) -> Result<Vec<String>, LibraryError> {
+        let mut gone = self.known_nodes().await?;
+        gone.retain(|_, (_, standing)| *standing == Standing::Gone);
+        let audience = Audience::new(choices);
+        let unmatched = audience.unmatched(&gone);
+        if !unmatched.is_empty() {
+            return Err(LibraryError::NoTarget(format!("no offline node is known as {}", unmatched.join(" or "))));
+        }
+        let sender = Arc::clone(self);
+        let retire = move || {
+            let mut roster = lock(&sender.roster);
+            let mut retired = Vec::new();
+            for (peer, names, _) in audience.select(&gone) {
+                roster.retire(peer);
+                retired.push(names.label.clone().unwrap_or_else(|| peer.to_string()));
+            }
+            roster.save().map(|()| retired).map_err(|error| LibraryError::Io(error.to_string()))
+        };
+        self.cx.blocking(retire).await
+    }
+}

@@ -1,0 +1,124 @@
+//! Moves catalogs, manifests and pieces between peers. It does not know why a package is wanted.
+//!
+//! The `client` has one task for each peer that this node asks, and the `server` one for each peer that asks this node.
+//! A `download` takes pieces from clients, has them verified and written (`disk`), and lets the server forward them
+//! while they arrive (`passing`).
+
+mod buffers;
+mod catalogs;
+mod client;
+mod disk;
+mod download;
+mod manifests;
+mod passing;
+mod server;
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, Mutex},
+};
+
+use banyan_gossip::PeerId;
+use banyan_library::{bitfield::PieceSet, manifest::PackageId, piece::Piece, push::Offers};
+use banyan_system::lock;
+use tokio::sync::watch;
+
+use self::{buffers::Buffers, client::Clients, passing::Passing, server::Serving};
+pub(crate) use self::{
+    client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
+    disk::DiskDownload,
+    download::TICK_INTERVAL,
+    server::{Batch, Handler, PushReceiver},
+};
+use super::{
+    context::Context,
+    packages::{Held, Packages},
+};
+
+/// The owner of the streams to and from peers.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    cx: Arc<Context>,
+    packages: Arc<Packages>,
+    clients: Clients,
+    serving: Serving,
+    buffers: Buffers,
+    running: Mutex<Running>,
+    /// Signals that peers have news which should not wait for the next periodic notification.
+    news: watch::Sender<()>,
+}
+
+/// What the running downloads and pushes let the server see, by package.
+#[derive(Debug, Default)]
+struct Running {
+    passing: BTreeMap<PackageId, Arc<Passing>>,
+    offers: BTreeMap<PackageId, watch::Receiver<Offers>>,
+}
+
+impl Transfers {
+    pub(crate) fn new(cx: Arc<Context>, packages: Arc<Packages>) -> Self {
+        Self {
+            cx,
+            packages,
+            clients: Clients::default(),
+            serving: Serving::default(),
+            buffers: Buffers::default(),
+            running: Mutex::default(),
+            news: watch::Sender::new(()),
+        }
+    }
+
+    /// Tells the peers at once what has changed about the packages that they follow or push.
+    pub(crate) fn announce(&self) {
+        self.news.send_replace(());
+    }
+
+    /// Lets the targets of a push see only the pieces of `package` that its `offers` name. `None` ends that.
+    pub(crate) fn set_offers(&self, package: PackageId, offers: Option<watch::Receiver<Offers>>) {
+        let all = &mut lock(&self.running).offers;
+        match offers {
+            Some(offers) => all.insert(package, offers),
+            None => all.remove(&package),
+        };
+    }
+
+    fn set_passing(&self, package: PackageId, passing: Option<Arc<Passing>>) {
+        let all = &mut lock(&self.running).passing;
+        match passing {
+            Some(passing) => all.insert(package, passing),
+            None => all.remove(&package),
+        };
+    }
+
+    fn passing(&self, package: PackageId) -> Option<Arc<Passing>> {
+        lock(&self.running).passing.get(&package).cloned()
+    }
+
+    /// The pieces of `held` to advertise to `peer`: normally all. The target of a push sees only the pieces offered to it.
+    fn advertised_pieces(&self, peer: &PeerId, held: &Held) -> PieceSet {
+        let offers = lock(&self.running).offers.get(&held.manifest().id()).cloned();
+        let offered = offers.and_then(|offers| offers.borrow().known(peer).cloned());
+        offered.unwrap_or_else(|| self.promised_pieces(held))
+    }
+
+    /// The pieces that peers may ask for: those of `held`, and those that are [passing](Passing).
+    fn promised_pieces(&self, held: &Held) -> PieceSet {
+        // In this order: a piece is on the disk before it ceases to pass.
+        let passing = self.passing(held.manifest().id()).map(|passing| passing.pieces());
+        let mut pieces = held.pieces();
+        for piece in passing.unwrap_or_default() {
+            pieces.insert(piece);
+        }
+        pieces
+    }
+
+    /// Whether all of `pieces` are among the [promised](Self::promised_pieces) ones.
+    fn promises(&self, held: &Held, mut pieces: Range<u32>) -> bool {
+        if held.has(pieces.clone()) {
+            return true;
+        }
+        let promised = self.promised_pieces(held);
+        pieces.end <= promised.len() && pieces.all(|piece| promised.contains(Piece(piece)))
+    }
+}
