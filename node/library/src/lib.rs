@@ -76,6 +76,7 @@ pub mod unstable {
         raw_names,
     };
     pub use crate::target::Target;
+    pub use crate::transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
     pub use crate::transaction::mirror::{
         Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
     };

@@ -66,15 +66,25 @@ pub const fn count(file_bytes: u64) -> u64 {
 /// # Errors
 /// [`PieceError`] if they do not match.
 pub fn verify(manifest: &Manifest, piece: Piece, bytes: &[u8]) -> Result<(), PieceError> {
+    verify_parts(manifest, piece, &[bytes]).map(drop)
+}
+
+/// As [`verify`], for the bytes of all `parts` in order. Returns the piece's location.
+pub(crate) fn verify_parts(
+    manifest: &Manifest,
+    piece: Piece,
+    parts: &[impl AsRef<[u8]>],
+) -> Result<Location, PieceError> {
     let at = manifest.locate(piece).ok_or(PieceError::NoSuchPiece(piece.0))?;
-    if bytes.len() != at.bytes as usize {
-        return Err(PieceError::Length { piece: piece.0, expected: at.bytes, found: bytes.len() });
+    let found = parts.iter().map(|part| part.as_ref().len()).sum();
+    if found != at.bytes as usize {
+        return Err(PieceError::Length { piece: piece.0, expected: at.bytes, found });
     }
     let file = &manifest.files()[at.file];
     let expected = file.pieces.get((at.offset / PIECE) as usize).unwrap_or(&file.root);
     // `blake3::Hash` compares in constant time, so a peer learns nothing from the timing.
-    let matches = blake3::Hash::from(hash_piece(file.size, at.offset, bytes)) == *expected;
-    if matches { Ok(()) } else { Err(PieceError::Hash(piece.0)) }
+    let matches = blake3::Hash::from(hash_parts(file.size, at.offset, parts)) == *expected;
+    if matches { Ok(at) } else { Err(PieceError::Hash(piece.0)) }
 }
 
 /// The hash of the piece `bytes` at `offset` of a file of `file_bytes`. The only piece of a file has the file's hash.
@@ -84,10 +94,16 @@ pub fn verify(manifest: &Manifest, piece: Piece, bytes: &[u8]) -> Result<(), Pie
 #[doc(hidden)]
 #[must_use]
 pub fn hash_piece(file_bytes: u64, offset: u64, bytes: &[u8]) -> Hash {
-    if file_bytes <= PIECE {
-        return blake3::hash(bytes).into();
+    hash_parts(file_bytes, offset, &[bytes])
+}
+
+fn hash_parts(file_bytes: u64, offset: u64, parts: &[impl AsRef<[u8]>]) -> Hash {
+    let mut hasher = Hasher::new();
+    hasher.set_input_offset(offset);
+    for part in parts {
+        hasher.update(part.as_ref());
     }
-    Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
+    if file_bytes <= PIECE { hasher.finalize().into() } else { hasher.finalize_non_root() }
 }
 
 /// The hashes of a file of `size` bytes, from the [`hash_piece`] of each piece.

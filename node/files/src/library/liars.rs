@@ -16,11 +16,12 @@ use banyan_library::{
     serve::BLOCK_BYTES,
     wire::{Answer, BLOCK_HEAD_BYTES, Block, HEAD_BYTES, Head, Kind as Frame, put_chunk},
 };
+use banyan_proto::streams::Batch;
 use banyan_system::lock;
 use futures::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
-use super::{Library, transfer::Batch};
+use super::Library;
 
 /// What a node does to its answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -124,19 +125,24 @@ impl Liar {
         self.changed.notify_waiters();
     }
 
-    /// What is written to who asks in place of these frames.
-    pub(crate) async fn change(&self, out: Batch, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<Batch> {
-        if *lock(&self.lie) == Lie::Nothing {
-            return Ok(out);
+    /// Replaces the frames of `batch` with what is written to the peer instead.
+    pub(crate) async fn change(&self, batch: &mut Batch, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        if *lock(&self.lie) != Lie::Nothing {
+            let said = self.falsify(batch.take().concat(), stream).await?;
+            batch.push(&said.into());
         }
-        let has_blocks = frames(&out.bytes[..out.filled]).iter().any(|(head, _)| head.kind == Frame::Block);
+        Ok(())
+    }
+
+    async fn falsify(&self, out: Vec<u8>, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<Vec<u8>> {
+        let has_blocks = frames(&out).iter().any(|(head, _)| head.kind == Frame::Block);
         let lie = loop {
             let changed = self.changed.notified();
             match *lock(&self.lie) {
                 Lie::Nothing => return Ok(out),
                 Lie::WaitsWithPieces if !has_blocks => return Ok(out),
                 Lie::WaitsAfter(pieces) if !has_blocks || self.told().bytes < u64::from(pieces * PIECE_BYTES) => {
-                    lock(&self.told).bytes += out.filled as u64;
+                    lock(&self.told).bytes += out.len() as u64;
                     return Ok(out);
                 }
                 Lie::Waits | Lie::WaitsWithPieces | Lie::WaitsAfter(_) => {}
@@ -145,7 +151,7 @@ impl Liar {
             changed.await;
         };
         let mut said = Vec::new();
-        for (head, frame) in frames(&out.bytes[..out.filled]) {
+        for (head, frame) in frames(&out) {
             if head.kind != Frame::Block {
                 self.put_other(lie, head, frame, &mut said);
                 continue;
@@ -164,7 +170,7 @@ impl Liar {
                 lock(&self.told).repeated_bytes += said.len() as u64;
             }
         }
-        Ok(said.into())
+        Ok(said)
     }
 
     fn put_block(&self, lie: Lie, block: Block, bytes: &[u8], said: &mut Vec<u8>) {

@@ -45,7 +45,7 @@
 //! the work folders, only the names listed above are ever removed.
 
 mod carry;
-mod download;
+pub(crate) mod download;
 mod home;
 mod install;
 mod intent;

@@ -1,32 +1,78 @@
 //! A pool of buffers for pieces in transit. Allocating fresh pages would cost more than hashing their content.
 
-use std::sync::Mutex;
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{Arc, Mutex},
+};
 
+use banyan_library::serve::BLOCK_BYTES;
 use banyan_system::lock;
+use bytes::Bytes;
 
-/// Minimum size of a pooled buffer. If small pieces used the pool, each would take as much memory as a full-size piece.
-const POOLED_BYTES_MIN: usize = 256 * 1024;
-/// Maximum number of pooled buffers, each of at most about 1 MiB.
-const POOLED_MAX: usize = 16;
+/// The size of a pooled buffer. A piece in memory is a list of *segments* of this size, so that the first can be forwarded
+/// without a lock or a copy while the next one fills.
+pub(super) const SEGMENT_BYTES: usize = BLOCK_BYTES as usize;
+/// Maximum number of unused buffers: 16 MiB.
+const POOLED_MAX: usize = 128;
 
-/// The pool of unused buffers.
+/// The pool of unused buffers. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
+
+/// A buffer that returns to its pool when it is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Buffers(Mutex<Vec<Vec<u8>>>);
+pub(crate) struct Buffer {
+    bytes: Vec<u8>,
+    length: usize,
+    pool: Option<Buffers>,
+}
 
 impl Buffers {
-    /// Returns a buffer of `length` bytes with arbitrary content.
-    pub(crate) fn take(&self, length: usize) -> Vec<u8> {
-        let kept = if length >= POOLED_BYTES_MIN { lock(&self.0).pop() } else { None };
-        let mut buffer = kept.unwrap_or_default();
-        buffer.resize(length, 0);
-        buffer
+    /// Returns a buffer of `length` bytes, at most [`SEGMENT_BYTES`], with arbitrary content.
+    pub(crate) fn take(&self, length: usize) -> Buffer {
+        // If small pieces used the pool, each would take as much memory as a segment.
+        if length <= SEGMENT_BYTES / 2 {
+            return Buffer { bytes: vec![0; length], length, pool: None };
+        }
+        // The buffer that was used last is the likeliest to be in the processor's cache.
+        let kept = lock(&self.0).pop();
+        Buffer { bytes: kept.unwrap_or_else(|| vec![0; SEGMENT_BYTES]), length, pool: Some(self.clone()) }
     }
+}
 
-    /// Returns a buffer to the pool. The buffer is dropped if it is too small or the pool is full.
-    pub(super) fn give(&self, buffer: Vec<u8>) {
-        let mut kept = lock(&self.0);
-        if buffer.capacity() >= POOLED_BYTES_MIN && kept.len() < POOLED_MAX {
-            kept.push(buffer);
+impl Buffer {
+    /// The content, to be shared. The buffer returns to its pool with the last reference.
+    pub(super) fn freeze(self) -> Bytes {
+        Bytes::from_owner(self)
+    }
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
+
+impl DerefMut for Buffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes[..self.length]
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        let Some(pool) = &self.pool else { return };
+        let mut kept = lock(&pool.0);
+        if kept.len() < POOLED_MAX {
+            kept.push(std::mem::take(&mut self.bytes));
         }
     }
 }
@@ -36,16 +82,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_buffers_are_used_again_and_few_are_kept() {
+    fn large_buffers_are_used_again_after_their_last_reader_and_few_are_kept() {
         let buffers = Buffers::default();
-        let mut first = buffers.take(1 << 20);
+        let mut first = buffers.take(SEGMENT_BYTES);
         first[0] = 7;
-        buffers.give(first);
-        let again = buffers.take(1 << 19);
-        assert_eq!((again.len(), again[0], again.capacity()), (1 << 19, 7, 1 << 20));
-        (0..2 * POOLED_MAX).for_each(|_| buffers.give(vec![0; 1 << 20]));
-        buffers.give(vec![0; 100]);
+        let part = first.freeze().slice(1..2);
+        let other = buffers.take(SEGMENT_BYTES);
+        drop(part);
+        let again = buffers.take(SEGMENT_BYTES - 1);
+        assert_eq!((other[0], again[0], again.len()), (0, 7, SEGMENT_BYTES - 1));
+        drop((0..2 * POOLED_MAX).map(|_| buffers.take(SEGMENT_BYTES)).collect::<Vec<_>>());
+        assert_eq!(buffers.take(100).bytes.capacity(), 100);
         assert_eq!(lock(&buffers.0).len(), POOLED_MAX);
-        assert!(buffers.take(100).capacity() < POOLED_BYTES_MIN);
     }
 }

@@ -54,7 +54,7 @@ impl Transfers {
                     }
                 }
             }
-            self.cx.port.served(self.serving.take_served()).await;
+            self.cx.port.served(self.sessions.take_served()).await;
             if let Some(rows) = self.cx.port.rows(revision).await {
                 revision = Some(rows.revision);
                 // A catalog that another peer has too is taken without a fetch.

@@ -1,122 +1,316 @@
-//! The disk side of a download: one thread that verifies pieces, writes them and syncs them.
+//! The disk side of a download: verifies pieces, writes them, and syncs them.
+//!
+//! The download's task owns the state, and only hands out work. Pieces are hashed in tasks of their own and written on
+//! blocking threads, while another thread syncs. Hashing has a stage of its own so that a stalled disk does not hold up
+//! the pieces that are [passing](super::passing).
 
 use std::{
-    sync::{Arc, mpsc as blocking},
-    time::{Duration, Instant},
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
 };
 
 use banyan_gossip::PeerId;
 use banyan_library::{
     download::Input,
     piece::Piece,
+    piece::PieceError,
     transaction::{self, TransactionError},
+    unstable::{PieceWrite, Synced, Verified, Written},
 };
-use banyan_system::{BlockingHandle, lock, logging};
-use tokio::sync::mpsc;
+use banyan_system::{lock, logging, spawn, spawn_blocking};
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep_until};
 
-use super::Transfers;
+use super::passing::Attempt;
 use crate::{
     fs_store::FsStore,
     library::{error::LibraryError, packages::Partial},
+    side_by_side,
 };
 
-/// Capacity of the queue of write results for the job. The disk thread blocks when the queue is full.
-const WRITTEN_MAX: usize = 256;
+/// A thread writes at most this many bytes, or this many pieces, before the download hears of them.
+const BATCH_BYTES_MAX: u32 = 4 * 1024 * 1024;
+const BATCH_PIECES_MAX: usize = 256;
 
 /// A download on this machine's disk.
 pub(crate) type DiskDownload = transaction::Download<FsStore>;
 
-/// A piece to write, as (source, piece, bytes). The download's window bounds the number of queued writes.
-type Write = (PeerId, Piece, Vec<u8>);
-
-/// The result of writing a piece.
+/// A whole piece from a peer, not yet verified.
 #[derive(Debug)]
-pub(crate) enum Written {
-    Input(Input),
-    /// A fatal error: the disk thread has stopped.
-    Failed(LibraryError),
+pub(crate) struct Received {
+    pub(super) segments: Vec<Bytes>,
+    /// Set if the piece is passing.
+    pub(crate) attempt: Option<Attempt>,
 }
 
-/// A handle to the disk thread.
-#[derive(Debug)]
+/// The pieces on their way to the disk. The download's window bounds their size.
 pub(crate) struct Disk {
-    writes: blocking::Sender<Write>,
-    thread: BlockingHandle<Result<DiskDownload, LibraryError>>,
+    download: DiskDownload,
+    partial: Arc<Partial>,
+    /// Whether peers are expected to read the pieces.
+    is_read: bool,
+    queue: VecDeque<(Ticket, PieceWrite<FsStore, Bytes>)>,
+    /// The files that are being written. A second writer would only wait for the kernel's lock on the file.
+    busy_files: BTreeSet<usize>,
+    idle_writers: usize,
+    is_syncing: bool,
+    working: FuturesUnordered<BoxFuture<'static, Done>>,
+    results: Vec<Input>,
+}
+
+/// What goes with a piece through the stages.
+struct Ticket {
+    source: PeerId,
+    piece: Piece,
+    attempt: Option<Attempt>,
+}
+
+/// Finished work.
+enum Done {
+    Verified(Ticket, Result<Verified<Bytes>, PieceError>),
+    /// Each piece with the index of its file.
+    Written(Vec<(Ticket, usize, Result<Written, TransactionError>)>),
+    Synced(Result<Synced<FsStore>, TransactionError>),
 }
 
 impl Disk {
-    /// Starts the thread. `is_alone` says that no peer is expected to fetch the pieces from this node.
-    pub(crate) fn start(
-        transfers: &Arc<Transfers>,
-        download: DiskDownload,
-        partial: Arc<Partial>,
-        is_alone: bool,
-    ) -> (Self, mpsc::Receiver<Written>) {
-        let (writes, queue) = blocking::channel();
-        let (written, done) = mpsc::channel(WRITTEN_MAX);
-        let running = Arc::clone(transfers);
-        let thread =
-            transfers.cx.spawn_blocking(move || run(&running, download, (&partial, is_alone), &queue, &written));
-        (Self { writes, thread }, done)
+    /// `is_read` says that peers are expected to fetch the pieces from this node.
+    pub(crate) fn new(download: DiskDownload, partial: Arc<Partial>, is_read: bool) -> Self {
+        Self {
+            download,
+            partial,
+            is_read,
+            queue: VecDeque::new(),
+            busy_files: BTreeSet::new(),
+            idle_writers: side_by_side::threads(),
+            is_syncing: false,
+            working: FuturesUnordered::new(),
+            results: Vec::new(),
+        }
     }
 
-    /// Queues a piece to be verified and written.
-    pub(crate) fn write(&self, source: PeerId, piece: Piece, bytes: Vec<u8>) {
-        // If the thread has ended, it has already reported its error.
-        let _ = self.writes.send((source, piece, bytes));
-    }
-
-    /// Waits until all queued pieces are written and synced, and returns the download.
-    pub(crate) async fn finish(self) -> Result<DiskDownload, LibraryError> {
-        drop(self.writes);
-        self.thread.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-    }
-}
-
-fn run(
-    transfers: &Transfers,
-    mut download: DiskDownload,
-    (partial, is_alone): (&Partial, bool),
-    queue: &blocking::Receiver<Write>,
-    written: &mpsc::Sender<Written>,
-) -> Result<DiskDownload, LibraryError> {
-    loop {
-        let due = download.poll_timeout().map(|at| at.saturating_duration_since(Instant::now()));
-        let write = match queue.recv_timeout(due.unwrap_or(Duration::from_secs(3600))) {
-            Ok(write) => Some(write),
-            Err(blocking::RecvTimeoutError::Timeout) => None,
-            Err(blocking::RecvTimeoutError::Disconnected) => {
-                download.checkpoint()?;
-                return Ok(download);
+    /// Queues a piece to be verified and written. [`Self::results`] tells what becomes of it.
+    pub(crate) fn store(&mut self, source: PeerId, piece: Piece, Received { segments, attempt }: Received) {
+        let (manifest, is_small) = (Arc::clone(self.download.manifest()), segments.len() == 1);
+        let mut ticket = Ticket { source, piece, attempt };
+        let verify = async move {
+            let verified = Verified::new(&manifest, piece, segments);
+            if let (Some(attempt), Ok(verified)) = (&mut ticket.attempt, &verified) {
+                attempt.complete(verified);
             }
+            Done::Verified(ticket, verified)
         };
-        if let Some((source, piece, bytes)) = write {
-            let input = match download.write_piece(Instant::now(), piece, &bytes) {
-                Ok(_) => {
-                    lock(&partial.have).insert(piece);
-                    Input::Stored { source, piece }
-                }
-                Err(TransactionError::Piece(error)) => {
-                    logging::warn!(%source, %error, "a source sent a wrong piece");
-                    Input::Corrupt { source, piece }
-                }
-                Err(error) => return fail(error.into(), written),
-            };
-            transfers.buffers.give(bytes);
-            let _ = written.blocking_send(Written::Input(input));
-        }
-        if download.is_checkpoint_due(Instant::now()) {
-            if let Err(error) = download.checkpoint() {
-                return fail(error.into(), written);
+        // A task would cost about as much as hashing a small piece.
+        self.working.push(if is_small { Box::pin(verify) } else { Box::pin(spawn(verify).then(joined)) });
+    }
+
+    /// Keeps the work going, and waits until pieces were stored or found corrupt. Cancel-safe.
+    ///
+    /// # Errors
+    /// The disk is full or fails. Call [`Self::finish`] then, too.
+    pub(super) async fn results(&mut self) -> Result<Vec<Input>, LibraryError> {
+        loop {
+            while let Some(Some(done)) = self.working.next().now_or_never() {
+                self.on_done(done)?;
             }
-            if is_alone {
-                download.uncache();
+            self.start_writes();
+            if !self.is_syncing && self.download.is_checkpoint_due(Instant::now().into_std()) {
+                self.start_checkpoint()?;
+            }
+            if !self.results.is_empty() {
+                return Ok(std::mem::take(&mut self.results));
+            }
+            let due = self.download.poll_timeout().filter(|_| !self.is_syncing);
+            tokio::select! {
+                Some(done) = self.working.next() => self.on_done(done)?,
+                () = sleep_until(due.map_or_else(Instant::now, Instant::from)), if due.is_some() => {}
+                else => std::future::pending().await,
             }
         }
     }
+
+    /// Waits until all queued pieces are written and synced, and returns the download. No thread works on it afterwards.
+    pub(crate) async fn finish(mut self) -> Result<DiskDownload, LibraryError> {
+        let drained = self.drain().await;
+        // What was written before the disk filled up is worth keeping.
+        let begun = self.start_checkpoint();
+        drained.and(begun).and(self.drain().await).map(|()| self.download)
+    }
+
+    /// Waits for all work. Returns its first error.
+    async fn drain(&mut self) -> Result<(), LibraryError> {
+        let mut result = Ok(());
+        loop {
+            self.start_writes();
+            let Some(done) = self.working.next().await else { return result };
+            result = result.and(self.on_done(done));
+        }
+    }
+
+    fn start_writes(&mut self) {
+        while self.idle_writers > 0 {
+            let batch = self.take_batch();
+            if batch.is_empty() {
+                return;
+            }
+            self.busy_files.extend(batch.iter().map(|(_, write)| write.location().file));
+            self.idle_writers -= 1;
+            let write = move || {
+                Done::Written(
+                    batch.into_iter().map(|(ticket, write)| (ticket, write.location().file, write.run())).collect(),
+                )
+            };
+            self.working.push(Box::pin(spawn_blocking(write).then(joined)));
+        }
+    }
+
+    /// Dequeues the oldest writes to files that are not busy.
+    fn take_batch(&mut self) -> Vec<(Ticket, PieceWrite<FsStore, Bytes>)> {
+        let (mut batch, mut bytes, mut index) = (Vec::new(), 0, 0);
+        while bytes < BATCH_BYTES_MAX
+            && batch.len() < BATCH_PIECES_MAX
+            && let Some(at) = self.queue.get(index).map(|(_, write)| write.location())
+        {
+            if self.busy_files.contains(&at.file) {
+                index += 1;
+            } else {
+                bytes += at.bytes;
+                batch.extend(self.queue.remove(index));
+            }
+        }
+        batch
+    }
+
+    fn start_checkpoint(&mut self) -> Result<(), LibraryError> {
+        let step = self.download.begin_checkpoint(self.is_read)?;
+        self.is_syncing = true;
+        self.working.push(Box::pin(spawn_blocking(move || Done::Synced(step.run())).then(joined)));
+        Ok(())
+    }
+
+    fn on_done(&mut self, done: Done) -> Result<(), LibraryError> {
+        match done {
+            Done::Verified(Ticket { source, piece, .. }, Err(error)) => {
+                logging::warn!(%source, %error, "a source sent a wrong piece");
+                self.results.push(Input::Corrupt { source, piece });
+            }
+            Done::Verified(ticket, Ok(verified)) => match self.download.begin_write(verified)? {
+                Some(write) => self.queue.push_back((ticket, write)),
+                None => self.on_stored(ticket),
+            },
+            Done::Written(batch) => self.on_written(batch)?,
+            Done::Synced(result) => {
+                self.is_syncing = false;
+                self.download.end_checkpoint(result)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_written(
+        &mut self,
+        batch: Vec<(Ticket, usize, Result<Written, TransactionError>)>,
+    ) -> Result<(), TransactionError> {
+        let (now, mut result) = (Instant::now().into_std(), Ok(()));
+        self.idle_writers += 1;
+        for (ticket, file, written) in batch {
+            self.busy_files.remove(&file);
+            match written {
+                Ok(written) => {
+                    self.download.end_write(now, written);
+                    self.on_stored(ticket);
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    fn on_stored(&mut self, Ticket { source, piece, attempt }: Ticket) {
+        // In this order: peers must find the piece on the disk before it ceases to pass.
+        lock(&self.partial.have).insert(piece);
+        if let Some(attempt) = attempt {
+            attempt.on_stored();
+        }
+        self.results.push(Input::Stored { source, piece });
+    }
 }
 
-fn fail<T>(error: LibraryError, written: &mpsc::Sender<Written>) -> Result<T, LibraryError> {
-    let _ = written.blocking_send(Written::Failed(error.clone()));
-    Err(error)
+/// The result of a task or thread. It has none only if the runtime is shutting down, which then drops the caller too.
+async fn joined(result: Result<Done, tokio::task::JoinError>) -> Done {
+    match result.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path, time::Duration};
+
+    use banyan_library::{journal::CHECKPOINT_AFTER, piece::PIECE_BYTES, sentinel::Title};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::library::{
+        packages::Root,
+        transfer::samples::{self, ONE, SENTINEL_TEXT},
+    };
+
+    fn open(folder: &Path, content: &[u8]) -> Disk {
+        let ((root, _), manifest) = (Root::open(folder).expect("opens"), samples::manifest(content));
+        let download = root.library.download("p", Arc::clone(&manifest)).expect("begins");
+        let partial = Partial {
+            root,
+            folder: "p".to_owned(),
+            title: Title::new("p", "1").expect("valid"),
+            manifest,
+            authors: Vec::new(),
+            attributes: None,
+            in_place: Default::default(),
+            deferred: Vec::new(),
+            have: download.have().clone().into(),
+        };
+        Disk::new(download, Arc::new(partial), true)
+    }
+
+    fn received(bytes: &[u8]) -> Received {
+        Received { segments: bytes.chunks(128 * 1024).map(Bytes::copy_from_slice).collect(), attempt: None }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_piece_is_in_the_journal_two_seconds_after_its_write_and_not_before() {
+        for (waited, durable) in
+            [(CHECKPOINT_AFTER - Duration::from_millis(2), 0), (CHECKPOINT_AFTER + Duration::from_millis(2), 1)]
+        {
+            let (folder, content) =
+                (tempfile::tempdir().expect("a folder"), samples::content(2 * PIECE_BYTES as usize));
+            let mut disk = open(folder.path(), &content);
+            disk.store(ONE, Piece(1), received(&content[PIECE_BYTES as usize..]));
+            assert_eq!(disk.results().await, Ok(vec![Input::Stored { source: ONE, piece: Piece(1) }]));
+            assert!(timeout(waited, disk.results()).await.is_err());
+            drop(disk);
+            assert_eq!(open(folder.path(), &content).download.have().count(), durable);
+        }
+    }
+
+    #[tokio::test]
+    async fn pieces_in_any_order_make_the_file_and_a_wrong_one_is_never_written() {
+        let (folder, mut content) =
+            (tempfile::tempdir().expect("a folder"), samples::content(9 * PIECE_BYTES as usize + 5));
+        content[100_000..3_000_000].fill(0);
+        let mut disk = open(folder.path(), &content);
+        disk.store(ONE, Piece(1), received(&vec![1; PIECE_BYTES as usize]));
+        assert_eq!(disk.results().await, Ok(vec![Input::Corrupt { source: ONE, piece: Piece(1) }]));
+        let mut pieces: Vec<(&[u8], u32)> =
+            content.chunks(PIECE_BYTES as usize).chain([SENTINEL_TEXT]).zip(0..).collect();
+        fastrand::shuffle(&mut pieces);
+        for (bytes, piece) in pieces {
+            disk.store(ONE, Piece(piece), received(bytes));
+        }
+        disk.finish().await.expect("is written").commit(None, &Default::default()).expect("is complete");
+        assert!(fs::read(folder.path().join("p/file")).expect("is there") == content);
+    }
 }

@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     Transfers,
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
-    disk::{Disk, DiskDownload, Written},
+    disk::{Disk, DiskDownload, Received},
     passing::Passing,
 };
 use crate::library::{
@@ -54,7 +54,7 @@ impl Transfers {
         planner.set_own_id(self.cx.me);
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
-        let (disk, mut written) = Disk::start(self, download, Arc::clone(partial), is_alone);
+        let disk = Disk::new(download, Arc::clone(partial), !is_alone);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let passing = Arc::new(Passing::new(Arc::clone(&manifest), self.news.clone()));
         self.set_passing(job.package, Some(Arc::clone(&passing)));
@@ -73,10 +73,10 @@ impl Transfers {
         };
         let gone =
             || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
-        let outcome = partial.root.closed_token.run_until_cancelled(fetch.run(&mut inbox, &mut written)).await;
+        let outcome = partial.root.closed_token.run_until_cancelled(fetch.run(&mut inbox)).await;
         let outcome = outcome.unwrap_or_else(|| Err(gone()));
-        // Drop the receivers, so that no sender blocks on a full queue.
-        drop((inbox, written));
+        // Drop the receiver, so that no sender blocks on a full queue.
+        drop(inbox);
         fetch.passing.set_in_ring(false);
         self.set_passing(job.package, None);
         let peers: Vec<PeerId> = fetch.sources.keys().copied().collect();
@@ -102,16 +102,12 @@ struct Fetch {
     left_out: BTreeSet<PeerId>,
     congested: CongestedSeeders,
     /// Received pieces that wait for the planner to store or discard them.
-    pieces: BTreeMap<(PeerId, RequestId, Piece), Vec<u8>>,
+    pieces: BTreeMap<(PeerId, RequestId, Piece), Received>,
     passing: Arc<Passing>,
 }
 
 impl Fetch {
-    async fn run(
-        &mut self,
-        inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
-        written: &mut mpsc::Receiver<Written>,
-    ) -> Result<(), LibraryError> {
+    async fn run(&mut self, inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>) -> Result<(), LibraryError> {
         let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut now, mut is_first_look) = (Instant::now(), true);
@@ -126,12 +122,13 @@ impl Fetch {
                 biased;
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
                 () = self.transfers.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
-                Some(first) = written.recv() => {
+                results = self.disk.results() => {
                     now = Instant::now();
-                    let mut next = Some(first);
-                    while let Some(done) = next {
-                        self.on_written(now, done)?;
-                        next = written.try_recv().ok();
+                    for input in results? {
+                        if let Input::Stored { piece, .. } = input {
+                            self.passing.on_stored(piece);
+                        }
+                        self.planner.handle_input(now, input);
                     }
                 }
                 () = sleep_until(due.into()) => {
@@ -234,14 +231,10 @@ impl Fetch {
                     self.send_command(source, Command::Cancel(self.job.id, request, piece));
                 }
                 Output::Store { source, request, piece } => match self.pieces.remove(&(source, request, piece)) {
-                    Some(bytes) => self.disk.write(source, piece, bytes),
+                    Some(received) => self.disk.store(source, piece, received),
                     None => self.planner.handle_input(now, Input::Corrupt { source, piece }),
                 },
-                Output::Discard { source, request, piece } => {
-                    self.passing.end(source, |other| other == piece);
-                    let bytes = self.pieces.remove(&(source, request, piece));
-                    self.transfers.buffers.give(bytes.unwrap_or_default());
-                }
+                Output::Discard { source, request, piece } => drop(self.pieces.remove(&(source, request, piece))),
                 Output::Quarantine { source, fault } => {
                     logging::warn!(job = self.job.id, peer = %source, %fault, "dropped a source");
                     self.left_out.insert(source);
@@ -261,21 +254,6 @@ impl Fetch {
             logging::debug!(peer = %source, "a source takes no more requests");
         }
         taken
-    }
-
-    fn on_written(&mut self, now: Instant, written: Written) -> Result<(), LibraryError> {
-        match written {
-            Written::Input(input) => {
-                if let Input::Stored { piece, .. } = input {
-                    self.passing.on_stored(piece);
-                } else if let Input::Corrupt { source, piece } = input {
-                    self.passing.end(source, |other| other == piece);
-                }
-                self.planner.handle_input(now, input);
-            }
-            Written::Failed(error) => return Err(error),
-        }
-        Ok(())
     }
 
     fn on_event(&mut self, now: Instant, source: PeerId, event: SourceEvent) {

@@ -11,6 +11,8 @@ mod disk;
 mod download;
 mod manifests;
 mod passing;
+#[cfg(test)]
+mod samples;
 mod server;
 
 use std::{
@@ -24,12 +26,12 @@ use banyan_library::{bitfield::PieceSet, manifest::PackageId, piece::Piece, push
 use banyan_system::lock;
 use tokio::sync::watch;
 
-use self::{buffers::Buffers, client::Clients, passing::Passing, server::Serving};
+use self::{buffers::Buffers, client::Clients, passing::Passing, server::Sessions};
 pub(crate) use self::{
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     disk::DiskDownload,
     download::TICK_INTERVAL,
-    server::{Batch, Handler, PushReceiver},
+    server::{Handler, PushReceiver},
 };
 use super::{
     context::Context,
@@ -42,7 +44,7 @@ pub(crate) struct Transfers {
     cx: Arc<Context>,
     packages: Arc<Packages>,
     clients: Clients,
-    serving: Serving,
+    sessions: Sessions,
     buffers: Buffers,
     running: Mutex<Running>,
     /// Signals that peers have news which should not wait for the next periodic notification.
@@ -62,7 +64,7 @@ impl Transfers {
             cx,
             packages,
             clients: Clients::default(),
-            serving: Serving::default(),
+            sessions: Sessions::default(),
             buffers: Buffers::default(),
             running: Mutex::default(),
             news: watch::Sender::new(()),

@@ -1,4 +1,4 @@
-//! The pieces that are *passing*: a target of a push hands them on while they arrive.
+//! The pieces that are *passing*: a target of a push forwards them from memory while they arrive.
 //!
 //! Waiting for each whole piece would cost a ring of 48 the time of 48 pieces. The last bytes of a piece go on only once
 //! it has matched its hash, so an honest node never completes a wrong piece, and is not blamed for one.
@@ -10,19 +10,15 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{
-    bitfield::PieceSet,
-    manifest::Manifest,
-    piece::{Piece, verify},
-    serve::BLOCK_BYTES,
-};
+use banyan_library::{bitfield::PieceSet, manifest::Manifest, piece::Piece, serve::BLOCK_BYTES, unstable::Verified};
 use banyan_system::lock;
+use bytes::Bytes;
 use tokio::sync::watch;
 
-/// The first bytes of a piece. They grow to the whole piece, or else the channel closes.
-pub(crate) type Beginning = watch::Receiver<Vec<u8>>;
+/// Maximum number of stored pieces that stay in memory for a peer that has asked for them. It gets the others from the disk.
+const RETAINED_MAX: usize = 16;
 
-/// The passing pieces of one download. They take as much memory again as the pieces that wait for the disk.
+/// The passing pieces of one download. They share their memory with the pieces that wait for the disk.
 #[derive(Debug)]
 pub(crate) struct Passing {
     manifest: Arc<Manifest>,
@@ -35,6 +31,8 @@ pub(crate) struct Passing {
 struct State {
     is_in_ring: bool,
     pieces: BTreeMap<Piece, Arriving>,
+    /// The pieces that are on the disk, and that a session has yet to forward.
+    retained: Vec<watch::Sender<Prefix>>,
     /// The pieces that have been requested.
     requested: PieceSet,
     /// The sources of which a piece was overtaken. Their pieces go on only from the disk.
@@ -48,13 +46,88 @@ struct Arriving {
     source: PeerId,
     number: u64,
     size: usize,
-    bytes: watch::Sender<Vec<u8>>,
+    stage: Stage,
+    prefix: watch::Sender<Prefix>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Requested,
+    Begun,
+    /// All bytes are here. From now on only the piece's [`Attempt`] decides whether it is completed.
+    Received,
+}
+
+/// The first bytes of a piece, as far as they may be forwarded.
+#[derive(Debug, Default)]
+pub(crate) struct Prefix {
+    /// Each with its offset in the piece.
+    chunks: Vec<(usize, Bytes)>,
+    bytes: usize,
+    /// What a reader finds, once the chunks are gone.
+    end: Option<Forward>,
+}
+
+/// What a session finds at an offset of a passing piece.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Forward {
+    Chunk(Bytes),
+    NotYet,
+    /// The same bytes are on the disk.
+    FromDisk,
+    /// These bytes will never be a whole piece. What comes from another source must not complete them.
+    Abandoned,
+}
+
+/// One attempt to receive a passing piece. It travels with the piece's bytes, and abandons the piece if it is dropped
+/// before they were verified.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    passing: Arc<Passing>,
+    piece: Piece,
+    number: u64,
+    prefix: watch::Sender<Prefix>,
+    /// The number of bytes that were added to the prefix.
+    bytes: usize,
+    is_verified: bool,
+}
+
+impl Prefix {
+    /// Up to `bytes_max` bytes from `offset`.
+    pub(crate) fn read(&self, offset: usize, bytes_max: usize) -> Forward {
+        if let Some(end) = &self.end {
+            return end.clone();
+        }
+        if offset >= self.bytes {
+            return Forward::NotYet;
+        }
+        let (start, chunk) = &self.chunks[self.chunks.partition_point(|(start, _)| *start <= offset) - 1];
+        Forward::Chunk(chunk.slice(offset - start..chunk.len().min(offset - start + bytes_max)))
+    }
+}
+
+fn close(prefix: &watch::Sender<Prefix>, end: Forward) {
+    prefix.send_replace(Prefix { end: Some(end), ..Prefix::default() });
+}
+
+impl Drop for Arriving {
+    fn drop(&mut self) {
+        if self.stage != Stage::Received {
+            close(&self.prefix, Forward::Abandoned);
+        }
+    }
 }
 
 impl Passing {
     pub(crate) fn new(manifest: Arc<Manifest>, news: watch::Sender<()>) -> Self {
-        let requested = PieceSet::empty(manifest.piece_count());
-        let state = State { is_in_ring: false, pieces: BTreeMap::new(), requested, slow: BTreeSet::new(), count: 0 };
+        let state = State {
+            is_in_ring: false,
+            pieces: BTreeMap::new(),
+            retained: Vec::new(),
+            requested: PieceSet::empty(manifest.piece_count()),
+            slow: BTreeSet::new(),
+            count: 0,
+        };
         Self { manifest, state: Mutex::new(state), news }
     }
 
@@ -73,67 +146,51 @@ impl Passing {
         let mut state = lock(&self.state);
         for piece in pieces.map(Piece) {
             if state.requested.insert(piece) {
-                self.begin(&mut state, source, piece);
+                self.add(&mut state, source, piece);
             }
         }
     }
 
-    /// Notes that `source` has begun to send `piece`. An earlier attempt at that piece ends.
-    pub(super) fn on_begun(&self, source: PeerId, piece: Piece) {
+    /// Notes that `source` has begun to send `piece`. An earlier attempt that is incomplete ends. `None` if the piece does not pass.
+    pub(crate) fn begin(self: &Arc<Self>, source: PeerId, piece: Piece) -> Option<Attempt> {
         let mut state = lock(&self.state);
-        if !state.pieces.get(&piece).is_some_and(|it| it.source == source && it.bytes.borrow().is_empty()) {
-            state.pieces.remove(&piece);
-            self.begin(&mut state, source, piece);
+        match state.pieces.get(&piece) {
+            Some(it) if it.stage == Stage::Received => return None,
+            Some(it) if it.stage == Stage::Requested && it.source == source => {}
+            _ => {
+                state.pieces.remove(&piece);
+                self.add(&mut state, source, piece);
+            }
         }
+        let arriving = state.pieces.get_mut(&piece)?;
+        arriving.stage = Stage::Begun;
+        let (number, prefix) = (arriving.number, arriving.prefix.clone());
+        Some(Attempt { passing: Arc::clone(self), piece, number, prefix, bytes: 0, is_verified: false })
     }
 
-    fn begin(&self, state: &mut State, source: PeerId, piece: Piece) {
+    fn add(&self, state: &mut State, source: PeerId, piece: Piece) {
         if !state.is_in_ring || state.slow.contains(&source) {
             return;
         }
         // A single block arrives too quickly to be worth it.
         let Some(at) = self.manifest.locate(piece).filter(|at| at.bytes > BLOCK_BYTES) else { return };
         state.count += 1;
-        let bytes = watch::Sender::new(Vec::new());
-        state.pieces.insert(piece, Arriving { source, number: state.count, size: at.bytes as usize, bytes });
+        let (size, prefix) = (at.bytes as usize, watch::Sender::default());
+        state.pieces.insert(piece, Arriving { source, number: state.count, size, stage: Stage::Requested, prefix });
         self.news.send_replace(());
     }
 
-    /// Takes what `source` has sent of a piece `so_far`.
-    pub(super) fn grow(&self, source: PeerId, piece: Piece, so_far: &[u8]) {
-        let state = &mut *lock(&self.state);
-        let Some(arriving) = state.pieces.get(&piece).filter(|arriving| arriving.source == source) else { return };
-        let (is_whole, number) = (so_far.len() == arriving.size, arriving.number);
-        if is_whole && verify(&self.manifest, piece, so_far).is_err() {
-            state.pieces.remove(&piece);
-            return;
-        }
-        arriving.bytes.send_modify(|bytes| {
-            bytes.reserve_exact(arriving.size - bytes.len());
-            bytes.extend_from_slice(so_far.get(bytes.len()..).unwrap_or_default());
-        });
-        if is_whole {
-            // A stream carries one piece after the other, so the rest of the ring would wait behind a piece that crawls.
-            let is_overtaken = |it: &&Arriving| it.number < number && it.bytes.borrow().len() < it.size / 2;
-            let overtaken = state.pieces.values().filter(is_overtaken).map(|it| it.source);
-            state.slow.extend(overtaken.filter(|other| *other != source));
-            state.pieces.retain(|_, it| !state.slow.contains(&it.source));
-        }
-    }
-
-    /// Ends the pieces from `source` for which `is_over` holds: they will not get to the disk.
+    /// Ends the incomplete pieces from `source` for which `is_over` holds: they will not get to the disk.
     pub(crate) fn end(&self, source: PeerId, is_over: impl Fn(Piece) -> bool) {
-        self.end_where(|piece, arriving| arriving.source == source && is_over(piece));
+        lock(&self.state)
+            .pieces
+            .retain(|piece, it| it.stage == Stage::Received || it.source != source || !is_over(*piece));
     }
 
-    /// Ends a piece that is on the disk. A cancelled request for it may have begun to arrive after the one that has brought it.
+    /// Ends a piece that is on the disk. A cancelled request for it may have begun to arrive beside the one that has brought it.
     pub(super) fn on_stored(&self, piece: Piece) {
-        self.end_where(|other, _| other == piece);
-    }
-
-    fn end_where(&self, is_over: impl Fn(Piece, &Arriving) -> bool) {
         let mut state = lock(&self.state);
-        state.pieces.retain(|piece, arriving| !is_over(*piece, arriving));
+        state.pieces.remove(&piece);
         if state.is_in_ring {
             self.news.send_replace(());
         }
@@ -143,68 +200,170 @@ impl Passing {
         lock(&self.state).pieces.keys().copied().collect()
     }
 
-    pub(super) fn beginning(&self, piece: Piece) -> Option<Beginning> {
-        Some(lock(&self.state).pieces.get(&piece)?.bytes.subscribe())
+    /// Those of `pieces` that are passing. Their bytes stay in memory for the caller, within [`RETAINED_MAX`].
+    pub(crate) fn subscribe(&self, pieces: Range<u32>) -> Vec<(Piece, watch::Receiver<Prefix>)> {
+        let state = lock(&self.state);
+        state
+            .pieces
+            .range(Piece(pieces.start)..Piece(pieces.end))
+            .map(|(piece, it)| (*piece, it.prefix.subscribe()))
+            .collect()
+    }
+}
+
+impl Attempt {
+    /// The number of bytes that were forwarded.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether a peer has asked for the piece.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.prefix.receiver_count() > 0
+    }
+
+    /// Forwards the next `chunk`, which must not end the piece.
+    pub(super) fn forward(&mut self, chunk: Bytes) {
+        let start = self.bytes;
+        self.bytes += chunk.len();
+        self.prefix.send_modify(|prefix| {
+            if prefix.end.is_none() {
+                prefix.chunks.push((start, chunk));
+                prefix.bytes = self.bytes;
+            }
+        });
+    }
+
+    /// Notes that the piece's last byte has arrived.
+    pub(super) fn on_received(&self) {
+        let state = &mut *lock(&self.passing.state);
+        let Some(arriving) = state.pieces.get_mut(&self.piece).filter(|it| it.number == self.number) else { return };
+        arriving.stage = Stage::Received;
+        let source = arriving.source;
+        // A stream carries one piece after the other, so the rest of the ring would wait behind a piece that crawls.
+        let earlier = state.pieces.values().filter(|it| it.number < self.number && it.source != source);
+        let overtaken = earlier.filter(|it| it.stage != Stage::Received && it.prefix.borrow().bytes < it.size / 2);
+        state.slow.extend(overtaken.map(|it| it.source));
+        state.pieces.retain(|_, it| it.stage == Stage::Received || !state.slow.contains(&it.source));
+    }
+
+    /// Forwards the rest of the piece.
+    pub(super) fn complete(&mut self, verified: &Verified<Bytes>) {
+        let mut start = 0;
+        for segment in verified.parts() {
+            if self.bytes < start + segment.len() {
+                self.forward(segment.slice(self.bytes - start..));
+            }
+            start += segment.len();
+        }
+        self.is_verified = true;
+    }
+
+    /// Notes that the piece is on the disk. It stays in memory only for a peer that is close behind.
+    pub(super) fn on_stored(self) {
+        let retained = &mut lock(&self.passing.state).retained;
+        retained.retain(|prefix| prefix.receiver_count() > 0);
+        if self.is_awaited() && retained.len() < RETAINED_MAX {
+            retained.push(self.prefix.clone());
+        } else if self.prefix.borrow().end.is_none() {
+            close(&self.prefix, Forward::FromDisk);
+        }
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let mut state = lock(&self.passing.state);
+        if state.pieces.get(&self.piece).is_some_and(|it| it.number == self.number) {
+            state.pieces.remove(&self.piece);
+        }
+        if !self.is_verified {
+            close(&self.prefix, Forward::Abandoned);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use banyan_library::{
-        manifest::{FileEntry, MODE_FILE},
-        path::PackagePath,
-        piece::{FileHasher, PIECE_BYTES},
-    };
-
     use super::*;
+    use crate::library::transfer::samples::{self, ONE, OTHER};
 
-    const SIZE: usize = PIECE_BYTES as usize;
-    const ONE: PeerId = PeerId::from_key_bytes([1; 32]);
-    const OTHER: PeerId = PeerId::from_key_bytes([2; 32]);
+    const SIZE: usize = 1 << 20;
 
-    /// A download of three pieces, and the content of each.
-    fn passing() -> (Passing, Vec<u8>) {
-        let (mut hasher, content) = (FileHasher::new(), vec![7; SIZE]);
-        (0..3).for_each(|_| hasher.update(&content));
-        let file = FileEntry::new(PackagePath::new("file").expect("valid"), MODE_FILE, hasher.finish());
-        let passing = Passing::new(Arc::new(Manifest::new(vec![file]).expect("valid")), watch::Sender::new(()));
+    /// A download in a ring, and the content of each of its `count` pieces.
+    fn passing(count: usize) -> (Arc<Passing>, Bytes) {
+        let content = Bytes::from(vec![7; SIZE]);
+        let passing = Passing::new(samples::manifest(&content.repeat(count)), watch::Sender::new(()));
         passing.set_in_ring(true);
-        (passing, content)
+        (Arc::new(passing), content)
+    }
+
+    fn follow(passing: &Passing, piece: u32) -> watch::Receiver<Prefix> {
+        passing.subscribe(piece..piece + 1).pop().expect("it passes").1
+    }
+
+    fn receive(
+        passing: &Arc<Passing>,
+        source: PeerId,
+        piece: u32,
+        content: &Bytes,
+    ) -> (Attempt, watch::Receiver<Prefix>) {
+        let mut attempt = passing.begin(source, Piece(piece)).expect("it passes");
+        attempt.on_received();
+        attempt.complete(&Verified::new(&passing.manifest, Piece(piece), vec![content.clone()]).expect("right"));
+        (attempt, follow(passing, piece))
     }
 
     #[test]
-    fn only_a_right_piece_is_ever_whole() {
-        let ((passing, right), piece, wrong) = (passing(), Piece(0), vec![8; SIZE]);
+    fn only_a_verified_piece_is_ever_whole() {
+        let ((passing, right), wrong) = (passing(2), Bytes::from_static(b"wrong"));
         passing.on_requested(ONE, 0..1);
-        let first = passing.beginning(piece).expect("it passes");
-        passing.on_begun(ONE, piece);
-        passing.grow(ONE, piece, &wrong[..5]);
-        passing.grow(ONE, piece, &wrong);
-        assert_eq!((first.borrow().len(), first.has_changed().is_err()), (5, true));
+        let first = follow(&passing, 0);
+        let mut attempt = passing.begin(ONE, Piece(0)).expect("it passes");
+        attempt.forward(wrong.clone());
+        attempt.on_received();
+        assert_eq!([2, 5].map(|at| first.borrow().read(at, 2)), [Forward::Chunk(wrong.slice(2..4)), Forward::NotYet]);
+        drop(attempt);
+        assert_eq!(first.borrow().read(5, SIZE), Forward::Abandoned);
         passing.on_requested(ONE, 0..1);
         assert_eq!(passing.pieces(), [], "a second request promises nothing");
 
         // A right end from another source does not complete a wrong beginning.
-        passing.on_begun(ONE, piece);
-        let second = passing.beginning(piece).expect("it passes");
-        passing.grow(ONE, piece, &wrong[..5]);
-        passing.on_begun(OTHER, piece);
-        let third = passing.beginning(piece).expect("it passes");
-        passing.grow(ONE, piece, &wrong[..9]);
-        passing.grow(OTHER, piece, &right);
+        let mut slow = passing.begin(ONE, Piece(0)).expect("it passes");
+        let second = follow(&passing, 0);
+        slow.forward(wrong.clone());
+        let (_attempt, third) = receive(&passing, OTHER, 0, &right);
+        slow.forward(wrong);
+        drop(slow);
         passing.end(OTHER, |_| true);
-        assert_eq!(second.borrow().len(), 5);
-        assert!(*third.borrow() == right);
+        assert_eq!(second.borrow().read(5, SIZE), Forward::Abandoned);
+        assert!(third.borrow().read(0, SIZE) == Forward::Chunk(right));
     }
 
     #[test]
     fn the_pieces_of_an_overtaken_source_pass_no_more() {
-        let (passing, content) = passing();
+        let (passing, content) = passing(3);
         passing.on_requested(ONE, 0..1);
         passing.on_requested(OTHER, 1..2);
-        passing.grow(ONE, Piece(0), &content[..SIZE / 10]);
-        passing.grow(OTHER, Piece(1), &content);
+        let mut slow = passing.begin(ONE, Piece(0)).expect("it passes");
+        slow.forward(content.slice(..SIZE / 10));
+        let _quick = receive(&passing, OTHER, 1, &content);
         passing.on_requested(ONE, 2..3);
         assert_eq!(passing.pieces(), [Piece(1)]);
+    }
+
+    #[test]
+    fn a_peer_that_does_not_read_holds_few_pieces_in_memory() {
+        let (passing, content) = passing(RETAINED_MAX + 2);
+        let store = |piece: usize| {
+            let (attempt, follower) = receive(&passing, ONE, piece as u32, &content);
+            attempt.on_stored();
+            follower
+        };
+        let is_in_memory = |follower: &watch::Receiver<Prefix>| follower.borrow().read(0, 1) != Forward::FromDisk;
+        let mut followers: Vec<_> = (0..=RETAINED_MAX).map(store).collect();
+        assert_eq!(followers.iter().position(|it| !is_in_memory(it)), Some(RETAINED_MAX));
+        followers.remove(0);
+        assert!(is_in_memory(&store(RETAINED_MAX + 1)));
     }
 }

@@ -132,7 +132,7 @@ impl<S: Store> Download<S> {
     #[doc(hidden)]
     pub fn commit_update(mut self, update: Update) -> Result<Applied, TransactionError> {
         // Some systems cannot move a folder that contains an open file.
-        (self.open, self.journal) = (None, None);
+        self.journal = None;
         self.claim.library.commit_update(&self.work, update, self.keeps_modes)
     }
 }

@@ -1,6 +1,7 @@
 //! A download on the disk: pieces come in any order, and at the end the package is put in place.
 
 mod for_mirror;
+pub(crate) mod writing;
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
@@ -23,13 +24,10 @@ use crate::{
     sentinel::{SENTINEL_BYTES_MAX, Title},
     store::{
         Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, keeps_modes, parent, path_of, read_all, remove_tree,
-        replace_file, stretches, sync_dirs, write_new,
+        replace_file, sync_dirs, write_new,
     },
     unpack::{Limits, StoreSource, Unpacker},
 };
-
-/// Files up to this size are always left in the system's cache.
-const CACHED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// A running download. Dropping it pauses it; [`Library::download`] then resumes it from the journal.
 ///
@@ -57,9 +55,8 @@ pub struct Download<S: Store> {
     unmade: BTreeSet<usize>,
     /// The files that were created since the last checkpoint, and whose names are not durable.
     unnamed: Vec<usize>,
+    /// The journal and its length. `None` while a checkpoint has it.
     journal: Option<(S::File, u64)>,
-    /// The file that was written last.
-    open: Option<(usize, S::File)>,
     checkpoint: Checkpoint,
     /// Whether the disk stores the executable bit.
     keeps_modes: bool,
@@ -130,7 +127,6 @@ impl<S: Store> Library<S> {
             unmade: BTreeSet::new(),
             unnamed: Vec::new(),
             journal: None,
-            open: None,
             checkpoint: Checkpoint::new(),
             keeps_modes: true,
             broken: false,
@@ -282,62 +278,6 @@ impl<S: Store> Download<S> {
         Ok(())
     }
 
-    /// Verifies a piece against the manifest and writes it. Returns whether the piece is new.
-    ///
-    /// # Errors
-    /// The bytes fail verification, or the disk is full or fails. The piece then remains missing.
-    pub fn write_piece(&mut self, now: Instant, piece: Piece, bytes: &[u8]) -> Result<bool, TransactionError> {
-        if self.broken {
-            return Err(TransactionError::Broken);
-        }
-        piece::verify(&self.manifest, piece, bytes)?;
-        if self.have.contains(piece) {
-            return Ok(false);
-        }
-        let at = self.manifest.locate(piece).expect("a piece that was verified has a place");
-        let stretches = stretches(bytes);
-        if self.unmade.contains(&at.file) {
-            self.make(at.file, stretches.last().is_none_or(|last| last.end < bytes.len()))?;
-        } else if self.open.as_ref().is_none_or(|(file, _)| *file != at.file) {
-            self.open = Some((at.file, self.store().open(&self.staged(at.file), Access::Write)?));
-        }
-        // Mark the file before writing, since a failed write may be partial.
-        self.unsynced.insert(at.file);
-        let (_, file) = self.open.as_ref().expect("it was opened");
-        // Files start out sparse and only this piece is written to this range, so zeros need not be written.
-        for stretch in &stretches {
-            self.claim.library.store.write_at(file, at.offset + stretch.start as u64, &bytes[stretch.clone()])?;
-        }
-        if at.bytes == piece::PIECE_BYTES && !stretches.is_empty() {
-            self.claim.library.store.begin_sync(file, at.offset, at.bytes.into());
-        }
-        self.written.insert(at.file);
-        self.unsaved.insert(piece);
-        self.have.insert(piece);
-        self.checkpoint.on_written(now, bytes.len() as u64);
-        Ok(true)
-    }
-
-    /// Creates and opens the file with the index `file`. Writing its piece gives it its length, unless that `ends_in_hole`.
-    fn make(&mut self, file: usize, ends_in_hole: bool) -> Result<(), TransactionError> {
-        let (store, path, entry) = (self.store(), self.staged(file), &self.manifest.files()[file]);
-        let made = match store.open(&path, Access::Create) {
-            // An earlier attempt has failed half way.
-            Err(StoreError::Exists(_)) => store.remove_file(&path).and_then(|()| store.open(&path, Access::Create)),
-            made => made,
-        }?;
-        if ends_in_hole {
-            store.set_len(&made, entry.size)?;
-        }
-        if entry.mode == MODE_PROGRAM {
-            store.set_executable(&made, true)?;
-        }
-        self.unmade.remove(&file);
-        self.unnamed.push(file);
-        self.open = Some((file, made));
-        Ok(())
-    }
-
     /// Reads a stored piece, to serve it to a peer.
     ///
     /// # Errors
@@ -367,48 +307,6 @@ impl<S: Store> Download<S> {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.checkpoint.poll_timeout()
-    }
-
-    /// Syncs the written pieces, then records them in the journal.
-    ///
-    /// # Errors
-    /// The disk is full or fails. The download must then be opened again,
-    /// since the pieces written after the last checkpoint may be lost.
-    pub fn checkpoint(&mut self) -> Result<(), TransactionError> {
-        if self.broken {
-            return Err(TransactionError::Broken);
-        }
-        // `broken` is cleared only on success. After a failure it is unknown which data is durable,
-        // even if a later sync succeeds.
-        self.broken = true;
-        let written = std::mem::take(&mut self.written);
-        self.sync_files(&written)?;
-        let made: Vec<String> = std::mem::take(&mut self.unnamed).into_iter().map(|file| self.staged(file)).collect();
-        let dirs: BTreeSet<&str> = made.iter().map(|path| parent(path)).collect();
-        self.store().sync_all(&dirs.into_iter().map(|dir| (dir.to_owned(), Kind::Dir)).collect::<Vec<_>>())?;
-        let package = self.manifest.id();
-        let (file, end) = self.journal.as_mut().expect("an open download has its journal");
-        let record = journal::record(package, *end, self.unsaved.iter().copied());
-        if !record.is_empty() {
-            let store = &self.claim.library.store;
-            store.write_at(file, *end, &record)?;
-            store.sync(file)?;
-            *end += record.len() as u64;
-        }
-        self.unsaved.clear();
-        self.checkpoint.on_durable();
-        self.broken = false;
-        Ok(())
-    }
-
-    /// Drops the file that was written last from the system's cache, if it is large. A disk image would otherwise push
-    /// everything else out. Call it after a checkpoint, unless peers are about to read the pieces.
-    #[doc(hidden)]
-    pub fn uncache(&self) {
-        if let Some((_, file)) = self.open.as_ref().filter(|(at, _)| self.manifest.files()[*at].size > CACHED_BYTES_MAX)
-        {
-            self.store().uncache(file);
-        }
     }
 
     /// Puts the complete package in place, replacing any existing version. With `install` the package is unpacked
@@ -452,8 +350,8 @@ impl<S: Store> Download<S> {
         self.checkpoint()?;
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_files(&unsynced)?;
-        // Close the files: some systems cannot move a folder that contains an open file.
-        (self.open, self.journal) = (None, None);
+        // Close the journal: some systems cannot move a folder that contains an open file.
+        self.journal = None;
         let (new, package) = (work.fresh(), self.manifest.id());
         let marker = path_of(&new, PACKAGE_MARKER);
         remove_tree(store, &marker)?;

@@ -76,7 +76,7 @@ fn open(disk: &SimStore) -> Arc<Library<SimStore>> {
     library
 }
 
-/// Fetches the missing pieces, with a checkpoint after every second one.
+/// Fetches the missing pieces, with a checkpoint after every second one. The next piece is written while that runs.
 fn fetch(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,
@@ -85,11 +85,17 @@ fn fetch(
     let mut download = library.download("p", Arc::clone(&origin.manifest))?;
     download.link_unchanged(&library.unchanged("p", &origin.manifest, None)?, &|| true)?;
     let missing: Vec<Piece> = download.have().missing().collect();
+    let mut running = None;
     for (count, piece) in missing.into_iter().enumerate() {
         assert!(download.write_piece(Instant::now(), piece, origin.piece(piece))?);
         if count % 2 == 1 {
-            download.checkpoint()?;
-            *saved = download.have().iter().collect();
+            running = Some((download.begin_checkpoint(true)?, download.have().iter().collect()));
+        }
+        if (count % 2 == 0 || download.have().is_full())
+            && let Some((step, covered)) = running.take()
+        {
+            download.end_checkpoint(step.run())?;
+            *saved = covered;
         }
     }
     Ok(download)

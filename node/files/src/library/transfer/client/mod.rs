@@ -1,5 +1,6 @@
 //! Requests to the peers that serve packages. All jobs that fetch from a peer share one stream to that peer.
 
+mod reader;
 mod table;
 
 use std::{
@@ -20,21 +21,18 @@ use banyan_library::{
     manifest::Manifest,
     piece::Piece,
     unstable::Question,
-    wire::{
-        Answer, Ask, BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, Offer, PushState,
-        WireError,
-    },
+    wire::{Ask, Offer, PushState, WireError},
 };
-use banyan_system::{activity::Activity, lock, logging};
-use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use banyan_system::{lock, logging};
+use futures::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use serde::de::DeserializeOwned;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
 
-use self::table::Table;
-use super::{Transfers, buffers::Buffers, passing::Passing};
+use self::{reader::Reader, table::Table};
+use super::{Transfers, disk::Received, passing::Passing};
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
@@ -86,12 +84,12 @@ pub(crate) enum SourceEvent {
     Has(Vec<(u32, u32)>),
     /// The stream has ended, or the peer no longer serves the package.
     Down,
-    /// `bytes` bytes of a piece have arrived. With the last block, `whole` holds the complete piece.
+    /// `bytes` more bytes of a piece have arrived. With the last ones, `whole` holds the complete piece.
     Block {
         request: RequestId,
         piece: Piece,
         bytes: u32,
-        whole: Option<Vec<u8>>,
+        whole: Option<Received>,
     },
     Ended(RequestId, End),
     /// The peer's progress with the pushed package.
@@ -254,13 +252,16 @@ impl PeerClient {
     /// Opens a stream and sends requests until it ends. Returns why it ended, or `Err` if it could not be opened.
     async fn run_stream(&mut self) -> Result<String, String> {
         let link = self.transfers.cx.port.link(self.peer).await.ok_or("there is no link")?;
-        let stream = self.transfers.cx.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
+        let mut stream =
+            self.transfers.cx.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
+        // Pieces then go from the socket straight into their buffers.
+        stream.drive();
         let (from_peer, to_peer) = stream.split();
         let table = Mutex::new(Table::default());
         let error = {
-            let (peer, transfers) = (self.peer, Arc::clone(&self.transfers));
+            let reader = Reader::new(self.peer, from_peer, &table, self.transfers.buffers.clone());
             tokio::select! {
-                Err(error) = read(peer, from_peer, &table, &link.activity, &transfers.buffers) => error,
+                Err(error) = reader.run(&link.activity) => error,
                 Err(error) = self.send_requests(to_peer, &table, &link.moved) => error,
                 else => StreamError::Idle,
             }
@@ -357,99 +358,4 @@ impl PeerClient {
             Command::Question(question) => table.question(question, out),
         }
     }
-}
-
-/// A piece that is being received, block by block.
-#[derive(Default)]
-struct PartialPiece {
-    id: u64,
-    piece: u32,
-    bytes: Vec<u8>,
-    filled: usize,
-}
-
-async fn read(
-    peer: PeerId,
-    mut stream: impl AsyncRead + Unpin,
-    table: &Mutex<Table>,
-    activity: &Activity,
-    buffers: &Buffers,
-) -> Result<(), StreamError> {
-    let mut frame = Vec::new();
-    let mut current = PartialPiece::default();
-    loop {
-        let mut head = [0; HEAD_BYTES];
-        stream.read_exact(&mut head).await?;
-        let head = Head::decode(head)?;
-        activity.note();
-        let told = if matches!(head.kind, Frame::Block | Frame::Zeros) {
-            Some(read_block(peer, &mut stream, head, table, &mut current, buffers).await?)
-        } else {
-            frame.resize(head.bytes as usize, 0);
-            stream.read_exact(&mut frame).await?;
-            match (head.kind, frame.split_first_chunk::<CHUNK_HEAD_BYTES>()) {
-                (Frame::Chunk, Some((id, bytes))) => lock(table).on_chunk(u64::from_be_bytes(*id), bytes)?,
-                _ => lock(table).on_answer(Answer::decode(&frame)?)?,
-            }
-        };
-        if let Some((attached, told)) = told {
-            // A failed send means that the job has ended.
-            let _ = attached.events.send((peer, told)).await;
-        }
-    }
-}
-
-/// Reads one block into the buffer of the `current` piece. Pieces arrive in order, so only one is incomplete at a time.
-async fn read_block(
-    peer: PeerId,
-    stream: &mut (impl AsyncRead + Unpin),
-    Head { kind, bytes }: Head,
-    table: &Mutex<Table>,
-    current: &mut PartialPiece,
-    buffers: &Buffers,
-) -> Result<(Attachment, SourceEvent), StreamError> {
-    let mut head = [0; BLOCK_HEAD_BYTES];
-    stream.read_exact(&mut head).await?;
-    let Block { id, piece, offset } = Block::decode(head);
-    let mut bytes = bytes - BLOCK_HEAD_BYTES as u32;
-    if kind == Frame::Zeros {
-        let mut zeros = [0; 4];
-        stream.read_exact(&mut zeros).await?;
-        bytes = Block::zeros(zeros)?;
-    }
-    let asked = lock(table).requests.get(&id).map(|(_, request, attached, _)| (*request, attached.clone()));
-    let (request, attached) = asked.ok_or(WireError::Unasked("bytes that were not asked for"))?;
-    let at = attached.manifest.locate(Piece(piece)).ok_or(WireError::Unasked("a piece that does not exist"))?;
-    if offset == 0 {
-        // Return the buffer of an abandoned piece to the pool.
-        buffers.give(std::mem::take(&mut current.bytes));
-        *current = PartialPiece { id, piece, bytes: buffers.take(at.bytes as usize), filled: 0 };
-    }
-    if (current.id, current.piece, current.filled) != (id, piece, offset as usize) {
-        return Err(WireError::Unasked("bytes of a piece out of order").into());
-    }
-    let end = current.filled + bytes as usize;
-    if end > current.bytes.len() {
-        return Err(WireError::Unasked("more bytes than a piece has").into());
-    }
-    if let Some(passing) = attached.passing.as_ref().filter(|_| offset == 0) {
-        passing.on_begun(peer, Piece(piece));
-    }
-    while current.filled < end {
-        let room = &mut current.bytes[current.filled..end];
-        current.filled += if kind == Frame::Zeros {
-            room.fill(0);
-            room.len()
-        } else {
-            match stream.read(room).await? {
-                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-                read => read,
-            }
-        };
-        if let Some(passing) = &attached.passing {
-            passing.grow(peer, Piece(piece), &current.bytes[..current.filled]);
-        }
-    }
-    let whole = (current.filled == at.bytes as usize).then(|| std::mem::take(current).bytes);
-    Ok((attached, SourceEvent::Block { request, piece: Piece(piece), bytes, whole }))
 }

@@ -1,0 +1,281 @@
+//! Reads a peer's responses. The bytes of a piece go into pooled segments, from which they are forwarded, hashed and written.
+
+use std::{future::poll_fn, io, pin::Pin, sync::Mutex, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_library::{
+    download::RequestId,
+    piece::Piece,
+    wire::{Answer, BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, WireError},
+};
+use banyan_system::{activity::Activity, lock};
+use bytes::Bytes;
+use futures::{AsyncRead, AsyncReadExt};
+use tokio::{sync::mpsc, time::Instant};
+
+use super::{Attachment, SourceEvent, StreamError, table::Table};
+use crate::library::transfer::{
+    buffers::{Buffer, Buffers, SEGMENT_BYTES},
+    disk::Received,
+    passing::Attempt,
+};
+
+/// The least time between two reports on an incomplete piece. Each wakes the job's task, which on a fast link would cost more
+/// than the block. It is far below the planner's timeouts.
+const REPORT_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The reading half of the stream to a peer.
+pub(crate) struct Reader<'a, S> {
+    peer: PeerId,
+    stream: S,
+    table: &'a Mutex<Table>,
+    buffers: Buffers,
+    /// Pieces arrive in order, so only one is incomplete at a time.
+    current: Option<Assembly>,
+    reported_at: Instant,
+}
+
+/// A piece that is being received, block by block.
+struct Assembly {
+    /// The request's id on the stream.
+    id: u64,
+    request: RequestId,
+    attached: Attachment,
+    piece: Piece,
+    size: usize,
+    filled: usize,
+    /// The number of bytes that the job has been told of.
+    reported: usize,
+    /// The full segments.
+    segments: Vec<Bytes>,
+    /// The segment that is filling. Empty until its first byte is due.
+    open: Buffer,
+    attempt: Option<Attempt>,
+}
+
+impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
+    pub(crate) fn new(peer: PeerId, stream: S, table: &'a Mutex<Table>, buffers: Buffers) -> Self {
+        Self { peer, stream, table, buffers, current: None, reported_at: Instant::now() }
+    }
+
+    /// Reads until the stream fails.
+    pub(crate) async fn run(mut self, activity: &Activity) -> Result<(), StreamError> {
+        let mut frame = Vec::new();
+        loop {
+            let head = Head::decode(self.read_array::<HEAD_BYTES>().await?)?;
+            activity.note();
+            if matches!(head.kind, Frame::Block | Frame::Zeros) {
+                self.read_block(head).await?;
+                continue;
+            }
+            // The frame may end the request.
+            self.report().await;
+            frame.resize(head.bytes as usize, 0);
+            self.read_exact(&mut frame).await?;
+            let event = match (head.kind, frame.split_first_chunk::<CHUNK_HEAD_BYTES>()) {
+                (Frame::Chunk, Some((id, bytes))) => lock(self.table).on_chunk(u64::from_be_bytes(*id), bytes)?,
+                _ => lock(self.table).on_answer(Answer::decode(&frame)?)?,
+            };
+            if let Some((attached, event)) = event {
+                self.tell(&attached.events, event).await;
+            }
+        }
+    }
+
+    async fn read_block(&mut self, Head { kind, bytes }: Head) -> Result<(), StreamError> {
+        let Block { id, piece, offset } = Block::decode(self.read_array().await?);
+        let bytes = match kind {
+            Frame::Zeros => Block::zeros(self.read_array().await?)?,
+            _ => bytes - BLOCK_HEAD_BYTES as u32,
+        };
+        if offset == 0 {
+            self.report().await;
+            self.current = Some(self.begin(id, Piece(piece))?);
+        }
+        let current = self.current.as_mut().filter(|it| (it.id, it.piece.0, it.filled) == (id, piece, offset as usize));
+        let current = current.ok_or(WireError::Unasked("bytes of a piece out of order"))?;
+        let end = current.filled + bytes as usize;
+        if end > current.size {
+            return Err(WireError::Unasked("more bytes than a piece has").into());
+        }
+        while current.filled < end {
+            let count = if kind == Frame::Zeros {
+                let room = current.room(end, &self.buffers);
+                room.fill(0);
+                room.len()
+            } else {
+                let read = poll_fn(|cx| {
+                    let read = Pin::new(&mut self.stream).poll_read(cx, current.room(end, &self.buffers));
+                    if read.is_pending() {
+                        current.forward_open();
+                    }
+                    read
+                });
+                not_at_end(read.await)?
+            };
+            current.advance(count);
+        }
+        if current.filled == current.size || self.reported_at.elapsed() >= REPORT_INTERVAL {
+            self.report().await;
+        }
+        Ok(())
+    }
+
+    fn begin(&self, id: u64, piece: Piece) -> Result<Assembly, WireError> {
+        let asked = lock(self.table).requests.get(&id).map(|(_, request, attached, _)| (*request, attached.clone()));
+        let (request, attached) = asked.ok_or(WireError::Unasked("bytes that were not asked for"))?;
+        let at = attached.manifest.locate(piece).ok_or(WireError::Unasked("a piece that does not exist"))?;
+        Ok(Assembly {
+            id,
+            request,
+            attempt: attached.passing.as_ref().and_then(|passing| passing.begin(self.peer, piece)),
+            attached,
+            piece,
+            size: at.bytes as usize,
+            filled: 0,
+            reported: 0,
+            segments: Vec::new(),
+            open: Buffer::default(),
+        })
+    }
+
+    /// Tells the job what has arrived of the current piece since the last report, and hands it over if it is whole.
+    async fn report(&mut self) {
+        let Some(current) = self.current.as_mut().filter(|it| it.filled > it.reported) else { return };
+        let bytes = (current.filled - std::mem::replace(&mut current.reported, current.filled)) as u32;
+        let (request, piece, events) = (current.request, current.piece, current.attached.events.clone());
+        let whole = self.current.take_if(|it| it.filled == it.size);
+        let whole = whole.map(|it| Received { segments: it.segments, attempt: it.attempt });
+        self.reported_at = Instant::now();
+        self.tell(&events, SourceEvent::Block { request, piece, bytes, whole }).await;
+    }
+
+    async fn tell(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>, event: SourceEvent) {
+        // Any other failure means that the job has ended.
+        if let Err(mpsc::error::TrySendError::Full(event)) = events.try_send((self.peer, event)) {
+            // This stream drives its connection. An empty read says that it pauses, so that other streams go on.
+            let _ = self.stream.read(&mut []).await;
+            let _ = events.send(event).await;
+        }
+    }
+
+    async fn read_array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.read_exact(&mut bytes).await.map(|()| bytes)
+    }
+
+    async fn read_exact(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            let read = poll_fn(|cx| {
+                let read = Pin::new(&mut self.stream).poll_read(cx, &mut buffer[filled..]);
+                if read.is_pending()
+                    && let Some(current) = &mut self.current
+                {
+                    current.forward_open();
+                }
+                read
+            });
+            filled += not_at_end(read.await)?;
+        }
+        Ok(())
+    }
+}
+
+fn not_at_end(read: io::Result<usize>) -> io::Result<usize> {
+    match read? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        count => Ok(count),
+    }
+}
+
+impl Assembly {
+    /// The offset of the open segment in the piece.
+    const fn open_at(&self) -> usize {
+        self.segments.len() * SEGMENT_BYTES
+    }
+
+    /// The part of the open segment that is to be filled next, up to the offset `end` in the piece.
+    fn room(&mut self, end: usize, buffers: &Buffers) -> &mut [u8] {
+        let start = self.open_at();
+        if self.open.is_empty() {
+            self.open = buffers.take(SEGMENT_BYTES.min(self.size - start));
+        }
+        let end = self.open.len().min(end - start);
+        &mut self.open[self.filled - start..end]
+    }
+
+    /// Notes that `count` bytes of the [room](Self::room) were filled.
+    fn advance(&mut self, count: usize) {
+        let start = self.open_at();
+        self.filled += count;
+        if self.filled < start + self.open.len() {
+            return;
+        }
+        let segment = std::mem::take(&mut self.open).freeze();
+        match &mut self.attempt {
+            Some(attempt) if self.filled == self.size => attempt.on_received(),
+            Some(attempt) => attempt.forward(segment.slice(attempt.bytes() - start..)),
+            None => {}
+        }
+        self.segments.push(segment);
+    }
+
+    /// Forwards a copy of what is new in the open segment, because the stream has no more for now. On a slow link each
+    /// target would otherwise delay the ring by the time of a whole segment.
+    fn forward_open(&mut self) {
+        let start = self.open_at();
+        if let Some(attempt) = self.attempt.as_mut().filter(|it| it.bytes() < self.filled && it.is_awaited()) {
+            attempt.forward(Bytes::copy_from_slice(&self.open[attempt.bytes() - start..self.filled - start]));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::TryStreamExt;
+    use tokio::{sync::watch, time::timeout};
+
+    use super::*;
+    use crate::library::transfer::{
+        passing::{Forward, Passing},
+        samples::{self, ONE},
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn bytes_are_forwarded_at_each_pause_and_reported_every_few_milliseconds() {
+        let content = samples::content(300_000);
+        let manifest = samples::manifest(&content);
+        let passing = Arc::new(Passing::new(Arc::clone(&manifest), watch::Sender::new(())));
+        passing.set_in_ring(true);
+        passing.on_requested(ONE, 0..1);
+        let (_, follower) = passing.subscribe(0..1).pop().expect("it passes");
+        let ((events, mut inbox), mut table) = (mpsc::channel(16), Table::default());
+        table.pieces(7, &Attachment::new(manifest, events).passing_on(passing), RequestId(0), 0..1, &mut Vec::new());
+        let (wire, stream) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
+        let (table, activity) = (Mutex::new(table), Activity::default());
+        let mut reading =
+            Box::pin(Reader::new(ONE, stream.into_async_read(), &table, Buffers::default()).run(&activity));
+
+        let (mut forwarded, mut reports, mut received) = (Vec::new(), Vec::new(), None);
+        for (block, offset) in content.chunks(50_000).zip((0..).step_by(50_000)) {
+            let mut frame = Vec::new();
+            Block { id: 1, piece: 0, offset }.put(&mut frame, 50_000);
+            wire.unbounded_send(Ok([&frame, block].concat())).expect("it is open");
+            assert!(timeout(Duration::from_millis(2), &mut reading).await.is_err(), "it goes on");
+            while let Forward::Chunk(chunk) = follower.borrow().read(forwarded.len(), content.len()) {
+                forwarded.extend_from_slice(&chunk);
+            }
+            // The last segment waits for the hash.
+            assert!(forwarded == content[..(offset as usize + 50_000).min(2 * SEGMENT_BYTES)], "{offset}");
+            if let Ok((_, SourceEvent::Block { bytes, whole, .. })) = inbox.try_recv() {
+                reports.push(bytes);
+                received = whole;
+            }
+        }
+        assert_eq!(reports, [200_000, 100_000]);
+        assert!(received.expect("it is whole").segments.concat() == content);
+    }
+}
