@@ -2,6 +2,8 @@
 
 mod corpus;
 
+use std::{fs, path::Path};
+
 use banyan_sim::{
     bounds::Verdict,
     scenarios::{self, Params},
@@ -132,6 +134,63 @@ scenarios! {
     a_heavy_track_follows_a_light_one: "weather-calm",
     slow_links_are_forgotten: "weather-links",
     a_stall_is_forgotten: "weather-stall",
+}
+
+/// The scenarios that need no mutation, because they have no bound of speed or cost.
+const WITHOUT_SPEED_BOUND: &[&str] = &[
+    "rolling-restart",
+    "split",
+    "flapping-link",
+    "liar",
+    "silent-receivers",
+    "capacity-changes",
+    "volunteers",
+    "churn",
+    "two-orphans",
+    "starved",
+    "random",
+    "feed",
+    "no-site-learning",
+    "cpu-quota",
+];
+
+/// The scenarios whose bounds no mutation is yet known to break. Do not add to this list.
+const WITHOUT_MUTATION: &[&str] = &[
+    "full-mesh",
+    "shared-medium",
+    "live-chain",
+    "chain-rush",
+    "few-slots",
+    "overload",
+    "half-a-link-40",
+    "lesson-chain",
+    "lesson-slow-first",
+    "lesson-at-once",
+    "site-no-slots",
+    "sixty-slow-hosts",
+    "drawn",
+    "drawn-settled",
+    "drawn-publishers",
+];
+
+/// `tests/mutations/run.sh` proves that each of these mutations breaks a bound of the scenarios that it names.
+#[test]
+fn a_mutation_names_every_speed_scenario() {
+    let mut named = Vec::new();
+    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("mutations")).expect("a folder") {
+        let path = entry.expect("an entry").path();
+        if path.extension().is_some_and(|extension| extension == "patch") {
+            let patch = fs::read_to_string(path).expect("a text file");
+            let lists = patch.lines().filter_map(|line| line.strip_prefix("Slower: "));
+            named.extend(lists.flat_map(str::split_whitespace).map(str::to_owned));
+        }
+    }
+    named.extend(WITHOUT_SPEED_BOUND.iter().chain(WITHOUT_MUTATION).map(ToString::to_string));
+    let unknown: Vec<&String> = named.iter().filter(|name| scenarios::find(name).is_none()).collect();
+    assert!(unknown.is_empty(), "{unknown:?} are not scenarios");
+    let all = scenarios::ALL.iter().map(|scenario| scenario.name.to_owned());
+    let missing: Vec<String> = all.filter(|name| !named.contains(name)).collect();
+    assert!(missing.is_empty(), "no patch in tests/mutations lists {missing:?} after `Slower:`");
 }
 
 /// Each table holds a third of the mesh.
