@@ -267,7 +267,8 @@ impl Upload {
     /// Where up to `bytes` bytes of `block` come from. `None` if they have yet to arrive.
     fn locate(&mut self, block: Block, bytes: u32, held: Option<&Held>) -> Option<Part> {
         let (key, pieces) = ((RequestId(block.id), Piece(block.piece)), block.piece..block.piece + 1);
-        let Some(held) = held else { return Some(Part::Gone(block.id)) };
+        // The peer does not cancel a request that it was told is gone, so nothing may wait for the rest of it.
+        let Some(held) = held.filter(|_| !self.gone.contains(&block.id)) else { return Some(Part::Gone(block.id)) };
         let mut found = self.read_passing(block, bytes);
         // Until its first byte is sent, a piece may come from a later attempt, or from the disk.
         if block.offset == 0 && matches!(found, Forward::Abandoned | Forward::FromDisk) {
