@@ -115,8 +115,13 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
             };
             current.advance(count);
         }
-        if current.filled == current.size || self.reported_at.elapsed() >= REPORT_INTERVAL {
+        let (is_whole, is_large) = (current.filled == current.size, current.size > SEGMENT_BYTES);
+        if is_whole || self.reported_at.elapsed() >= REPORT_INTERVAL {
             self.report().await;
+        }
+        if is_whole && is_large {
+            // A full socket would keep this task running for many pieces, which would leave the cache before they are hashed.
+            tokio::task::yield_now().await;
         }
         Ok(())
     }
