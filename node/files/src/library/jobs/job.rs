@@ -25,113 +25,13 @@ use banyan_proto::views::{
 use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
 
+use super::words::{Kind, Phase, State};
 use crate::library::{error::LibraryError, port::Port};
 
 /// Maximum number of peers that a job learns of from further offers of its package.
 const OFFERED_BY_MAX: usize = 512;
 /// Minimum interval between two progress events of a job.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The operation that a job performs on a package.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// Fetches a package.
-    Get,
-    /// Installs a package.
-    Install,
-    /// Updates a package.
-    Update,
-    /// Undoes an installation.
-    Uninstall,
-    /// Removes a package from this node.
-    Remove,
-    /// Checks a package's files against their hashes.
-    Verify,
-    /// Brings a package to other nodes.
-    Push,
-}
-
-impl Kind {
-    pub(super) const fn word(self) -> &'static str {
-        match self {
-            Self::Get => "get",
-            Self::Install => "install",
-            Self::Update => "update",
-            Self::Uninstall => "uninstall",
-            Self::Remove => "remove",
-            Self::Verify => "verify",
-            Self::Push => "push",
-        }
-    }
-
-    /// The verb that precedes the package's title in a job's note.
-    pub(crate) const fn past_tense(self) -> &'static str {
-        match self {
-            Self::Get => "fetched",
-            Self::Install => "installed",
-            Self::Update => "updated to",
-            Self::Uninstall => "uninstalled",
-            Self::Remove => "removed",
-            Self::Verify => "verified",
-            Self::Push => "pushed",
-        }
-    }
-}
-
-/// How far a job has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Running,
-    /// It can do nothing until a peer appears or acts.
-    Waiting,
-    Done,
-    Failed,
-    Cancelled,
-}
-
-/// What a job is doing, or did last.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
-    Manifest,
-    Checking,
-    Fetching,
-    /// A pushed package is fully fetched, and waits for the other targets of the push.
-    Holding,
-    Unpacking,
-    Committing,
-    /// The program for arrivals runs.
-    Program,
-    Removing,
-    Pushing,
-}
-
-impl State {
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Waiting => "waiting",
-            Self::Done => "done",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-        }
-    }
-}
-
-impl Phase {
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Manifest => "manifest",
-            Self::Checking => "checking",
-            Self::Fetching => "fetching",
-            Self::Holding => "holding",
-            Self::Unpacking => "unpacking",
-            Self::Committing => "committing",
-            Self::Program => "running its --library-on-arrival program",
-            Self::Removing => "removing",
-            Self::Pushing => "pushing",
-        }
-    }
-}
 
 /// The details of a push that this node receives.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! The list of jobs. It keeps two jobs from working on one title at the same time.
 
 mod job;
+mod words;
 
 use std::{
     collections::BTreeMap,
@@ -11,8 +12,11 @@ use banyan_library::{manifest::PackageId, unstable::Subject};
 use banyan_proto::views::library::JobView;
 use banyan_system::lock;
 
-pub use self::job::Kind;
-pub(crate) use self::job::{Job, Phase, Pushed};
+pub use self::words::Kind;
+pub(crate) use self::{
+    job::{Job, Pushed},
+    words::Phase,
+};
 use super::{error::LibraryError, port::Port};
 
 /// Maximum number of running or waiting jobs, apart from the sendings of this node.

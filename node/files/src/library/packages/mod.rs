@@ -23,7 +23,7 @@ use std::{
 
 use banyan_gossip::LibraryDigest;
 use banyan_library::{
-    catalog::{AllowList, Catalog, Entry},
+    catalog::{AllowList, Entry},
     manifest::PackageId,
 };
 use banyan_system::lock;
@@ -169,7 +169,7 @@ impl Packages {
 
     /// In tests: advertises `catalog`, whatever this node holds.
     #[cfg(feature = "liars")]
-    pub(crate) fn announce(&self, catalog: Catalog) {
+    pub(crate) fn announce(&self, catalog: banyan_library::catalog::Catalog) {
         Arc::make_mut(&mut lock(&self.holdings).inventory).announced = Arc::new(catalog);
         self.digest_changed.notify_one();
     }

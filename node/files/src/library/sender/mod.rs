@@ -170,7 +170,7 @@ impl Sender {
         }
     }
 
-    /// SentHashes what `order` lists, and begins to push it. See [`Library::send`](super::Library::send).
+    /// Hashes what `order` lists, and begins to push it. See [`Library::send`](super::Library::send).
     pub(crate) async fn send(
         self: &Arc<Self>,
         mut order: Order,
@@ -214,7 +214,7 @@ impl Sender {
         Ok(job.view())
     }
 
-    /// SentHashes what `order` lists.
+    /// Hashes what `order` lists.
     async fn prepare(
         self: &Arc<Self>,
         order: Order,

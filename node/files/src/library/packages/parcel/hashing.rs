@@ -1,4 +1,4 @@
-//! SentHashes the files of a sending on several threads, and remembers the hashes for a repeat.
+//! Hashes the files of a sending on several threads, and remembers the hashes for a repeat.
 
 use std::{
     cmp::Reverse,

@@ -182,7 +182,7 @@ impl Files {
 }
 
 impl Parcel {
-    /// SentHashes `files`, and makes a package of those that can be read. The same content from the same sender has the
+    /// Hashes `files`, and makes a package of those that can be read. The same content from the same sender has the
     /// same id. Blocks.
     pub(crate) fn pack(
         files: Files,
