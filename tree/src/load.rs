@@ -79,6 +79,13 @@ impl Load {
     pub fn fits_alone(&self, uplink: u64) -> bool {
         uplink as f64 * SHARE_ALONE >= self.rate as f64
     }
+
+    /// Whether a link's `speed` is known, and too low for one copy of the track.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exceeds(&self, speed: Option<u64>) -> bool {
+        speed.is_some_and(|speed| !self.fits_alone(speed))
+    }
 }
 
 /// A track is light if it sends fewer bytes a second than this to each child.

@@ -39,7 +39,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, table::PeerTable};
+use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, table::PeerTable, unstable::sort};
 use banyan_tree::{
     Context, SlotPool, Tree,
     unstable::{Directive, Effect},
@@ -383,4 +383,11 @@ impl Mesh {
         }
         self.outputs.push_back(Output::Left);
     }
+}
+
+/// The `nth` quartile of `values`: 1 is the lower, 2 the median, and 3 the upper.
+fn quartile<T: Ord + Copy>(nth: usize, values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values: Vec<T> = values.collect();
+    sort::ascending(&mut values);
+    values.get(values.len() * nth / 4).copied()
 }

@@ -128,8 +128,7 @@ impl Tree {
         let feeds = self.may_feed(now, cx, &peer).unwrap_or(true);
         Ranked {
             feeds,
-            keeps_up: !self.is_slow(now, &peer)
-                && cx.peers.downlink(&peer).is_none_or(|link| self.shape.load.fits_alone(link)),
+            keeps_up: !self.is_slow(now, &peer) && !self.shape.load.exceeds(cx.peers.downlink(&peer)),
             open: child.is_open(),
             wired: !cx.peers.is_station(&peer),
             known: cx.peers.known_uplink(&peer).is_some(),

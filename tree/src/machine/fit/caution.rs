@@ -53,7 +53,10 @@ impl Tree {
         self.shape.is_light() && !self.is_proved_light()
     }
 
-    fn is_slow_member(&self) -> bool {
+    /// Whether this node stays a leaf for now, because its link is much slower than the others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_slow_member(&self) -> bool {
         self.fit.slow_links.1 && self.part == Part::Member && self.is_weight_unknown()
     }
 

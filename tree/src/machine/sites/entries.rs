@@ -45,7 +45,7 @@ impl Tree {
 
     /// Whether a row shows that its owner can relay: it has a free slot or a child, and enough bandwidth.
     pub(super) fn can_feed(&self, row: &Row, entry: &TrackEntry) -> bool {
-        let carries = entry.role != Role::Member || row.uplink.is_none_or(|uplink| self.shape.load.fits_alone(uplink));
+        let carries = entry.role != Role::Member || !self.shape.load.exceeds(row.uplink);
         carries && entry.free.saturating_add(entry.children) > 0
     }
 

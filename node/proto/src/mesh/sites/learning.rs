@@ -12,7 +12,7 @@ use super::{
     survey::{Distance, Report, Survey, indicates_queue, peers_at},
     vote::{self, Ballot},
 };
-use crate::mesh::{Links, extension::Extension, links::connector::Connector, trees::Trees};
+use crate::mesh::{Links, extension::Extension, trees::Trees};
 
 /// Hop limit of a survey (a round-trip measurement). Nodes at the last hop only report their least round-trip times.
 const SURVEY_HOPS_MAX: u8 = 2;
@@ -36,7 +36,6 @@ pub(super) struct Context<'a> {
     pub(super) table: &'a PeerTable,
     pub(super) links: &'a Links,
     pub(super) trees: &'a Trees,
-    pub(super) connector: &'a Connector,
     pub(super) rng: &'a mut fastrand::Rng,
 }
 
@@ -53,7 +52,7 @@ impl Context<'_> {
     }
 }
 
-/// What the node must do after a step.
+/// An action that the node carries out after a step.
 #[derive(Debug)]
 pub(super) enum Action {
     Send(PeerId, Extension),
@@ -263,7 +262,6 @@ impl Sites {
         peers.extend((0..4 * SURVEY_DIALS).filter_map(|_| Some(table.sample_live(cx.rng)?.peer)));
         let mut seen = BTreeSet::from([cx.me]);
         peers.retain(|peer| seen.insert(*peer) && cx.links.link(peer).is_none() && !self.far.contains(peer));
-        peers.retain(|peer| !cx.connector.is_dialling(peer));
         self.actions.extend(peers.into_iter().take(SURVEY_DIALS).map(Action::Dial));
     }
 }

@@ -229,8 +229,8 @@ impl Mesh {
 
     /// Runs a step of [`Sites`], and carries out its actions.
     fn step_sites(&mut self, now: Instant, step: impl FnOnce(&mut Sites, &mut Context<'_>)) {
-        let Self { me, gossip, links, trees, connector, rng, sites, .. } = self;
-        step(sites, &mut Context { me: *me, table: gossip.table(), links, trees, connector, rng });
+        let Self { me, gossip, links, trees, rng, sites, .. } = self;
+        step(sites, &mut Context { me: *me, table: gossip.table(), links, trees, rng });
         for action in std::mem::take(&mut self.sites.actions) {
             match action {
                 Action::Send(to, message) => self.send_extension(to, message),

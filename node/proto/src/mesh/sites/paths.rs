@@ -1,4 +1,4 @@
-//! What the rows and the surveys say about the path to a peer.
+//! The path to a peer, according to the rows and the surveys.
 
 use std::time::Duration;
 

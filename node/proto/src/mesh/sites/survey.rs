@@ -13,6 +13,8 @@ use std::{
 
 use banyan_gossip::{PeerId, unstable::sort};
 
+use crate::mesh::quartile;
+
 /// The number of rounds in a survey, and their least interval. A survey lasts longer than the 200 ms for which BBR drains a
 /// queue.
 const ROUNDS: usize = 6;
@@ -143,12 +145,12 @@ impl Survey {
 
     /// This node's *floor*: the lower quartile of each round's least round-trip time.
     pub(super) fn floor(&self) -> Option<Duration> {
-        quantile((0..ROUNDS).filter_map(|round| self.least_rtt(round)).collect(), 4)
+        quartile(1, (0..ROUNDS).filter_map(|round| self.least_rtt(round)))
     }
 
     /// The median of the least round-trip times that the peers have reported.
     pub(super) fn median_floor(&self) -> Option<Duration> {
-        quantile(self.peers.values().filter_map(|answers| answers.report.floor).collect(), 2)
+        quartile(2, self.peers.values().filter_map(|answers| answers.report.floor))
     }
 
     fn least_rtt(&self, round: usize) -> Option<Duration> {
@@ -197,7 +199,7 @@ impl Survey {
             }
         }
         let far = findings.values().filter(|finding| finding.distance == Distance::Far);
-        let far = quantile(far.map(|finding| finding.delay).collect(), 2).unwrap_or_default();
+        let far = quartile(2, far.map(|finding| finding.delay)).unwrap_or_default();
         for finding in findings.values_mut().filter(|finding| finding.distance == Distance::Unclear) {
             if finding.delay * NEAR_FACTOR < far {
                 finding.distance = Distance::Near;
@@ -209,7 +211,7 @@ impl Survey {
     /// The measurements of one peer, with its distance still undecided.
     fn finding(&self, now: Instant, answers: &Answers) -> Option<Finding> {
         let Report { floor, idle_rtt } = answers.report;
-        let (delay, floor) = quantile(self.delays(now, answers), 4).zip(floor)?;
+        let (delay, floor) = quartile(1, self.delays(now, answers).into_iter()).zip(floor)?;
         Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt })
     }
 }
@@ -229,10 +231,4 @@ fn noise_max(mut delays: Vec<Duration>, usual: Duration) -> Duration {
 /// Whether `delay` exceeds `usual` by so much that it indicates a queue.
 pub(super) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
     delay > 4 * usual + MARGIN
-}
-
-/// The quantile `1 / parts` of `values`: 2 gives the median, 4 the lower quartile.
-fn quantile(mut values: Vec<Duration>, parts: usize) -> Option<Duration> {
-    sort::ascending(&mut values);
-    values.get(values.len() / parts).copied()
 }

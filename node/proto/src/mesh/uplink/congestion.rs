@@ -102,7 +102,8 @@ impl Uplink {
         let Suspect { track, child, lag, is_alone } = suspect;
         let Some(tree) = cx.trees.get(track) else { return false };
         let load = tree.load();
-        let child_carries = cx.table.downlink(child).is_some_and(|downlink| load.fits_alone(downlink));
+        // A child whose downlink is measured to be too slow is no suspect.
+        let child_carries = cx.table.downlink(child).is_some();
         if is_alone {
             // No sibling shows whether the uplink works. Where the child finds another place, a move costs less than the
             // doubt. In a chain, only a second child in a row points to this node.

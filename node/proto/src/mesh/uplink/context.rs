@@ -1,4 +1,4 @@
-//! What a step of the bandwidth model may read of the node, and what it may ask the node to do.
+//! The inputs and outputs of a step of the bandwidth model.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ impl Context<'_> {
     }
 }
 
-/// What the node must do after a step.
+/// An action that the node carries out after a step.
 #[derive(Debug)]
 pub(super) enum Action {
     Dial(PeerId),

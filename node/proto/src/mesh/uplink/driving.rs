@@ -29,7 +29,7 @@ impl Mesh {
         self.uplink.rate()
     }
 
-    /// What this node knows of its link, and from where.
+    /// The speed of this node's link, and the source of that figure.
     #[doc(hidden)]
     #[must_use]
     pub fn link_speed(&self) -> LinkSpeed {
@@ -99,10 +99,9 @@ impl Mesh {
     #[must_use]
     pub fn rate_max_for(&self, now: Instant, track: &TrackName, child: &PeerId) -> Option<u64> {
         let tree = self.trees.get(track).filter(|tree| tree.is_slow(now, child))?;
+        let downlink = self.table().downlink(child);
         // The speed of a station changes as it moves.
-        self.table()
-            .downlink(child)
-            .filter(|downlink| !tree.load().fits_alone(*downlink) && !self.table().is_station(child))
+        if tree.load().exceeds(downlink) && !self.table().is_station(child) { downlink } else { None }
     }
 
     /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
@@ -143,6 +142,10 @@ impl Mesh {
         if !self.uplink.widening.is_on {
             return;
         }
+        // Links are not compared while there is no tree.
+        if self.trees.len() == 1 {
+            self.compare_links(now);
+        }
         let (below, is_own) = self.uplink.widening.slow;
         self.carry_out(now, Action::Admit(track.clone(), if is_own { 0 } else { UNPROVEN_CHILDREN }));
         self.direct_tree(now, track, Directive::SlowLinks { below, is_own });
@@ -156,10 +159,10 @@ impl Mesh {
         }
         let (below, is_own) = self.uplink.widening.slow;
         let tracks: Vec<TrackName> = self.trees.iter().map(|(track, _)| track.clone()).collect();
-        self.widen_trees(now, &tracks);
         for track in &tracks {
             self.direct_tree(now, track, Directive::SlowLinks { below, is_own });
         }
+        self.widen_trees(now, &tracks);
     }
 
     fn widen_trees(&mut self, now: Instant, tracks: &[TrackName]) {
@@ -207,7 +210,9 @@ impl Mesh {
 
     /// Called when the peer table has changed.
     pub(in crate::mesh) fn review_links(&mut self, now: Instant) {
-        self.uplink.widening.on_table_changed(now);
+        if !self.trees.is_empty() {
+            self.uplink.widening.on_table_changed(now);
+        }
         self.step_uplink(now, |uplink, cx| uplink.step_prober(now, cx, Prober::on_table_changed));
     }
 

@@ -1,4 +1,4 @@
-//! What this node knows of its link: the measured speed in each direction, or lower bounds until there is a measurement.
+//! The speed of this node's link: a measurement for each direction, or lower bounds until there is a measurement.
 //!
 //! Only an idle probe lowers a figure. Traffic that exceeds it proves it wrong, and raises it.
 

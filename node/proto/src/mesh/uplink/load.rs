@@ -9,7 +9,7 @@ use banyan_tree::{Load, Tree, unstable::LIGHT_BYTES_PER_S};
 
 use super::{Action, Context, Uplink, shape::Followers};
 
-/// What the origin knows of the members of its track.
+/// The origin's knowledge of the members of its track.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Members {
     /// Whether the rows list all members.

@@ -268,7 +268,7 @@ impl Uplink {
                 tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
             // For a peer without a parent, a slow relay is better than none.
             let may_be_limited = is_heavy_paced_relay && !of.wanted && !of.is_needed;
-            let cannot_receive = self.capacity.downlink().is_some_and(|downlink| !tree.load().fits_alone(downlink));
+            let cannot_receive = tree.load().exceeds(self.capacity.downlink());
             let children_max = if may_be_limited && (is_slow || cannot_receive || self.congestion.keeps_leaf(tree)) {
                 0
             } else if tree.state() == State::Origin && has_only_stations(cx, tree) {
@@ -323,9 +323,7 @@ fn standing(cx: &Context<'_>, track: &TrackName, child: &PeerId) -> Standing {
         Some(tree) if cx.is_waiting(tree, child) => Standing::Deferred,
         _ if cx.paths.is_far(child) => Standing::Far,
         _ if cx.table.is_station(child) => Standing::Excused,
-        Some(tree) if cx.table.downlink(child).is_some_and(|downlink| !tree.load().fits_alone(downlink)) => {
-            Standing::Excused
-        }
+        Some(tree) if tree.load().exceeds(cx.table.downlink(child)) => Standing::Excused,
         _ => Standing::Near,
     }
 }

@@ -1,15 +1,14 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, or several children each.
 
-use banyan_gossip::{Role, TrackName, table::PeerTable, unstable::sort};
+use banyan_gossip::{Role, TrackName, table::PeerTable};
 use banyan_tree::unstable::path_max_of;
 
 use super::Context;
+use crate::mesh::quartile;
 
 /// The upper quartile of the uplinks in `table`. Most errors make an uplink look narrower than it is.
 pub(super) fn usual_uplink(table: &PeerTable) -> Option<u64> {
-    let mut uplinks: Vec<u64> = table.iter_live().filter_map(|row| table.known_uplink(&row.peer)).collect();
-    sort::ascending(&mut uplinks);
-    uplinks.get(uplinks.len() * 3 / 4).copied()
+    quartile(3, table.iter_live().filter_map(|row| table.known_uplink(&row.peer)))
 }
 
 /// The followers of a track, as far as its tree's shape depends on them.

@@ -16,7 +16,7 @@ use super::widening::UNPROVEN_CHILDREN;
 /// The time that a track's measured rate takes to follow a rise.
 const RISE: Duration = Duration::from_secs(3);
 
-/// What is known of a track at one sample.
+/// The state of a track at one sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sample {
     pub(super) is_light: bool,

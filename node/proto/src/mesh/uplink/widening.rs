@@ -9,7 +9,7 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, table::PeerTable};
-use banyan_tree::{State, Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
 use super::{
     Action, Context, Uplink,
@@ -107,8 +107,7 @@ impl Uplink {
             if tree.is_proved_light() {
                 continue;
             }
-            let is_leaf = self.widening.slow.1 && tree.load().is_light() && tree.state() != State::Origin;
-            let mut proven = if is_leaf { 0 } else { self.proven_children(demand) };
+            let mut proven = if tree.is_slow_member() { 0 } else { self.proven_children(demand) };
             let staying = tree.staying();
             if awaited.contains(track) {
                 let wait = before.remove(track).filter(|(_, children)| *children == staying);

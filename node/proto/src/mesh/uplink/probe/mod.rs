@@ -65,7 +65,7 @@ enum Stage {
     Running(Train, Vec<Partner>),
 }
 
-/// What a step of the prober works on.
+/// The context of one step of the prober.
 pub(super) struct Step<'s, 'c> {
     pub(super) now: Instant,
     pub(super) cx: &'s mut Context<'c>,
@@ -266,6 +266,7 @@ impl Prober {
         self.members.1 = None;
         let series = self.series.get_or_insert_with(|| first_series(step));
         let possible = peers::possible(step.cx);
+        series.peers = possible.len();
         if possible.is_empty() || series.is_exhausted() || step.now >= series.began + 3 * PATIENCE {
             return self.rest(step);
         }
@@ -303,17 +304,15 @@ impl Prober {
         let all: Vec<Partner> = offers.iter().map(partner).collect();
         let free = offers.iter().filter(|(_, offer)| offer.is_free).map(partner).collect();
         series.note_offers(&all);
-        let possible = peers::possible(step.cx);
-        let count = possible.len();
-        if let Some(partners) = series.choose(free, count) {
+        if let Some(partners) = series.choose(free) {
             let peers: Vec<PeerId> = partners.iter().map(|partner| partner.peer).collect();
             let mut train = Train::new(step.now, step.cx.rng.u32(..), series.direction, &peers, rtt(step.cx, &peers));
             send_requests(step, &mut train);
             self.stage = Stage::Running(train, partners);
             return;
         }
-        let (linked, others) = peers::by_link(step.cx, possible);
-        let lacks_variety = series.needs_others(count) && !all.iter().any(|partner| series.is_worth_trying(partner));
+        let (linked, others) = peers::by_link(step.cx, peers::possible(step.cx));
+        let lacks_variety = series.needs_others() && !all.iter().any(|partner| series.is_worth_trying(partner));
         // Only a peer that has measured its link is known to help.
         let helpful = others
             .first()
@@ -341,7 +340,7 @@ impl Prober {
         let Some(series) = &mut self.series else { return };
         series.note(rate, &partners);
         let Some(rate) = rate else { return };
-        match (series.direction, series.result(peers::possible(step.cx).len())) {
+        match (series.direction, series.result()) {
             (direction, _) if rate >= FAST => {
                 self.has_measured = true;
                 step.has_result = direction == Direction::Up;

@@ -8,6 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Instant};
 use banyan_gossip::{PeerId, unstable::sort};
 
 use super::message::Direction;
+use crate::mesh::quartile;
 
 /// Partners prove a rate if together they are known to carry this many times as much.
 const MARGIN: f64 = 1.25;
@@ -53,7 +54,7 @@ struct Trial {
     capacity: u64,
 }
 
-/// What is known of a link before a series begins. All are bytes a second.
+/// The figures of a link before a series begins. All are bytes a second.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Prior {
     /// A lower bound; 0 if there is none.
@@ -69,6 +70,8 @@ pub(super) struct Prior {
 pub(super) struct Series {
     pub(super) direction: Direction,
     pub(super) began: Instant,
+    /// The number of possible partners at the last query.
+    pub(super) peers: usize,
     prior: Prior,
     /// The number of trains that have run for a while, with or without a result.
     trains: usize,
@@ -80,7 +83,16 @@ pub(super) struct Series {
 
 impl Series {
     pub(super) const fn new(now: Instant, direction: Direction, prior: Prior) -> Self {
-        Self { direction, began: now, prior, trains: 0, trials: Vec::new(), tried: BTreeSet::new(), typical: 0 }
+        Self {
+            direction,
+            began: now,
+            peers: 0,
+            prior,
+            trains: 0,
+            trials: Vec::new(),
+            tried: BTreeSet::new(),
+            typical: 0,
+        }
     }
 
     /// The rate that the next train probably gets.
@@ -106,18 +118,17 @@ impl Series {
         !self.is_proof(self.target(), capacity_of(partners))
     }
 
-    /// Whether the link seems slow, and too few of the `peers` possible partners have been tried.
-    pub(super) fn needs_others(&self, peers: usize) -> bool {
+    /// Whether the link seems slow, and too few of the possible partners have been tried.
+    pub(super) fn needs_others(&self) -> bool {
         let target = self.target();
         let is_expected = self.prior.expected.is_some_and(|expected| agree(expected, target));
-        target < self.typical / 2 && !is_expected && self.tried.len() < peers.min(PARTNERS_FOR_SLOW_LINK)
+        target < self.typical / 2 && !is_expected && self.tried.len() < self.peers.min(PARTNERS_FOR_SLOW_LINK)
     }
 
     /// Records the peers that have answered a query.
     pub(super) fn note_offers(&mut self, all: &[Partner]) {
-        let mut known: Vec<u64> = all.iter().map(|partner| partner.capacity).filter(|capacity| *capacity > 0).collect();
-        sort::ascending(&mut known);
-        self.typical = known.get(known.len() / 2).copied().unwrap_or(0);
+        let known = all.iter().map(|partner| partner.capacity).filter(|capacity| *capacity > 0);
+        self.typical = quartile(2, known).unwrap_or(0);
     }
 
     /// Whether `rate` is clearly less than most peers have.
@@ -135,8 +146,8 @@ impl Series {
     }
 
     /// The partners for the next train, out of those that are `free`; `None` if a train with them would tell nothing new.
-    pub(super) fn choose(&self, mut free: Vec<Partner>, peers: usize) -> Option<Vec<Partner>> {
-        let needs_others = self.needs_others(peers) && self.target() > 0;
+    pub(super) fn choose(&self, mut free: Vec<Partner>) -> Option<Vec<Partner>> {
+        let needs_others = self.needs_others() && self.target() > 0;
         // The fastest come first, and among equal ones the given order decides.
         sort::by_key(&mut free, |partner| Reverse(partner.capacity));
         let mut chosen: Vec<Partner> = Vec::new();
@@ -159,7 +170,8 @@ impl Series {
     pub(super) fn note(&mut self, rate: Option<u64>, partners: &[Partner]) {
         self.trains += 1;
         let Some(rate) = rate else { return };
-        // The trains of other nodes may have shared a station's channel with this one, so a station proves nothing.
+        // The trains of other nodes may have shared a station's channel with this one, so a station proves nothing. A train with
+        // stations is still worth running: it may reach the speed of the card.
         let wired: Vec<Partner> = partners.iter().filter(|partner| !partner.is_station).copied().collect();
         self.trials.push(Trial { rate, capacity: capacity_of(&wired) });
         self.tried.extend(partners.iter().map(|partner| partner.peer));
@@ -169,14 +181,14 @@ impl Series {
         self.trains >= TRAINS_MAX
     }
 
-    /// The link's speed, once it is proved. There are `peers` possible partners.
-    pub(super) fn result(&self, peers: usize) -> Option<u64> {
+    /// The link's speed, once it is proved.
+    pub(super) fn result(&self) -> Option<u64> {
         let best = self.trials.iter().map(|trial| trial.rate).max()?;
         let proofs = self.trials.iter().filter(|trial| self.is_proof(best, trial.capacity));
         let rates = self.trials.iter().map(|trial| trial.rate).chain(self.prior.expected);
         let is_confirmed = rates.filter(|rate| agree(*rate, best)).count() >= 2;
         let is_proved = proofs.clone().any(|trial| agree(trial.rate, best)) && is_confirmed;
-        if (is_proved || proofs.count() >= NOISY_TRAINS) && !self.needs_others(peers) { Some(best) } else { None }
+        if (is_proved || proofs.count() >= NOISY_TRAINS) && !self.needs_others() { Some(best) } else { None }
     }
 }
 
@@ -194,12 +206,12 @@ mod tests {
 
     /// The result after `trains`, each a rate and the capacities of new partners.
     fn result(prior: Prior, trains: &[(u64, &[u64])]) -> Option<u64> {
-        let mut series = Series::new(Instant::now(), Direction::Up, prior);
+        let mut series = Series { peers: 20, ..Series::new(Instant::now(), Direction::Up, prior) };
         for (nth, (rate, capacities)) in (0..).zip(trains) {
             series.note_offers(&partners(0, capacities));
             series.note(Some(*rate), &partners(10 * nth, capacities));
         }
-        series.result(20)
+        series.result()
     }
 
     #[test]
@@ -231,7 +243,7 @@ mod tests {
     #[test]
     fn no_train_runs_with_partners_that_are_too_slow_to_tell_anything() {
         let series = Series::new(Instant::now(), Direction::Up, Prior { at_least: 100, ..Prior::default() });
-        let lanes = |capacities: &[u64]| series.choose(partners(0, capacities), 20).map(|chosen| chosen.len());
+        let lanes = |capacities: &[u64]| series.choose(partners(0, capacities)).map(|chosen| chosen.len());
         assert_eq!([lanes(&[100, 10]), lanes(&[10, 100, 100, 50]), lanes(&[500, 100])], [None, Some(2), Some(1)]);
     }
 }
