@@ -160,8 +160,9 @@ impl Sites {
 
     pub(super) fn on_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.stalls.on_timeout(now);
-        if self.expires_at().is_some_and(|at| at <= now) {
-            (self.learned, self.last, self.far) = Default::default();
+        let has_failed = self.payoff.on_timeout(now);
+        if has_failed && self.learned.is_some() || self.expires_at().is_some_and(|at| at <= now) {
+            (self.learned, self.last, self.far, self.vote) = Default::default();
             self.actions.push(Action::Announce);
         }
         if self.survey.as_ref().and_then(|(survey, _)| survey.deadline()).is_some_and(|at| at <= now) {
@@ -222,7 +223,8 @@ impl Sites {
         if !has_far {
             self.join_pause.fail();
         }
-        self.vote = if has_far && self.learns { Some((now, now + VOTE_DURATION)) } else { None };
+        let may_learn = self.learns && self.payoff.may_learn(now);
+        self.vote = if has_far && may_learn { Some((now, now + VOTE_DURATION)) } else { None };
         self.last = Some(SurveyResult { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(cx);
@@ -245,11 +247,15 @@ impl Sites {
         }
         let chosen = vote::choose(cx.me, self.own(), &ballots, may_found);
         if let Some(site) = chosen {
-            self.notify(Notice::SiteLearned(site.clone()));
-            self.learned = Some(site);
-            self.used_at = Some(now);
-            self.actions.push(Action::Announce);
+            self.learn(now, site);
         }
+    }
+
+    pub(super) fn learn(&mut self, now: Instant, site: String) {
+        self.notify(Notice::SiteLearned(site.clone()));
+        self.learned = Some(site);
+        self.used_at = Some(now);
+        self.actions.push(Action::Announce);
     }
 
     /// Dials peers that may be near: a member of each site to which there is no link, then random ones.

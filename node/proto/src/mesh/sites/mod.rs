@@ -1,12 +1,13 @@
 //! This node's site: the nodes that it reaches without crossing a narrow link.
 //!
 //! A site is declared, as a name or a subnet. While heavy traffic flows, nodes [survey] their round-trip times to detect
-//! saturated (*full*) links. They then correct their sites by a [vote]. Each row names its node's site, and trees and downloads
+//! saturated (*full*) links. They then correct their sites by a [vote], and keep them if they [help](payoff). Each row names its node's site, and trees and downloads
 //! use the sites in the rows (`docs/decisions/0018-sites.md`).
 
 mod far;
 mod learning;
 mod paths;
+mod payoff;
 mod stalls;
 mod survey;
 #[cfg(test)]
@@ -18,10 +19,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
+use banyan_gossip::{PeerId, TrackName, table::PeerTable, unstable::Backoff};
 use far::FarPeers;
 use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
 pub(super) use paths::Paths;
+use payoff::Payoff;
+pub(super) use payoff::Throughput;
 use stalls::Stalls;
 use survey::{Distance, Findings, Survey};
 
@@ -72,6 +75,7 @@ pub(super) struct Sites {
     learned: Option<String>,
     /// When this node last saw heavy traffic, or learned its site.
     used_at: Option<Instant>,
+    payoff: Payoff,
     stalls: Stalls,
     /// Whether surveys may correct the declared site.
     learns: bool,
@@ -101,6 +105,7 @@ impl Default for Sites {
             declared: None,
             learned: None,
             used_at: None,
+            payoff: Payoff::default(),
             stalls: Stalls::default(),
             learns: true,
             survey: None,
@@ -126,12 +131,19 @@ impl Sites {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let survey = self.survey.as_ref().and_then(|(survey, _)| survey.deadline());
-        [survey, self.vote.map(|(at, _)| at), self.stalls.deadline(), self.expires_at()].into_iter().flatten().min()
+        let vote = self.vote.map(|(at, _)| at);
+        [survey, vote, self.stalls.deadline(), self.payoff.deadline(), self.expires_at()].into_iter().flatten().min()
     }
 
     /// Keeps the learned site alive.
     pub(super) const fn note_heavy_traffic(&mut self, now: Instant) {
         self.used_at = Some(now);
+    }
+
+    /// Records the throughput of this node's heavy tracks, by which its learned site is judged.
+    pub(super) fn note_throughput(&mut self, now: Instant, table: &PeerTable, throughput: Throughput) {
+        self.note_heavy_traffic(now);
+        self.payoff.note(now, throughput, table.sites().any(|(site, _)| vote::base(site) != site));
     }
 
     fn expires_at(&self) -> Option<Instant> {

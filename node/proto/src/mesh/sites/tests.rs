@@ -7,6 +7,7 @@ use super::{
     vote::{Ballot, choose},
     *,
 };
+use crate::mesh::tests::World;
 
 const SUBNET: &str = "10.0.0.0/16";
 /// The floor of a host on an idle LAN.
@@ -314,4 +315,45 @@ fn a_screening_finds_signs_only_in_peers_that_are_late_round_after_round() {
         survey.late_peers(now).map(|late| late.len())
     };
     assert_eq!([late_peers(2, 20), late_peers(3, 20), late_peers(3, 2)], [None, Some(2), Some(0)]);
+}
+
+/// Node 0 learns a site while it publishes an unpaced track. That then flows at `gain` times the former rate for `seconds`.
+fn learned(gain: u64, seconds: u64) -> World {
+    let mut world = World::new(2, |_| {});
+    world.run(Duration::from_secs(1));
+    world.publish_and_subscribe(0);
+    world.run_unpaced(Duration::from_secs(3), 1_000_000);
+    let now = world.now;
+    world.mesh(0).step_sites(now, |sites, _| sites.learn(now, "~aaaaaa".to_owned()));
+    world.mesh(0).settle(now);
+    world.run_unpaced(Duration::from_secs(seconds), gain * 1_000_000);
+    world
+}
+
+/// Whether node 0 has a site, as node 1 sees it.
+fn has_site(world: &mut World) -> bool {
+    let peer = world.mesh(0).me();
+    world.mesh(1).table().site(&peer).is_some()
+}
+
+#[test]
+fn a_learned_site_is_kept_only_if_throughput_rises() {
+    assert_eq!([1, 2].map(|gain| has_site(&mut learned(gain, 40))), [false, true]);
+}
+
+#[test]
+fn a_site_that_has_not_helped_ends_with_the_traffic() {
+    let mut world = learned(1, 10);
+    assert!(has_site(&mut world));
+    world.run(Duration::from_secs(5));
+    assert!(!has_site(&mut world));
+}
+
+#[test]
+fn a_site_that_has_helped_expires_after_the_last_heavy_traffic() {
+    let mut world = learned(2, 40);
+    world.run(LEARNED_FOR - Duration::from_secs(5));
+    assert!(has_site(&mut world));
+    world.run(Duration::from_secs(10));
+    assert!(!has_site(&mut world));
 }

@@ -33,7 +33,7 @@ pub(super) struct Ballot<'a> {
 }
 
 /// Strips the `~` suffix of a learned site, which leaves the declared name or subnet.
-fn base(site: &str) -> &str {
+pub(super) fn base(site: &str) -> &str {
     site.split_once('~').map_or(site, |(base, _)| base)
 }
 

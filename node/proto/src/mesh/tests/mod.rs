@@ -21,6 +21,7 @@ use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 use super::{
     Config, Control, Event, Input, Mesh, Output,
     unstable::{Extension, Statement},
+    uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 use crate::relay::Terms;
 
@@ -47,8 +48,8 @@ enum Do {
     },
 }
 
-struct World {
-    now: Instant,
+pub(super) struct World {
+    pub(super) now: Instant,
     seed: u64,
     nodes: BTreeMap<PeerId, Mesh>,
     order: Vec<PeerId>,
@@ -89,7 +90,7 @@ fn address(machine: usize) -> String {
 
 impl World {
     /// Nodes whose bootstrap address is that of the first.
-    fn new(count: usize, configure: impl Fn(&mut Config)) -> Self {
+    pub(super) fn new(count: usize, configure: impl Fn(&mut Config)) -> Self {
         Self::seeded(0, count, configure)
     }
 
@@ -139,7 +140,7 @@ impl World {
         self.collect();
     }
 
-    fn mesh(&mut self, index: usize) -> &mut Mesh {
+    pub(super) fn mesh(&mut self, index: usize) -> &mut Mesh {
         self.nodes.get_mut(&self.order[index]).expect("it lives")
     }
 
@@ -288,7 +289,7 @@ impl World {
         }
     }
 
-    fn run(&mut self, time: Duration) {
+    pub(super) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         let mut turns = (self.now, 0);
         loop {
@@ -333,13 +334,25 @@ impl World {
         }
     }
 
-    fn publish_and_subscribe(&mut self, origin: usize) {
+    pub(super) fn publish_and_subscribe(&mut self, origin: usize) {
         let now = self.now;
         self.mesh(origin).publish(now, &track(), Terms::default()).expect("publishes");
         for index in (0..self.order.len()).filter(|index| *index != origin) {
             self.mesh(index).subscribe(now, &track()).expect("subscribes");
         }
         self.collect();
+    }
+
+    /// Runs for `time`, while node 0 publishes an unpaced track and node 1 takes `rate` bytes a second of it.
+    pub(super) fn run_unpaced(&mut self, time: Duration, rate: u64) {
+        let bytes = (rate as f64 * SAMPLE_EVERY.as_secs_f64()) as u64;
+        let end = self.now + time;
+        while self.now < end {
+            self.run(SAMPLE_EVERY);
+            let flows = vec![Flow { child: self.order[1], bytes, behind: Duration::ZERO, reach: None }];
+            let carried = Carried { track: track(), arrived: bytes, held: SAMPLE_EVERY, flows, lent: 0 };
+            self.input(self.order[0], Input::Traffic(Traffic { tracks: vec![carried], packages: 0 }));
+        }
     }
 
     fn attached(&self) -> usize {

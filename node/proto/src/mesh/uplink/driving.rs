@@ -17,7 +17,10 @@ use super::{
     widening::UNPROVEN_CHILDREN,
 };
 use crate::{
-    mesh::{Event, Mesh, Output, sites::Paths},
+    mesh::{
+        Event, Mesh, Output,
+        sites::{Paths, Throughput},
+    },
     relay::epochs::YOUNG,
     views::standing::{LinkSpeed, UplinkSource},
 };
@@ -176,8 +179,8 @@ impl Mesh {
         let sampled = traffic.tracks.iter().map(|carried| &carried.track);
         let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
         self.step_uplink(now, |uplink, cx| uplink.diagnose(now, cx, traffic, &tracks));
-        if traffic.tracks.iter().any(|carried| self.uplink.gauge.rate_of(&carried.track) >= LIGHT_BYTES_PER_S) {
-            self.sites.note_heavy_traffic(now);
+        if let Some(throughput) = self.throughput(now, traffic) {
+            self.sites.note_throughput(now, self.gossip.table(), throughput);
         }
         for track in &tracks {
             self.shape_tree(now, track);
@@ -195,6 +198,24 @@ impl Mesh {
             self.widen_trees(now, &tracks);
         }
         self.step_uplink(now, |uplink, cx| uplink.warn_of_overload(now, cx));
+    }
+
+    /// The throughput of the heavy tracks in a sample; `None` if nothing of them has arrived.
+    fn throughput(&self, now: Instant, traffic: &Traffic) -> Option<Throughput> {
+        let (mut total, mut arrived) = (Throughput::default(), 0);
+        for carried in &traffic.tracks {
+            let Some((tree, meter)) = self.trees.get(&carried.track).zip(self.uplink.gauge.meter(&carried.track))
+            else {
+                continue;
+            };
+            let Some(rate) = meter.rate().filter(|rate| *rate >= LIGHT_BYTES_PER_S) else { continue };
+            let load = tree.load();
+            arrived += carried.arrived;
+            total.rate += rate;
+            total.current += meter.current_rate(now);
+            total.wanted = total.wanted.saturating_add(if load.takes_all() { u64::MAX } else { load.rate });
+        }
+        if arrived > 0 { Some(total) } else { None }
     }
 
     /// The number of children on `tracks` that are not being sent away.

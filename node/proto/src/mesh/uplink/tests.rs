@@ -1,4 +1,5 @@
 use super::{estimate::Source, track_meter::TrackMeter, *};
+use crate::mesh::tests::World;
 
 const MBIT: u64 = 125_000;
 
@@ -245,13 +246,16 @@ fn a_configured_uplink_outlasts_traffic_and_a_new_network() {
 }
 
 #[test]
-fn a_full_uplink_limits_the_children_and_leaves_the_measurement_alone() {
-    let now = Instant::now();
-    let mut uplink = Uplink::new(now);
-    uplink.capacity.on_measured(100);
-    uplink.congestion.on_full(now, 30, 100);
-    assert_eq!((uplink.rate(), uplink.usable_rate()), (Some(100), Some(30)));
-    assert!(uplink.deadline().is_some(), "the limit expires");
+fn a_full_uplink_limits_the_children_for_a_minute_and_leaves_the_measurement_alone() {
+    let mut world = World::new(1, |_| {});
+    let now = world.now;
+    world.mesh(0).uplink.capacity.on_measured(100);
+    world.mesh(0).uplink.congestion.on_full(now, 30, 100);
+    for (seconds, usable) in [(59, 30), (2, 100)] {
+        world.run(Duration::from_secs(seconds));
+        let uplink = &world.mesh(0).uplink;
+        assert_eq!((uplink.rate(), uplink.usable_rate()), (Some(100), Some(usable)));
+    }
 }
 
 // --- Shares ----------------------------------------------------------------------------------

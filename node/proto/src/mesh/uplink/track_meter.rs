@@ -69,6 +69,11 @@ impl TrackMeter {
         self.rate
     }
 
+    /// The bytes that have arrived in the last second.
+    pub(super) fn current_rate(&self, now: Instant) -> u64 {
+        self.arrived.per_second(now, Duration::from_secs(1))
+    }
+
     /// The mean over the window, or a higher rate that has lasted. A source that catches up after a pause has no higher rate:
     /// the last three seconds include the pause, or the last second excludes the burst.
     fn measure(&self, now: Instant) -> Option<u64> {
@@ -79,8 +84,7 @@ impl TrackMeter {
             let is_light = bytes as f64 / age.max(SAMPLE_EVERY).as_secs_f64() < LIGHT_BYTES_PER_S as f64;
             return if is_light { Some(bytes) } else { None };
         }
-        let [second, lasting, window] =
-            [Duration::from_secs(1), Duration::from_secs(3), age].map(|span| self.arrived.per_second(now, span));
-        Some(window.max(second.min(lasting)))
+        let [lasting, window] = [Duration::from_secs(3), age].map(|span| self.arrived.per_second(now, span));
+        Some(window.max(lasting.min(self.current_rate(now))))
     }
 }
