@@ -127,6 +127,8 @@ pub(crate) async fn read_opening(stream: &mut (impl AsyncRead + Unpin), patient:
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
+mod pacing_tests;
+#[cfg(test)]
 mod tests;
 
 #[cfg(test)]

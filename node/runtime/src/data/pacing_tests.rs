@@ -1,0 +1,55 @@
+//! A child whose link is too slow for a live track gets only what that link carries.
+
+use std::{sync::Arc, time::Instant};
+
+use banyan_gossip::TrackName;
+use banyan_proto::relay::{Mode, Opening, OpeningFrom, Track, TrackConfig};
+use banyan_system::pace::SharedPace;
+use tokio::io::AsyncReadExt;
+use tokio_util::compat::TokioAsyncReadCompatExt;
+
+use super::{
+    feed::{Child, feed},
+    feeder::Sent,
+    line::Line,
+};
+
+const EPOCH: u64 = 9;
+const BYTES: usize = 200_000;
+
+/// The seconds in which a child with this `limit` gets a backlog of [`BYTES`].
+async fn fed(limit: Option<u64>) -> f64 {
+    let line = Arc::new(Line::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Live)));
+    let track = TrackName::new("feed").expect("valid");
+    let opening = Opening { track, ticket: 1, epoch: EPOCH, from: OpeningFrom::Oldest, header: None };
+    let child = Child::new(Arc::clone(&line), None, &opening);
+    for _ in 0..BYTES / 1_000 {
+        line.lock().publish(Instant::now(), &[0; 1_000]);
+    }
+    let sent = Arc::<Sent>::default();
+    sent.limit(limit);
+    let (up, mut down) = tokio::io::duplex(2 * BYTES);
+    let feeding = tokio::spawn(feed(child, up.compat(), Arc::default(), sent, SharedPace::new(Instant::now()), true));
+    let began = tokio::time::Instant::now();
+    let (mut buffer, mut total) = (vec![0; BYTES], 0);
+    while total < BYTES {
+        let read = down.read(&mut buffer).await.expect("the stream works");
+        assert!(read > 0, "the feed has ended");
+        total += read;
+    }
+    feeding.abort();
+    began.elapsed().as_secs_f64()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_child_is_fed_at_its_limit() {
+    let seconds = fed(Some(5_000)).await;
+    assert!((38.0..50.0).contains(&seconds), "{seconds} s");
+    assert!(fed(None).await < 1.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_absurd_limit_still_lets_a_packet_a_second_pass() {
+    let seconds = fed(Some(1)).await;
+    assert!((135.0..160.0).contains(&seconds), "{seconds} s");
+}
