@@ -33,10 +33,14 @@ use crate::mesh::{Link, extension::Extension};
 const PAUSE: Duration = Duration::from_millis(200);
 /// After it has learned of a new member, a node waits this much longer for each member. A large mesh takes longer to form.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(20);
+/// Or this long for each pair of members, if that is more. Every result is gossiped to every member, and on shared processors
+/// that work slows the trains of the others. These then repeat, and end with figures that are too low.
+const PAUSE_PER_PAIR: Duration = Duration::from_micros(500);
 /// A train of this many bytes a second (250 Mbit/s) is over in a moment, and measures the processors as much as the link. It gives
 /// only a lower bound, and no further train follows.
 const FAST: u64 = 31_250_000;
-/// A growing mesh postpones the first series by at most this long, and a series ends if it has no result after thrice as long.
+/// The limit of the mean wait for the first series, and of the time for which a growing mesh restarts that wait. A series ends if it
+/// has no result after thrice as long.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The time for which a query waits for its slowest answer.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(150);
@@ -101,6 +105,8 @@ pub(super) struct Prober {
     is_doubtful: bool,
     /// The number of live nodes at the last change of the table, and the time up to which new ones postpone a series.
     members: (usize, Option<Instant>),
+    /// Until this time the mesh seems to be forming, and this node is no partner. A peer may not have heard of the new members yet.
+    forming_until: Option<Instant>,
     traffic: RecentBytes,
 }
 
@@ -115,6 +121,7 @@ impl Default for Prober {
             has_measured: false,
             is_doubtful: false,
             members: (1, None),
+            forming_until: None,
             traffic: RecentBytes::default(),
         }
     }
@@ -145,10 +152,15 @@ impl Prober {
     pub(super) fn on_table_changed(&mut self, step: &mut Step<'_, '_>) {
         let (before, latest) = &mut self.members;
         let has_grown = std::mem::replace(before, step.cx.table.live_len()) < *before;
-        if has_grown && self.is_on && !self.has_measured && self.series.is_none() {
-            let latest = *latest.get_or_insert(step.now + PATIENCE);
-            let forming = (PAUSE_PER_MEMBER * step.cx.table.live_len() as u32).mul_f64(0.5 + step.cx.rng.f64());
-            self.stage = Stage::Waiting(Some((step.soon() + forming).min(latest)));
+        let has_begun =
+            matches!(self.stage, Stage::Running(..)) || self.series.as_ref().is_some_and(Series::has_trains);
+        let may_wait = has_grown && self.is_on && !self.has_measured && !has_begun;
+        if may_wait && step.now <= *latest.get_or_insert(step.now + PATIENCE) {
+            let wait = first_wait(step.cx.table.live_len());
+            let wait_more = wait.mul_f64(step.cx.rng.f64());
+            self.series = None;
+            self.forming_until = Some(step.now + wait / 2);
+            self.stage = Stage::Waiting(Some(step.soon() + wait / 2 + wait_more));
         }
     }
 
@@ -226,6 +238,7 @@ impl Prober {
 
     fn is_free(&self, step: &Step<'_, '_>) -> bool {
         self.is_on
+            && self.forming_until.is_none_or(|until| until <= step.now)
             && !matches!(self.stage, Stage::Running(..))
             && self.responder.has_room(step.now, step.capacity.known())
             && self.is_idle(step)
@@ -263,7 +276,6 @@ impl Prober {
             self.stage = Stage::Waiting(Some(step.soon()));
             return;
         }
-        self.members.1 = None;
         let series = self.series.get_or_insert_with(|| first_series(step));
         let possible = peers::possible(step.cx);
         series.peers = possible.len();
@@ -372,11 +384,18 @@ impl Prober {
     /// Ends the series, and waits for the next.
     fn rest(&mut self, step: &mut Step<'_, '_>) {
         self.series = None;
+        self.members.1 = None;
         step.capacity.publish_bound();
         let wait = if std::mem::take(&mut self.is_doubtful) { EARLY_RECHECK } else { self.recheck.wait() };
         self.stage = Stage::Waiting(Some(step.now + wait.mul_f64(1.0 + step.cx.rng.f64() / 2.0)));
         self.recheck.fail();
     }
+}
+
+/// The mean time for which the first series waits in a mesh that has just grown to so many `members`.
+fn first_wait(members: usize) -> Duration {
+    let members = members as u32;
+    (PAUSE_PER_MEMBER.max(PAUSE_PER_PAIR * members) * members).min(PATIENCE)
 }
 
 /// The series with which a measurement begins. An uplink that is configured needs none.
@@ -406,4 +425,30 @@ fn send_requests(step: &mut Step<'_, '_>, train: &mut Train) {
 /// have seen only queues, so the least counts.
 fn rtt(cx: &Context<'_>, peers: &[PeerId]) -> Duration {
     peers.iter().filter_map(|peer| cx.links.link(peer).and_then(Link::least_rtt)).min().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::tests::World;
+
+    #[test]
+    fn a_node_whose_mesh_is_forming_is_no_partner() {
+        let mut world = World::new(30, |_| {});
+        let now = world.now;
+        world.mesh(0).enable_probes(now);
+        for (wait_ms, is_free) in [(100, false), (2_000, true)] {
+            world.run(Duration::from_millis(wait_ms));
+            let (now, mesh) = (world.now, world.mesh(0));
+            let asker = mesh.links().iter().map(|(peer, _)| *peer).find(|peer| mesh.speaks_extensions(peer));
+            mesh.on_probe_message(now, asker.expect("it has peers"), ProbeMessage::Query(7));
+            let offer = mesh.poll_extension().map(|(_, message)| message);
+            assert_eq!(offer, Some(Extension::Probe(ProbeMessage::Offer(7, Offer { is_free, ..Offer::default() }))));
+        }
+    }
+
+    #[test]
+    fn a_crowd_spreads_its_first_trains_over_a_longer_but_bounded_time() {
+        assert_eq!([30, 100, 100_000].map(|members| first_wait(members).as_millis()), [600, 5_000, 10_000]);
+    }
 }

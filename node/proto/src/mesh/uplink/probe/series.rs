@@ -177,6 +177,10 @@ impl Series {
         self.tried.extend(partners.iter().map(|partner| partner.peer));
     }
 
+    pub(super) const fn has_trains(&self) -> bool {
+        self.trains > 0
+    }
+
     pub(super) const fn is_exhausted(&self) -> bool {
         self.trains >= TRAINS_MAX
     }
