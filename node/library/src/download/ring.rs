@@ -6,6 +6,9 @@
 //! A target also follows the next few before that one, but sees their pieces later, by [`PATIENCE`] for each one between. While its
 //! neighbour keeps up, it has them by then. A neighbour that is slow, silent or gone is thus passed over.
 //!
+//! The members come up in any order. A target that began with the first to answer would split the uplink of that one with its proper
+//! follower, and all behind them would get their first pieces at half the rate or less. So it waits briefly for its neighbour.
+//!
 //! A full link never makes up for a pause. So a target that is late by itself would use several members for good, and their
 //! streams would slow each other all around the ring. Unless another member is twice as fast as the neighbour, the target waits longer.
 
@@ -24,6 +27,9 @@ use crate::{bitfield::PieceSet, piece::Piece};
 pub const FOLLOWED: usize = 3;
 /// The time that a member gets to pass a piece on, or to answer at all. A piece takes a second at 10 Mbit/s.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+/// The wait for a neighbour that has not come up ends when the next member has announced more pieces than this. It announces two
+/// before it has any, so a neighbour that has refused costs the time of two pieces, which is next to nothing on a fast link.
+const HEAD_START_PIECES: u32 = 3;
 
 /// A target's view of the ring. Takes up to 28 bytes a piece for each member that is a source.
 #[derive(Debug, Default)]
@@ -35,6 +41,8 @@ pub(super) struct Ring {
     upstreams: BTreeMap<PeerId, Upstream>,
     /// How late this target is without a fault of its neighbour. The other members are held back for this much longer.
     lateness: Duration,
+    /// Whether even the nearest source is held back, because a member nearer than that one may still come up.
+    awaits_neighbour: bool,
 }
 
 /// A member that is a source.
@@ -46,6 +54,8 @@ struct Upstream {
     is_held_back: PieceSet,
     /// The pieces that are seen and may be wanted, the oldest first.
     seen: VecDeque<Piece>,
+    /// The number of pieces that it has announced.
+    announced: u32,
 }
 
 impl Ring {
@@ -55,7 +65,8 @@ impl Ring {
             return false;
         }
         let is_held_back = PieceSet::empty(pieces);
-        self.upstreams.insert(peer, Upstream { held_back: VecDeque::new(), is_held_back, seen: VecDeque::new() });
+        let upstream = Upstream { held_back: VecDeque::new(), is_held_back, seen: VecDeque::new(), announced: 0 };
+        self.upstreams.insert(peer, upstream);
         true
     }
 
@@ -74,6 +85,7 @@ impl Ring {
         let Some(upstream) = self.upstreams.get_mut(peer) else { return false };
         if upstream.is_held_back.insert(piece) {
             upstream.held_back.push_back((now, piece));
+            upstream.announced = upstream.announced.saturating_add(1);
         }
         true
     }
@@ -89,7 +101,20 @@ impl Ring {
     fn delays(&self) -> impl Iterator<Item = (PeerId, Duration)> {
         let sources = self.members.iter().filter(|member| self.has_source(member));
         let delay = |between| if between == 0 { Duration::ZERO } else { self.lateness + PATIENCE * between };
-        sources.take(self.upstreams.len()).zip(0..).map(move |(peer, between)| (*peer, delay(between)))
+        let awaited = u32::from(self.awaits_neighbour);
+        sources.take(self.upstreams.len()).zip(awaited..).map(move |(peer, between)| (*peer, delay(between)))
+    }
+
+    /// Whether to wait for a member that is nearer than every source. `pieces` is the number of the package's pieces.
+    fn should_await_neighbour(&self, now: Instant, pieces: u32) -> bool {
+        let mut is_awaited = false;
+        for member in &self.members {
+            if let Some(nearest) = self.upstreams.get(member) {
+                return is_awaited && nearest.announced <= HEAD_START_PIECES && nearest.announced < pieces;
+            }
+            is_awaited |= self.counts(now, member);
+        }
+        false
     }
 
     /// Whether `member` is a source, or may still become one in time.
@@ -131,6 +156,7 @@ impl Download {
 
     /// Lets the planner see the pieces of the nearest member that is a source, and those of the others that are due.
     pub(super) fn release_held_back(&mut self, now: Instant) {
+        self.ring.awaits_neighbour = self.ring.should_await_neighbour(now, self.pieces.stored().len());
         let mut released = Vec::new();
         for (peer, delay) in &self.ring.delays().collect::<Vec<_>>() {
             let Some(upstream) = self.ring.upstreams.get_mut(peer) else { continue };

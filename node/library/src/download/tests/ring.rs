@@ -1,12 +1,16 @@
 //! A push whose targets form a ring. The simulated nodes hand on only whole pieces.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 
 use super::sim::*;
 use crate::{
-    download::{Config, ring::FOLLOWED},
+    bitfield::PieceSet,
+    download::{
+        Config, Download, Input, Output,
+        ring::{FOLLOWED, PATIENCE},
+    },
     push::Offers,
 };
 
@@ -126,6 +130,52 @@ fn a_neighbour_that_pauses_for_a_second_sends_nothing_twice() {
     }
     sim.finish(Duration::from_secs(60));
     assert_eq!(sim.nodes[neighbour].sent, sim.manifest.bytes());
+}
+
+/// A target of a package of `pieces` that follows the nodes 1 and 2. Only the second has come up, and has announced two pieces.
+fn target_without_neighbour(now: Instant, pieces: u32) -> Download {
+    let (sizes, none) = (vec![MIB as u32; pieces as usize], PieceSet::empty(pieces));
+    let mut target = Download::new(sizes, none.clone(), Config::default(), fastrand::Rng::with_seed(1), now);
+    target.join_ring(vec![peer(1), peer(2)]);
+    target.ring_sources(now);
+    target.handle_input(now, Input::SourceUp { source: peer(2), have: none });
+    target.handle_input(now, Input::SourceHas { source: peer(2), pieces: 0..2 });
+    target
+}
+
+/// The node that gets the target's next request.
+fn asked(target: &mut Download, now: Instant) -> Option<usize> {
+    match target.poll_output(now)? {
+        Output::Request { source, .. } => Some(index(source)),
+        other => panic!("{other:?} is no request"),
+    }
+}
+
+#[test]
+fn a_target_begins_with_its_neighbour_although_another_member_came_up_first() {
+    let now = Instant::now();
+    let mut target = target_without_neighbour(now, 30);
+    assert_eq!(asked(&mut target, now), None);
+    let now = now + LOOK;
+    target.handle_input(now, Input::SourceUp { source: peer(1), have: PieceSet::empty(30) });
+    assert_eq!(asked(&mut target, now), None);
+    target.handle_input(now, Input::SourceHas { source: peer(1), pieces: 0..2 });
+    assert_eq!(asked(&mut target, now), Some(1));
+}
+
+#[test]
+fn a_neighbour_that_never_comes_up_costs_the_time_of_two_pieces_at_most() {
+    let now = Instant::now();
+    assert_eq!(asked(&mut target_without_neighbour(now, 2), now), Some(2), "there are no more pieces to wait for");
+
+    let mut fast = target_without_neighbour(now, 30);
+    fast.handle_input(now, Input::SourceHas { source: peer(2), pieces: 2..4 });
+    assert_eq!(asked(&mut fast, now), Some(2));
+
+    let mut slow = target_without_neighbour(now, 30);
+    assert_eq!((asked(&mut slow, now), slow.poll_timeout()), (None, Some(now + PATIENCE)));
+    slow.handle_timeout(now + PATIENCE);
+    assert_eq!(asked(&mut slow, now + PATIENCE), Some(2));
 }
 
 proptest! {
