@@ -8,8 +8,7 @@
 
 use banyan_gossip::unstable::sort;
 
-/// Maximum total bytes in a node's rings. On a reliable track from another origin, unacknowledged objects are kept
-/// even beyond this limit.
+/// Maximum total bytes in a node's rings. On a reliable track, unacknowledged objects are kept even beyond this limit.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The minimum share of a ring: enough for a burst of small objects.

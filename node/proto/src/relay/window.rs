@@ -10,6 +10,9 @@
 //!
 //! If nothing at all is consumed, the cause is a lost reader's claim rather than a queue. Then the window grows with time, so
 //! that the publisher keeps its pace and the other readers are not affected.
+//!
+//! An *extended* window may exceed its usual maximum, but only up to twice the path's bandwidth-delay product. So a long, fast
+//! path gets the memory, and a queue in front of a busy processor or a slow subscriber does not.
 
 use std::time::{Duration, Instant};
 
@@ -75,7 +78,12 @@ struct Decreases {
 #[derive(Debug, Clone)]
 pub struct Window {
     bytes: usize,
+    /// The usual maximum.
     most: usize,
+    /// The maximum on a path whose bandwidth-delay product needs more than `most`.
+    extended_most: usize,
+    /// The bandwidth-delay product in bytes: the rate of the last round that the window limited, times the minimum delay.
+    path_bytes: usize,
     /// The size of the largest object in the current period and in the previous one.
     largest: (usize, usize),
     /// Start of the current period of `largest`.
@@ -117,6 +125,8 @@ impl Window {
         Self {
             bytes: FIRST_BYTES.min(most),
             most,
+            extended_most: most,
+            path_bytes: 0,
             largest: (0, 0),
             largest_since: None,
             links: true,
@@ -139,12 +149,22 @@ impl Window {
         }
     }
 
+    /// Lets the window grow to `most` bytes where the path's bandwidth-delay product needs that.
+    pub(super) fn extend(&mut self, most: usize) {
+        self.extended_most = most.max(self.most);
+    }
+
+    /// The bytes by which the window may exceed its usual maximum.
+    pub(super) const fn extension_bytes(&self) -> usize {
+        self.extended_most - self.most
+    }
+
     /// The window size: the bytes that may be in flight.
     #[must_use]
     pub fn bytes(&self) -> usize {
         // Leave room for two objects, so that one can be published while the previous one is in flight.
         let two_objects = 2 * self.largest.0.max(self.largest.1);
-        if self.links { self.bytes.max(two_objects).min(self.most) } else { self.most }
+        if self.links { self.bytes.max(two_objects.min(self.most)) } else { self.most }
     }
 
     /// The window size at `now`: larger than `bytes` if nothing has been consumed for a long time.
@@ -156,7 +176,7 @@ impl Window {
             return self.bytes();
         }
         let times = still.as_secs_f64() / usual.as_secs_f64().max(0.001);
-        ((self.bytes() as f64 * times) as usize).min(self.most)
+        ((self.bytes() as f64 * times) as usize).min(self.most).max(self.bytes())
     }
 
     /// The largest chunk with which the window still keeps every level busy. A relay passes on only whole chunks.
@@ -266,6 +286,7 @@ impl Window {
             return;
         }
         let least = self.min_delays.0.min(self.min_delays.1);
+        self.path_bytes = (self.bytes() as f64 * least.div_duration_f64(delay)) as usize;
         let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MARGIN + DELAY_PER_LEVEL * u32::from(self.levels);
         if delay > allowed {
             self.phase = Phase::Steady;
@@ -311,7 +332,8 @@ impl Window {
 
     fn resize(&mut self, factor: f64) {
         let bytes = (self.bytes as f64 * factor) as usize;
-        self.bytes = bytes.clamp(self.least_bytes(), self.most);
+        let most = ((self.path_bytes as f64 * DELAY_FACTOR) as usize).clamp(self.most, self.extended_most);
+        self.bytes = bytes.clamp(self.least_bytes(), most);
     }
 }
 
@@ -385,6 +407,18 @@ mod tests {
                 let least = Duration::from_secs_f64(2.0 * LEAST_BYTES as f64 / rate);
                 assert!(delay < way.mul_f64(2.2) + 2 * DELAY_MARGIN + least, "{delay:?} over {way:?} at {rate}");
             }
+        }
+    }
+
+    #[test]
+    fn an_extended_window_exceeds_its_usual_maximum_only_for_a_long_path() {
+        for (way_ms, is_long) in [(5, false), (70, true)] {
+            let mut window = Window::new(MOST);
+            window.extend(2 * MOST);
+            window.set_way(true, 4);
+            let (used, _) = run(&mut window, Instant::now(), 3, 200e6, Duration::from_millis(way_ms));
+            assert!(used > 0.97, "{used} over {way_ms} ms");
+            assert_eq!(window.bytes(), if is_long { 2 * MOST } else { MOST });
         }
     }
 

@@ -10,7 +10,7 @@ use crate::relay::{Mark, marks::HEADER_BYTES_MAX, memory::RINGS_BYTES_MAX};
 /// The memory that an object takes besides its payload.
 const OBJECT_OVERHEAD_BYTES: usize = 64;
 /// Sent objects are kept up to this much memory, whatever the publication keeps. That covers the objects that no other node
-/// may have yet: the window of a reliable track, and the buffers on the way to the node.
+/// may have yet: the usual window of a reliable track, and the buffers on the way to the node.
 const SENT_BYTES_MIN: usize = 20 * 1024 * 1024;
 /// The same for large objects: one may be in the window, one in the node, and one on its way there.
 const SENT_OBJECTS_MIN: usize = 3;

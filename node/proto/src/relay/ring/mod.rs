@@ -66,6 +66,16 @@ impl RingConfig {
     pub const fn bytes_hard_max(&self) -> usize {
         2 * self.bytes_max + OBJECT_BYTES_MAX
     }
+
+    /// The largest window of a reliable track with which such a ring loses nothing in a repair.
+    ///
+    /// An orphan's new parent may have acknowledged a whole window that the orphan's subtree has not consumed, and the origin then
+    /// publishes another. So the hard limit must hold two windows, or a window and the largest object. The margin covers a run,
+    /// which is evicted whole, and frame headers. Members do not report their limits, so a larger ring needs a new protocol.
+    pub(super) fn window_bytes_max(&self) -> usize {
+        let hard_max = self.bytes_hard_max();
+        (hard_max / 2).min(hard_max - OBJECT_BYTES_MAX) - 2 * (self.bytes_max / RUN_DIVISOR)
+    }
 }
 
 /// A position in a track: an object id and a chunk index within that object.

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 mod bounds;
 mod deferred;
 mod ends;
+mod long_chains;
 mod marks;
 mod moves;
 mod runs;

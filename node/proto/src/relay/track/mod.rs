@@ -2,7 +2,7 @@
 //!
 //! How a reliable track avoids loss: each node acknowledges to its parent the id below which it and its subtree have consumed
 //! everything (the minimum over its readers). The origin's minimum is the *stable* mark, which it sends down the tree. Every
-//! ring keeps the objects that are not stable, and the origin publishes at most [`TrackConfig::window_bytes`] beyond the mark.
+//! ring keeps the objects that are not stable, and the origin publishes at most one [`Window`] beyond the mark.
 //! So any parent that an orphan finds has the objects that it needs. A child that disconnects or falls silent keeps its claim
 //! for [`TrackConfig::hold`], so that it can reattach elsewhere. The origin waits longer for a child whose row says that it is
 //! still seeking a parent, and while none of its readers answers ([`Track::set_orphans`]).

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Mode, Track};
+use super::{Integrity, Mode, Track};
 use crate::relay::{
     epochs::{FOLLOWER_WAIT_MAX, YOUNG},
     marks::Mark,
@@ -36,7 +36,26 @@ impl Track {
         let fits = |bytes, most| bytes == 0 || bytes + length <= most;
         let kept = if self.awaited { self.ring.bytes() } else { 0 };
         let kept_max = if self.first_child_deadline.is_some() { FIRST_BYTES } else { self.config.window_bytes };
-        self.mode == Mode::Live || fits(self.unstable_bytes(), window.min(self.ring.share())) && fits(kept, kept_max)
+        self.mode == Mode::Live || fits(self.unstable_bytes(), window.min(self.window_room())) && fits(kept, kept_max)
+    }
+
+    /// The memory for the window: the ring's share, and the window's extension unless the node is short of ring memory.
+    const fn window_room(&self) -> usize {
+        let share = self.ring.share();
+        if share < self.config.ring.bytes_max { share } else { share + self.window.extension_bytes() }
+    }
+
+    /// Lets the window exceed [`TrackConfig::window_bytes`](super::TrackConfig::window_bytes) on a long, fast path, as far as
+    /// the members' rings allow. Call it after [`Track::set_keep`], and not if the publisher may resume: it replays no more
+    /// than the usual window.
+    ///
+    /// It has no effect on a signed track, whose ring evicts whole groups, or on a kept one, whose slow subscribers use the
+    /// same reserve of the ring.
+    #[doc(hidden)]
+    pub fn extend_window(&mut self) {
+        if self.integrity == Integrity::None && self.keep().is_none() {
+            self.window.extend(self.config.ring.window_bytes_max());
+        }
     }
 
     /// Publishes the next object. Returns its id.
@@ -74,7 +93,8 @@ impl Track {
         self.hurried = hurried;
     }
 
-    /// Limits the ring to `bytes`, apart from objects that readers still need. A reliable track's window has the same limit.
+    /// Limits the ring to `bytes`, apart from objects that readers still need. If that is less than the ring's
+    /// own limit, it limits a reliable track's window too.
     pub fn set_share(&mut self, bytes: usize) {
         self.ring.set_share(bytes);
     }

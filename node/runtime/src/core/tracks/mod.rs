@@ -302,6 +302,9 @@ impl Core {
         };
         state.set_keep(keep);
         state.set_cut_by_rate(!is_resumable);
+        if !is_resumable {
+            state.extend_window();
+        }
         let line = Arc::new(Line::new(epoch, state));
         let scope = self.scope(&track, epoch, self.mesh.me());
         let sealer = signed.then(|| Sealer::start(Arc::clone(&line), scope, Arc::clone(&self.keys)));
