@@ -10,7 +10,7 @@ use banyan_api::{
 use banyan_gossip::{Label, TrackName};
 use clap::Args;
 use http_body_util::BodyExt;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, task::yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
     client::{Client, Progress},
     collect,
     ending::{subscription_outcome, warn_of_late_start},
-    exit::Outcome,
+    exit::{Failure, Outcome},
     follow,
     notices::Notices,
     output::{Output, StdoutTarget},
@@ -139,7 +139,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     #[cfg(feature = "video")]
     if let Some(target) = &args.to {
         let Wanted::One(track) = &args.track else {
-            return Err(super::exit::Failure::usage(
+            return Err(Failure::usage(
                 "only one track can be sent to an address",
                 "give one track, without a trailing slash",
             ));
@@ -150,13 +150,23 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     let track = match &args.track {
         Wanted::Below(prefix) => return collect::collect(&args, &client, prefix).await,
         Wanted::One(track) if args.follows() => return follow::follow(&args, &client, track).await,
-        Wanted::One(track) => track,
+        Wanted::One(track) => track.clone(),
     };
+    // The connection's task hands over one chunk at a time. Waking another task is free, but waking the main future takes two
+    // system calls.
+    let writing = banyan_system::spawn(async move { write_track(&args, &client, &track).await });
+    writing.await.unwrap_or_else(|error| {
+        Err(Failure::internal(format!("the subscription failed: {error}"), "this is a bug; please report it"))
+    })
+}
+
+/// Writes a track to standard output until it ends.
+async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
     let waiting = AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string())));
     let (written, confirmation) = oneshot::channel();
     let mut output = Output::new(args.framing(), StdoutTarget::new(None, false)?)?;
     let mut stream =
-        client.stream_confirmed(&path(&args, track), confirmation, Progress::new(output.progress())).await?;
+        client.stream_confirmed(&path(args, track), confirmation, Progress::new(output.progress())).await?;
     // A node of an earlier version sends no records. Its chunks are in the framing already.
     let has_records = stream.has_records();
     if !has_records {
@@ -165,14 +175,22 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     let mut notices = Notices::new(track.clone());
     let mut records = RecordReader::default();
     let mut trailers = None;
-    while output.flush().await {
+    while output.is_gathering() || output.flush().await {
         let frame = tokio::select! {
             biased;
             frame = stream.body.frame() => frame,
             () = notices.say_when_due() => continue,
             () = output.failed() => break,
+            // No further chunk has arrived.
+            () = yield_now(), if output.is_gathering() => {
+                output.flush().await;
+                continue;
+            }
         };
         let Some(frame) = frame else { break };
+        if frame.is_err() && output.is_gathering() && output.flush().await {
+            output.written().await;
+        }
         match frame.map_err(|error| client.connection_lost(&error))?.into_data() {
             Ok(chunk) if has_records => records.push(chunk),
             Ok(chunk) => output.write(0, chunk).await,
@@ -187,6 +205,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         }
     }
     drop(notices);
+    output.flush().await;
     if !output.finish().await? {
         return Ok(());
     }

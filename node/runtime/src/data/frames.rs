@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_proto::relay::{Decoder, Frame, FrameError};
-use banyan_system::activity::Activity;
+use banyan_system::{activity::Activity, writing::BATCH_BYTES};
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
@@ -17,14 +17,15 @@ use tokio::time::timeout;
 /// against blocks of 256 KiB: 1 MiB costs 6 % less processor time, and 64 KiB costs 8 % more.
 const BLOCK_BYTES_MIN: usize = 4 * 1024;
 const BLOCK_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum size of one read, in bytes.
-const READ_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of one read, in bytes: a parent's batch. Children and subscribers are woken after each read.
+const READ_BYTES_MAX: usize = BATCH_BYTES;
 /// The block size doubles if a block fills faster than this.
 const BLOCK_TIME_FAST: Duration = Duration::from_millis(100);
 /// The block size halves if a block takes longer than this to fill.
 const BLOCK_TIME_SLOW: Duration = Duration::from_secs(1);
-/// Maximum number of full blocks of the largest size that are kept for reuse: a little more than a ring holds.
-const SPARE_BLOCKS_MAX: usize = 12;
+/// Maximum number of full blocks of the largest size that are kept for reuse: a little more than a ring holds with
+/// the largest window.
+const SPARE_BLOCKS_MAX: usize = 20;
 /// The blocks kept for reuse are freed after this time without data.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 2_000 });
 

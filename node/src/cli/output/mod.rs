@@ -33,15 +33,20 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// The same limit if a position is saved after each write. A pipe takes so many bytes whole or not at all, so a subscriber
 /// that is killed while its reader stalls has written exactly what its position says.
 const ATOMIC_WRITE_BYTES: usize = 4 * 1024;
-/// The number of writes that may wait for the thread.
+/// The same limit for a regular file. Each write costs a switch of threads, and wakes whoever watches the folder.
+const VECTORED_WRITE_BYTES: usize = 512 * 1024;
+/// The number of writes that may wait for the thread, and the number if they are vectored.
 const QUEUED_MAX: usize = 8;
+const VECTORED_QUEUED_MAX: usize = 4;
 /// How long what is written may wait until it is [settled](Target::settle), and the pause before a failed write is repeated.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// One write.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Batch {
+    /// What precedes `bytes`. Empty unless the writes are [vectored](Writes::Vectored).
+    parts: Vec<Bytes>,
     bytes: Bytes,
     /// The number of objects of the output, with those of this batch.
     objects: u64,
@@ -76,6 +81,8 @@ pub(super) enum Writes {
     Whole,
     /// An object may be parted.
     Any,
+    /// As many objects as have arrived, in several buffers. Not for a pipe: a slow reader would lag further behind a live track.
+    Vectored,
 }
 
 /// The destination of an output. Every call may block.
@@ -165,6 +172,9 @@ pub(super) struct Output {
     writes: Writes,
     /// What precedes each object.
     label: Bytes,
+    /// For vectored writes: what precedes `batch`, and its size.
+    parts: Vec<Bytes>,
+    parts_bytes: usize,
     batch: BytesMut,
     positions: Vec<(u64, Position)>,
     digest: Option<Digest>,
@@ -176,11 +186,11 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn new(framing: Framing, mut target: impl Target) -> Outcome<Self> {
-        let (orders, queue) = mpsc::channel(QUEUED_MAX);
+        let writes = target.writes();
+        let (orders, queue) = mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
         let (finished, outcome) = oneshot::channel();
         let reports = Reports { written: watch::Sender::new(0), ended: CancellationToken::new() };
         let valve = Valve(Arc::new(Mutex::new(true)));
-        let writes = target.writes();
         let digest = target.digest();
         let writer = Writer { queue, reports: reports.clone(), valve: valve.clone(), runtime: Handle::current() };
         let ended = reports.ended.clone();
@@ -200,6 +210,8 @@ impl Output {
             framing,
             writes,
             label: Bytes::new(),
+            parts: Vec::new(),
+            parts_bytes: 0,
             batch: BytesMut::new(),
             positions: Vec::new(),
             digest,
@@ -216,18 +228,27 @@ impl Output {
 
     /// Adds an object. It is written by [`Output::flush`] at the latest.
     pub(super) async fn write(&mut self, id: u64, payload: Bytes) {
-        let limit = if self.writes == Writes::Atomic { ATOMIC_WRITE_BYTES } else { WRITE_BYTES };
-        if self.batch.len() + self.label.len() + framing::HEAD_BYTES + payload.len() > limit {
+        let limit = match self.writes {
+            Writes::Atomic => ATOMIC_WRITE_BYTES,
+            Writes::Whole | Writes::Any => WRITE_BYTES,
+            Writes::Vectored => VECTORED_WRITE_BYTES,
+        };
+        if self.parts_bytes + self.batch.len() + self.label.len() + framing::HEAD_BYTES + payload.len() > limit {
             self.flush().await;
         }
         self.batch.put_slice(&self.label);
         if self.framing == Framing::Length {
             self.batch.put_slice(&framing::head(id, payload.len()));
         }
-        if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Any {
+        if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Vectored {
+            self.parts_bytes += self.batch.len() + payload.len();
+            if !self.batch.is_empty() {
+                self.parts.push(self.batch.split().freeze());
+            }
+            self.parts.push(payload);
+        } else if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Any {
             self.flush().await;
-            let batch =
-                Batch { bytes: payload, objects: self.objects, positions: Vec::new(), digest: Digest::default() };
+            let batch = Batch { bytes: payload, objects: self.objects, ..Batch::default() };
             self.has_failed |= self.orders.send(Order::Write(batch)).await.is_err();
         } else {
             self.batch.put_slice(&payload);
@@ -269,14 +290,16 @@ impl Output {
         if !self.batch.is_empty() || !self.positions.is_empty() || self.queued < self.objects {
             let Ok(room) = self.orders.reserve().await else {
                 self.has_failed = true;
+                self.parts.clear();
                 self.batch.clear();
                 self.positions.clear();
                 return false;
             };
-            self.queued = self.objects;
+            (self.queued, self.parts_bytes) = (self.objects, 0);
             let positions = std::mem::take(&mut self.positions);
             let digest = self.digest.unwrap_or_default();
             room.send(Order::Write(Batch {
+                parts: std::mem::take(&mut self.parts),
                 bytes: self.batch.split().freeze(),
                 objects: self.objects,
                 positions,
@@ -284,6 +307,11 @@ impl Output {
             }));
         }
         !self.has_failed
+    }
+
+    /// Whether the objects that were added should wait for others that have arrived too, to be written together.
+    pub(super) fn is_gathering(&self) -> bool {
+        self.writes == Writes::Vectored && self.queued < self.objects && !self.has_failed
     }
 
     /// Waits until everything that was added is safe. Returns `false` if writing has failed.
@@ -407,6 +435,52 @@ mod tests {
 
         fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
             Ok(result.is_ok())
+        }
+    }
+
+    /// Reports each vectored write as one buffer.
+    struct Vectored(mpsc::Sender<Vec<u8>>);
+
+    impl Target for Vectored {
+        fn writes(&self) -> Writes {
+            Writes::Vectored
+        }
+
+        fn write(&mut self, batch: &Batch, _: &Reports) -> io::Result<bool> {
+            self.0.try_send([&batch.parts.concat()[..], &batch.bytes].concat()).map(|()| true).map_err(io::Error::other)
+        }
+
+        fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
+            Ok(result.is_ok())
+        }
+    }
+
+    #[tokio::test]
+    async fn vectored_writes_are_large_and_keep_the_order_of_objects_and_their_framing() {
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            for framing in [Framing::Bytes, Framing::Lines, Framing::Length] {
+                let (sender, mut writes) = mpsc::channel(400);
+                let mut output = Output::new(framing, Vectored(sender)).expect("it starts");
+                let mut expected = Vec::new();
+                for id in 0..400 {
+                    let payload = vec![rng.u8(..); rng.usize(..3 * COPY_BYTES_MAX)];
+                    if framing == Framing::Length {
+                        expected.extend(framing::head(id, payload.len()));
+                    }
+                    expected.extend(&payload);
+                    if framing == Framing::Lines {
+                        expected.push(b'\n');
+                    }
+                    output.write(id, payload.into()).await;
+                }
+                assert!(output.is_gathering() && output.flush().await && !output.is_gathering());
+                assert_eq!(output.finish().await, Ok(true));
+                let writes: Vec<Vec<u8>> = std::iter::from_fn(|| writes.try_recv().ok()).collect();
+                assert!(writes.concat() == expected, "seed {seed}: {framing}");
+                assert!(writes.iter().all(|write| write.len() <= VECTORED_WRITE_BYTES), "seed {seed}");
+                assert!(writes.len() <= 2 + expected.len() / VECTORED_WRITE_BYTES, "seed {seed}");
+            }
         }
     }
 

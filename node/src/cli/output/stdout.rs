@@ -1,7 +1,7 @@
 //! Standard output as the target of one track or of many.
 
 use std::{
-    io::{self, Write},
+    io::{self, IoSlice, Write},
     sync::Mutex,
 };
 
@@ -21,22 +21,26 @@ pub(in crate::cli) struct StdoutTarget {
     output: Box<dyn Write + Send>,
     position: Option<PositionFile>,
     is_shared: bool,
+    is_regular_file: bool,
 }
 
 impl StdoutTarget {
     /// `is_shared`: whether other tracks go to the same stream.
     pub(in crate::cli) fn new(position: Option<PositionFile>, is_shared: bool) -> Outcome<Self> {
         let output = console::output().map_err(|error| cannot_write(&error))?;
-        Ok(Self { output: Box::new(output), position, is_shared })
+        Ok(Self { output: Box::new(output), position, is_shared, is_regular_file: console::is_output_regular_file() })
     }
 
-    /// Writes all of `bytes`, or else takes back what a file has got of them.
-    fn write_whole(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut written = 0;
-        while written < bytes.len() {
-            let error = match self.output.write(&bytes[written..]) {
+    /// Writes all of `batch`, or else takes back what a file has got of it.
+    fn write_whole(&mut self, batch: &Batch) -> io::Result<()> {
+        let parts = batch.parts.iter().chain([&batch.bytes]).filter(|part| !part.is_empty());
+        let mut slices: Vec<IoSlice<'_>> = parts.map(|part| IoSlice::new(part)).collect();
+        let (mut rest, mut written) = (&mut slices[..], 0);
+        while !rest.is_empty() {
+            let error = match self.output.write_vectored(rest) {
                 Ok(0) => io::ErrorKind::WriteZero.into(),
                 Ok(count) => {
+                    IoSlice::advance_slices(&mut rest, count);
                     written += count;
                     continue;
                 }
@@ -58,6 +62,7 @@ impl Target for StdoutTarget {
         match (&self.position, self.is_shared) {
             (Some(_), _) => Writes::Atomic,
             (None, true) => Writes::Whole,
+            (None, false) if self.is_regular_file => Writes::Vectored,
             (None, false) => Writes::Any,
         }
     }
@@ -68,7 +73,7 @@ impl Target for StdoutTarget {
 
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
         let turn = lock(&TURN);
-        self.write_whole(&batch.bytes)?;
+        self.write_whole(batch)?;
         drop(turn);
         if let (Some(file), Some(position)) = (&mut self.position, batch.position()) {
             file.save(position)?;

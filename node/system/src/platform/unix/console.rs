@@ -7,7 +7,10 @@ use std::{
     os::fd::AsFd,
 };
 
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    fs::{FileType, fstat},
+};
 
 /// Standard input.
 pub fn input() -> io::Result<impl Read + Send + 'static> {
@@ -17,6 +20,11 @@ pub fn input() -> io::Result<impl Read + Send + 'static> {
 /// Standard output.
 pub fn output() -> io::Result<impl Write + Send + 'static> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
+}
+
+/// Whether standard output is a regular file, which takes a write of any size without waiting for a reader.
+pub fn is_output_regular_file() -> bool {
+    fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
 }
 
 /// Removes the last `bytes` of standard output. Fails unless that is a file.

@@ -21,6 +21,11 @@ pub fn input() -> io::Result<Box<dyn Read + Send>> {
     Ok(Box::new(File::from(input.as_handle().try_clone_to_owned()?)))
 }
 
+/// Always `false`: Windows has no vectored writes for files, so they are treated like pipes.
+pub const fn is_output_regular_file() -> bool {
+    false
+}
+
 /// Removes the last `bytes` of standard output. Fails unless that is a file.
 pub fn take_back(bytes: u64) -> io::Result<()> {
     let file = File::from(io::stdout().as_handle().try_clone_to_owned()?);
