@@ -111,7 +111,6 @@ impl Network {
     }
 
     /// Hosts whose links have no rate.
-    #[allow(dead_code, reason = "the benchmark beside other systems does not")]
     pub(crate) fn unlimited(hosts: usize) -> Done<Self> {
         Self::connect(&vec![0; hosts], 0, false)
     }
@@ -207,7 +206,6 @@ pub(crate) fn namespace_file(host: usize) -> String {
 }
 
 /// The IP address of a host where there is one subnet.
-#[allow(dead_code, reason = "the benchmark beside other systems does not")]
 pub(crate) fn address(host: usize) -> String {
     address_in(0, host)
 }

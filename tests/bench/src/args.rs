@@ -5,10 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::{
-    cases::{NodeArgs, links::Course},
+    cases::{NodeArgs, fast::Cluster, links::Course},
     outcome::{How, Load, RECEIVERS_MAX, SIZE_MAX, Work, at_most},
     system::System,
-    systems::{SYSTEMS, find},
+    systems::{SYSTEMS, chain::Hop, find},
 };
 
 /// Banyan measured beside its peers, on the same work.
@@ -47,6 +47,11 @@ pub(crate) enum Command {
     },
     /// Run the systems on hosts of their own whose links have a rate; needs Linux and root.
     Links(Links),
+    /// Copy a large file over links without a rate limit, and compare the CPU time; needs Linux, root and rsync.
+    Fast(Fast),
+    /// Be one host of the static TLS chain.
+    #[command(hide = true)]
+    Hop(Hop),
     /// Write the report from results that were kept.
     Report {
         /// The file `results.json` of an earlier run.
@@ -77,6 +82,22 @@ pub(crate) struct Links {
     /// Those whose names begin so [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) only: Vec<String>,
+    /// How often to run everything; the median counts
+    #[arg(long, default_value_t = 1, value_parser = at_most::<usize>(100))]
+    pub(crate) runs: usize,
+    /// A folder for `BENCHMARKS.md` and `benchmarks/` [default: none, the table is only printed]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<PathBuf>,
+}
+
+/// Hosts whose links have no rate limit.
+#[derive(Debug, Args)]
+pub(crate) struct Fast {
+    #[command(flatten)]
+    pub(crate) cluster: Cluster,
+    /// The binary `banyan` to measure
+    #[arg(long, value_name = "PATH", default_value = "target/release/banyan")]
+    pub(crate) banyan: PathBuf,
     /// How often to run everything; the median counts
     #[arg(long, default_value_t = 1, value_parser = at_most::<usize>(100))]
     pub(crate) runs: usize,

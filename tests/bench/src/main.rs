@@ -2,7 +2,7 @@
 //!
 //! `bench run` runs each system on each piece of work in turns, each case in a process of its own
 //! (`bench case`); where a node is to be lost, each node is a process too (`bench node`). `bench links` gives every node a
-//! host of its own, whose link has a rate.
+//! host of its own, whose link has a rate. `bench fast` measures the CPU time of a large file on links without one.
 
 mod args;
 mod cases;
@@ -24,7 +24,7 @@ use clap::Parser;
 
 use self::{
     args::{Chosen, Cli, Command},
-    report::{Race, Results},
+    report::{Costs, Race, Results},
     system::Failure,
 };
 
@@ -72,6 +72,22 @@ async fn run(command: Command) -> Result<ExitCode, Failure> {
             if let Some(out) = &links.out {
                 report::write_race(&results, out)?;
             }
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Fast(fast) => {
+            if let Some(ended) = network::enter()? {
+                return Ok(ended);
+            }
+            let costs = Costs::run(&fast);
+            println!("{}", costs.table());
+            if let Some(out) = &fast.out {
+                report::write_costs(&costs, out)?;
+            }
+            Ok(if costs.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+        Command::Hop(hop) => {
+            // On a worker thread, the task polls its sockets without a second thread.
+            tokio::spawn(systems::chain::run(hop)).await??;
             Ok(ExitCode::SUCCESS)
         }
         Command::Report { results, out } => {

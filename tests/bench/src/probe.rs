@@ -2,6 +2,29 @@
 
 use std::fs;
 
+use crate::system::Failure;
+
+/// The unit of the times in /proc.
+const TICKS_PER_S: f64 = 100.0;
+
+/// The state of another process.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Usage {
+    /// Its CPU time, with that of the children that it has collected.
+    pub(crate) cpu_seconds: f64,
+    pub(crate) has_ended: bool,
+}
+
+/// Reads the state of a process that is running, or that has ended and is not collected yet.
+pub(crate) fn process(id: u32) -> Result<Usage, Failure> {
+    let stat = fs::read_to_string(format!("/proc/{id}/stat"))?;
+    // The fields from the third on follow the name, which may contain spaces.
+    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let has_ended = fields.next() == Some("Z");
+    let ticks: u64 = fields.skip(10).take(4).map(str::parse::<u64>).sum::<Result<_, _>>()?;
+    Ok(Usage { cpu_seconds: ticks as f64 / TICKS_PER_S, has_ended })
+}
+
 /// Largest resident memory since the last [`reset_peak`], in bytes.
 #[must_use]
 pub(crate) fn peak_bytes() -> u64 {

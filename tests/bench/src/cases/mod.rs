@@ -1,5 +1,6 @@
 //! The pieces of work. Each runs in a process of its own.
 
+pub(crate) mod fast;
 mod latency;
 pub(crate) mod links;
 mod loss;

@@ -1,5 +1,6 @@
 //! The report: tables, plots, and what is needed to judge and repeat them.
 
+mod fast;
 mod machine;
 mod plots;
 mod race;
@@ -21,7 +22,7 @@ use crate::{
     systems::SYSTEMS,
 };
 
-pub(crate) use self::race::Race;
+pub(crate) use self::{fast::Costs, race::Race};
 use self::{machine::Machine, summary::Summary};
 
 /// Everything that was found in a run of the matrix.
@@ -67,7 +68,8 @@ pub(crate) fn write(results: &Results, out: &Path) -> Result<(), Failure> {
     let mut text = String::new();
     let kept = RACES.iter().filter_map(|file| fs::read(folder.join(file)).ok());
     let races = kept.map(|race| serde_json::from_slice::<Race>(&race)).collect::<Result<Vec<_>, _>>()?;
-    page(&mut text, results, &races, &plots)?;
+    let costs = fs::read(folder.join(COSTS)).ok().map(|costs| serde_json::from_slice::<Costs>(&costs)).transpose()?;
+    page(&mut text, results, &races, costs.as_ref(), &plots)?;
     fs::write(out.join("BENCHMARKS.md"), text)?;
     Ok(())
 }
@@ -77,9 +79,21 @@ pub(crate) fn write(results: &Results, out: &Path) -> Result<(), Failure> {
 /// # Errors
 /// What the disk or the plotting crate says.
 pub(crate) fn write_race(race: &Race, out: &Path) -> Result<(), Failure> {
+    write_section(RACES[usize::from(race.has_trunk())], race, out)
+}
+
+/// As [`write_race`], for fast links.
+///
+/// # Errors
+/// What the disk or the plotting crate says.
+pub(crate) fn write_costs(costs: &Costs, out: &Path) -> Result<(), Failure> {
+    write_section(COSTS, costs, out)
+}
+
+fn write_section(file: &str, section: &impl Serialize, out: &Path) -> Result<(), Failure> {
     let folder = out.join("benchmarks");
     fs::create_dir_all(&folder)?;
-    fs::write(folder.join(RACES[usize::from(race.has_trunk())]), serde_json::to_string_pretty(race)?)?;
+    fs::write(folder.join(file), serde_json::to_string_pretty(section)?)?;
     match fs::read(folder.join(RESULTS)) {
         Ok(results) => write(&serde_json::from_slice(&results)?, out),
         Err(_) => Ok(()),
@@ -90,22 +104,25 @@ pub(crate) fn write_race(race: &Race, out: &Path) -> Result<(), Failure> {
 const RESULTS: &str = "results.json";
 /// On one switch, and in two buildings.
 const RACES: [&str; 2] = ["links.json", "buildings.json"];
+/// On fast links.
+const COSTS: &str = "fast.json";
 
 const INTRODUCTION: &str = "\
 # Benchmarks
 
-This page compares Banyan with other systems [on rate-limited links](#links) and [on one machine](#one-machine). Separate pages cover [tracks and video](benchmarks/tracks.md), [multiple sites](benchmarks/sites.md), [large meshes](benchmarks/crowds.md), and [packages and file transfers](benchmarks/library.md).
+This page compares Banyan with other systems [on rate-limited links](#links), [on fast links](#fast-links) and [on one machine](#one-machine). Separate pages cover [tracks and video](benchmarks/tracks.md), [multiple sites](benchmarks/sites.md), [large meshes](benchmarks/crowds.md), and [packages and file transfers](benchmarks/library.md).
 
 **The two tables for rate-limited links combine runs on two machines.** Banyan's rows are single runs of version 0.4.0 on two cores of a 2 GHz Intel Xeon. All other rows were measured earlier, on two cores of a faster AMD EPYC.
 Banyan was built without link-time optimisation.
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # --no-default-features builds faster: only Banyan and the static trees
-cargo build --release                                           # the binary that `links` measures
+cargo build --release                                           # the binary that `links` and `fast` measure
 bench=tests/bench/target/release/bench
 
 sudo $bench links --out docs                    # rate-limited links; needs Linux, iproute2, uftp and udpcast
 sudo $bench links --trunk 50 --out docs         # the same machines in two buildings
+sudo $bench fast --runs 5 --out docs            # fast links; needs Linux, iproute2, rsync and 5 GB of memory
 $bench run --seconds 2 --budget 38 --out docs   # one machine, in less than 40 minutes; without the two options it takes hours
 ```
 ";
@@ -157,11 +174,14 @@ const HOW: &str = "\
 In the sustained run, `perf` attributes 29 % of the time to the kernel, 19 % to AES and 19 % to memory copies. [Decision 9](decisions/0009-data-plane.md) explains the data plane.
 ";
 
-fn page(out: &mut String, results: &Results, races: &[Race], plots: &[String]) -> fmt::Result {
+fn page(out: &mut String, results: &Results, races: &[Race], costs: Option<&Costs>, plots: &[String]) -> fmt::Result {
     out.push_str(INTRODUCTION);
     if !races.is_empty() {
         let tables: Vec<String> = races.iter().map(Race::table).collect();
         write!(out, "\n<a id=\"links\"></a>\n{}\n{LINKS}", tables.join("\n"))?;
+    }
+    if let Some(costs) = costs {
+        write!(out, "\n{}", costs.table())?;
     }
     writeln!(out, "\n{ONE_MACHINE}\nMeasured on {}. Runs of each case: {}.\n", results.machine, results.runs)?;
     for plot in plots {

@@ -17,7 +17,7 @@ use self::{banyan::Banyan, program::Program, relay_tree::RelayTree};
 #[cfg(feature = "peers")]
 use self::{gossipsub::Gossipsub, iroh::Iroh, zenoh::Zenoh};
 
-pub(crate) use self::program::PROGRAM;
+pub(crate) use self::{program::PROGRAM, relay_tree::chain};
 
 /// What all others are compared with.
 pub(crate) const REFERENCE: &str = "tls-tree";

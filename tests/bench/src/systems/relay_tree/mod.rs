@@ -3,6 +3,7 @@
 //! Every node reads frames from its parent and hands them to its children through bounded queues: no
 //! discovery, no membership, no repair, no resume. With TLS it is what others are compared with.
 
+pub(crate) mod chain;
 mod children;
 mod frame;
 mod tls;
