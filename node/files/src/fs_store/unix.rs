@@ -512,6 +512,17 @@ impl Store for FsStore {
         fs::renameat(&old_dir, old_name, &new_dir, new_name).map_err(to_store_error(to))
     }
 
+    #[cfg(any(target_os = "linux", target_os = "macos"))]
+    fn exchange(&self, one: &str, other: &str) -> Result<bool, StoreError> {
+        let ((one_dir, one_name), (other_dir, other_name)) = (self.open_parent(one)?, self.open_parent(other)?);
+        match fs::renameat_with(&one_dir, one_name, &other_dir, other_name, fs::RenameFlags::EXCHANGE) {
+            Ok(()) => Ok(true),
+            // A sandbox may forbid the call. Any other cause of `EPERM` shows in the plain renames that follow.
+            Err(error) if is_unsupported(error) || [Errno::NOTSUP, Errno::PERM].contains(&error) => Ok(false),
+            Err(error) => Err(to_store_error(other)(error)),
+        }
+    }
+
     fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {
         let ((old_dir, old_name), (new_dir, new_name)) = (self.open_parent(from)?, self.open_parent(to)?);
         fs::linkat(&old_dir, old_name, &new_dir, new_name, AtFlags::empty()).map_err(to_store_error(to))

@@ -389,6 +389,17 @@ pub trait Store {
     /// Nothing is there, or the new name is taken.
     fn rename(&self, from: &str, to: &str) -> Result<(), StoreError>;
 
+    /// Swaps two folders in one atomic step, which is durable like a rename. Returns `false`, and changes nothing, if the
+    /// disk cannot do that.
+    ///
+    /// # Errors
+    /// One of them is missing, or the disk fails.
+    #[doc(hidden)]
+    fn exchange(&self, one: &str, other: &str) -> Result<bool, StoreError> {
+        let _ = (one, other);
+        Ok(false)
+    }
+
     /// Gives the file `from` the further name `to`, which must be free. The name is durable like that of a new file.
     ///
     /// # Errors

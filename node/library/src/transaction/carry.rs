@@ -11,7 +11,7 @@ use std::{
 use super::{
     home::HOME,
     inventory::{self, INVENTORY, Written},
-    layout::{INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER},
+    layout::{INSTALLED_DIR, INSTALLED_MARKER, OUTGOING_MARKER, PACKAGE_MARKER},
     links,
     receipt::RECEIPT,
     report::{Listing, Report},
@@ -28,7 +28,7 @@ const NAME_BYTES_MAX: usize = 240;
 /// Name of the file that is created and moved to test whether a folder can be changed.
 const PROBE: &str = ".banyan-probe";
 /// The names of the library's metadata files at the top of a package or of `local/`.
-const RECORDS: [&str; 6] = [HOME, INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
+const RECORDS: [&str; 7] = [HOME, INVENTORY, INSTALLED_MARKER, OUTGOING_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
 
 /// Decides which files modified by the user keep their names. The other modified files get the suffix `.old`. The rule
 /// applies only to files that are the same in the old and the new package.
@@ -53,6 +53,16 @@ pub(super) struct Move<'a> {
     pub(super) skips_local: bool,
     /// Whether an earlier attempt may have moved files without syncing the moves.
     pub(super) again: bool,
+}
+
+/// A user's file or folder that is to be moved.
+#[derive(Debug)]
+pub(super) struct Found {
+    path: String,
+    /// Whether it takes the place of the new version's file.
+    replaces: bool,
+    /// The end of its path in the report. `None` if it is not reported.
+    suffix: Option<&'static str>,
 }
 
 /// A folder's inventory, keyed by case-folded path because some disks are case-insensitive.
@@ -144,7 +154,7 @@ pub(super) fn remove_links<S: Store>(store: &S, old: &str) -> Result<(), StoreEr
 pub(super) fn carry_over<S: Store>(store: &S, what: Move<'_>, report: &mut Report) -> Result<(), StoreError> {
     let (before, after) = (FoldedInventory::read(store, what.old)?, FoldedInventory::read(store, what.new)?);
     let (dirs, durable) = Default::default();
-    let mut carrier = Carrier { store, what, before: &before, after: &after, dirs, durable, report };
+    let mut carrier = Carrier { store, what, before: &before, after: &after, dirs, durable, report, found: None };
     carrier.folder("")?;
     let mut dirs = carrier.dirs;
     if what.again {
@@ -160,6 +170,35 @@ pub(super) fn carry_over<S: Store>(store: &S, what: Move<'_>, report: &mut Repor
     store.sync_all(&dirs)
 }
 
+/// What [`carry_over`] would move now. Changes nothing.
+pub(super) fn find<S: Store>(store: &S, what: Move<'_>) -> Result<Vec<Found>, StoreError> {
+    let (before, after) = (FoldedInventory::read(store, what.old)?, FoldedInventory::read(store, what.new)?);
+    let (dirs, durable, mut report) = Default::default();
+    let found = Some(Vec::new());
+    let mut carrier =
+        Carrier { store, what, before: &before, after: &after, dirs, durable, report: &mut report, found };
+    carrier.folder("")?;
+    Ok(carrier.found.unwrap_or_default())
+}
+
+/// Moves what [`find`] has just `found`, durably, and records it in `report`.
+pub(super) fn carry_found<S: Store>(
+    store: &S,
+    what: Move<'_>,
+    found: Vec<Found>,
+    report: &mut Report,
+) -> Result<(), StoreError> {
+    let unread = FoldedInventory { store, dir: what.old, files: None };
+    let (dirs, durable) = Default::default();
+    let mut carrier = Carrier { store, what, before: &unread, after: &unread, dirs, durable, report, found: None };
+    for Found { path, replaces, suffix } in found {
+        if inventory::look(store, &path_of(what.old, &path))?.is_some() {
+            carrier.carry(&path, replaces, suffix)?;
+        }
+    }
+    store.sync_all(&carrier.dirs.into_iter().map(|dir| (dir, Kind::Dir)).collect::<Vec<_>>())
+}
+
 struct Carrier<'a, S> {
     store: &'a S,
     what: Move<'a>,
@@ -170,6 +209,8 @@ struct Carrier<'a, S> {
     /// Folders whose names are known to be durable.
     durable: BTreeSet<String>,
     report: &'a mut Report,
+    /// If set, the files are collected here instead of being moved.
+    found: Option<Vec<Found>>,
 }
 
 impl<S: Store> Carrier<'_, S> {
@@ -223,7 +264,9 @@ impl<S: Store> Carrier<'_, S> {
             KeepRule::Settings => false,
             KeepRule::Undamaged => !is_prefix && !written.is_corrupt(found),
         });
-        self.carry(path, stays, Some(""))
+        // After an exchange the new version is in use, and its file may have been edited too.
+        let replaces = stays && self.after.has_intact(path)?;
+        self.carry(path, replaces, Some(""))
     }
 
     /// Whether the old file's content is a prefix of the new folder's file at `path`.
@@ -233,7 +276,11 @@ impl<S: Store> Carrier<'_, S> {
     }
 
     /// Moves a file or folder to the new folder. Unless `suffix` is `None`, reports its new path with `suffix` appended.
-    fn carry(&mut self, path: &str, replaces: bool, suffix: Option<&str>) -> Result<(), StoreError> {
+    fn carry(&mut self, path: &str, replaces: bool, suffix: Option<&'static str>) -> Result<(), StoreError> {
+        if let Some(found) = &mut self.found {
+            found.push(Found { path: path.to_owned(), replaces, suffix });
+            return Ok(());
+        }
         let to = self.free_place(path, replaces)?;
         self.store.rename(&path_of(self.what.old, path), &path_of(self.what.new, &to))?;
         self.dirs.insert(parent(&path_of(self.what.new, &to)).to_owned());

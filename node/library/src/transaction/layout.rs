@@ -17,6 +17,8 @@ pub const INSTALLED_DIR: &str = "local";
 pub const PACKAGE_MARKER: &str = ".banyan-package";
 /// The marker file in an installation that this library has unpacked.
 pub const INSTALLED_MARKER: &str = ".banyan-installed";
+/// The marker file in a folder that is about to be exchanged for its successor.
+pub(super) const OUTGOING_MARKER: &str = ".banyan-outgoing";
 /// The sentinel's temporary name, until all other files are durable.
 pub(super) const SENTINEL_STAGED: &str = ".banyan-sentinel";
 
@@ -78,6 +80,11 @@ impl Work {
 
     pub(super) fn old(&self) -> String {
         self.child_path("old")
+    }
+
+    /// The folder that is exchanged with the target: the new version before that, and the old one afterwards.
+    pub(super) fn swap(&self) -> String {
+        self.child_path("swap")
     }
 
     /// A path for temporary use: to test whether files can be moved into the work folder, and for new hard links.

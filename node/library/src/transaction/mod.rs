@@ -21,23 +21,25 @@
 //!       attributes               dates and private modes of its files
 //!       journal                  which pieces are durable
 //!       new/                     the package to be, its sentinel as `.banyan-sentinel`
+//!       swap/                    new/ just before it is exchanged with the package, and the old package just after
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
 //!       plan                     the decision, if the download is for a mirror
 //!       probe                    was moved here to see whether users' files can be; or a link on its way to new/
 //!     sent/HASH                  the record of a mirror: a folder that was sent, and is updated in place
 //!     old/PATH.oldN              what users had changed in mirrors, from the second old copy of a file on
-//!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
+//!     do/NAME/                   an install, uninstall or removal; alike: new/ swap/ old/ intent
 //! ```
 //!
 //! Each operation prepares and syncs `new/`, and commits by writing the *intent*, its commit record. Only renames
-//! follow, and each is durable before the next begins. The existing folder moves to `old/`, users' files move from
-//! there to `new/`, and `new/` moves into place. Then `old/` and the intent are removed.
+//! follow. An existing folder is exchanged with `new/` in one atomic step, so it is never absent, and users' files follow
+//! it. On a disk that cannot do that, the existing folder moves to `old/`, users' files move from there to `new/`, and
+//! `new/` moves into place. Then `old/` and the intent are removed.
 //!
 //! Recovery runs at start-up and before the next operation on the package. It finishes an operation that has an intent.
 //! Without an intent it clears the work folder, but keeps a download so that it can resume.
 //!
-//! After the existing folder has moved and until `new/` is in place, the package is in `old/`. [`Library::place`] finds
+//! Without an exchange, after the existing folder has moved and until `new/` is in place, the package is in `old/`. [`Library::place`] finds
 //! it there, and [`Library::installed_place`] finds the installed files. So during an update the old version stays
 //! usable until the new one is in place and durable.
 //!
@@ -46,6 +48,7 @@
 
 mod carry;
 pub(crate) mod download;
+mod exchange;
 mod home;
 mod install;
 mod intent;

@@ -108,12 +108,18 @@ impl<S: Store> Library<S> {
         let above = parent(&target);
         // If somebody has removed the package, nothing can be installed in it any more.
         if self.store.metadata(above)?.is_some_and(|metadata| metadata.kind == Kind::Dir) {
+            if intent.is_replacement_of(intent.target) && self.store.metadata(&work.old())?.is_none() {
+                self.exchange(work, intent, again, &mut report)?;
+            }
             let comes = self.store.metadata(&work.fresh())?.is_some();
             if comes || intent.new.is_none() {
                 self.move_away(work, intent, &target)?;
             }
             if comes && intent.new.is_some() {
-                self.keep_users_files(work, intent, again, &mut report)?;
+                if self.store.metadata(&work.old())?.is_some() {
+                    let mut carry = |what: Move<'_>| carry::carry_over(&self.store, what, &mut report);
+                    self.for_users_files((&work.old(), &work.fresh()), intent, again, &mut carry)?;
+                }
                 self.absorb_stray(work, intent, &target, &mut report)?;
                 self.store.rename(&work.fresh(), &target)?;
             }
@@ -125,21 +131,17 @@ impl<S: Store> Library<S> {
         Ok(report)
     }
 
-    /// Moves users' files from `old/` to `new/`. If both folders hold the same package, the operation is a repair. A
-    /// repair resets more modified files than an update does. A sending arrives exactly as it is, like a repair.
-    fn keep_users_files(
+    /// Calls `each` with the moves that bring users' files from `old` to `new`. If both folders hold the same package, the
+    /// operation is a repair, which resets more modified files than an update. A sending arrives as it is, like a repair.
+    pub(super) fn for_users_files(
         &self,
-        work: &Work,
+        (old, new): (&str, &str),
         intent: Intent,
         again: bool,
-        report: &mut Report,
+        each: &mut dyn FnMut(Move<'_>) -> Result<(), StoreError>,
     ) -> Result<(), TransactionError> {
-        let (old, new) = (work.old(), work.fresh());
-        if self.store.metadata(&old)?.is_none() {
-            return Ok(());
-        }
         let is_sent = || {
-            let text = read_all(&self.store, &path_of(&new, &self.sentinel), SENTINEL_BYTES_MAX as u64)?;
+            let text = read_all(&self.store, &path_of(new, &self.sentinel), SENTINEL_BYTES_MAX as u64)?;
             Ok::<_, StoreError>(text.is_some_and(|text| disguise::is_sentinel(&text)))
         };
         let (in_package, in_local) = if intent.old == intent.new || (intent.target == Target::Package && is_sent()?) {
@@ -147,26 +149,21 @@ impl<S: Store> Library<S> {
         } else {
             (KeepRule::Settings, KeepRule::Undamaged)
         };
-        let [old_local, new_local] = [&old, &new].map(|dir| match intent.target {
+        let [old_local, new_local] = [old, new].map(|dir| match intent.target {
             Target::Package => layout::local(dir),
-            Target::Installed => dir.clone(),
+            Target::Installed => dir.to_owned(),
         });
         let is_folder = |dir| Ok::<_, StoreError>(self.store.metadata(dir)?.is_some_and(|it| it.kind == Kind::Dir));
         let has_local = is_folder(&old_local)? && is_folder(&new_local)?;
         let sentinel = &*self.sentinel;
-        let package =
-            Move { old: &old, new: &new, report_prefix: "", stay: in_package, sentinel, skips_local: has_local, again };
+        let package = Move { old, new, report_prefix: "", stay: in_package, sentinel, skips_local: has_local, again };
         if intent.target == Target::Package {
-            carry::remove_links(&self.store, &old)?;
-            carry::carry_over(&self.store, package, report)?;
+            carry::remove_links(&self.store, old)?;
+            each(package)?;
         }
         if has_local {
             let (old, new, report_prefix) = (&*old_local, &*new_local, layout::INSTALLED_DIR);
-            carry::carry_over(
-                &self.store,
-                Move { old, new, report_prefix, stay: in_local, skips_local: false, ..package },
-                report,
-            )?;
+            each(Move { old, new, report_prefix, stay: in_local, skips_local: false, ..package })?;
         }
         Ok(())
     }
@@ -193,13 +190,17 @@ impl<S: Store> Library<S> {
         Ok(self.store.sync_dir(parent(target))?)
     }
 
+    /// The package that the marker in `target`, the place of `intent`, names.
+    pub(super) fn target_marker(&self, intent: Intent, target: &str) -> Result<Option<PackageId>, TransactionError> {
+        match intent.target {
+            Target::Package => self.marker(target, layout::PACKAGE_MARKER),
+            Target::Installed => self.marker(target, layout::INSTALLED_MARKER),
+        }
+    }
+
     fn move_away(&self, work: &Work, intent: Intent, target: &str) -> Result<(), TransactionError> {
         if self.store.metadata(target)?.is_some() && self.store.metadata(&work.old())?.is_none() {
-            let name = match intent.target {
-                Target::Package => layout::PACKAGE_MARKER,
-                Target::Installed => layout::INSTALLED_MARKER,
-            };
-            let found = self.marker(target, name)?;
+            let found = self.target_marker(intent, target)?;
             if found.is_some() && found == intent.old {
                 self.store.rename(target, &work.old())?;
             } else if intent.new.is_some() {
@@ -216,7 +217,15 @@ impl<S: Store> Library<S> {
         // resumes a partly removed download nor rolls back a committed operation.
         let steps = [
             vec![work.journal(), work.manifest()],
-            vec![work.fresh(), work.old(), work.probe(), work.attributes(), work.has_links(), work.substitutes()],
+            vec![
+                work.fresh(),
+                work.swap(),
+                work.old(),
+                work.probe(),
+                work.attributes(),
+                work.has_links(),
+                work.substitutes(),
+            ],
             vec![work.intent(), work.plan()],
         ];
         for step in steps {

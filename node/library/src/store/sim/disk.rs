@@ -68,6 +68,7 @@ pub(super) struct Disk {
     pub(super) space: u64,
     /// Whether the disk ignores modes and shows all files as executable.
     pub(super) without_modes: bool,
+    pub(super) can_exchange: bool,
     pub(super) read_only: bool,
     /// The open files. A file counts as open while its token is alive.
     pub(super) open: Vec<(Inode, Weak<()>)>,

@@ -75,6 +75,7 @@ impl SimStore {
             stopped: false,
             space: u64::MAX,
             without_modes: false,
+            can_exchange: true,
             read_only: false,
             open: Vec::new(),
         })))
@@ -108,6 +109,11 @@ impl SimStore {
     /// Makes the disk ignore file modes and have no ctimes, like a Windows file system.
     pub(crate) fn forget_modes(&self) {
         self.disk().without_modes = true;
+    }
+
+    /// Makes the disk unable to swap two folders atomically, like NFS.
+    pub(crate) fn forget_exchange(&self) {
+        self.disk().can_exchange = false;
     }
 
     /// Replaces the content of a file as silent corruption does, or a program that restores the modification time.
@@ -327,6 +333,19 @@ impl Store for SimStore {
             Ok(())
         };
         self.disk().operate(from, effect, |_| {})
+    }
+
+    fn exchange(&self, one: &str, other: &str) -> Result<bool, StoreError> {
+        let effect = |disk: &mut Disk| {
+            if !disk.can_exchange {
+                return Ok(false);
+            }
+            let (one_inode, other_inode) = (disk.existing(one)?, disk.existing(other)?);
+            let ((one_dir, one_name), (other_dir, other_name)) = (disk.place(one)?, disk.place(other)?);
+            disk.set_names(vec![(one_dir, one_name, Some(other_inode)), (other_dir, other_name, Some(one_inode))]);
+            Ok(true)
+        };
+        self.disk().operate(one, effect, |_| {})
     }
 
     fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {

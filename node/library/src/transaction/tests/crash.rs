@@ -31,6 +31,7 @@ struct World {
     case: Case,
     origins: [Origin; 2],
     base: SimStore,
+    can_exchange: bool,
     before: State,
     after: State,
     /// The cached result of recovery for each disk image.
@@ -40,7 +41,7 @@ struct World {
 }
 
 impl World {
-    fn new(case: Case) -> Self {
+    fn new(case: Case, can_exchange: bool) -> Self {
         let origins = [Origin::new(1), Origin::new(2)];
         let played = |disk: SimStore| {
             create_dirs(&disk, "p/local/saves").expect("makes");
@@ -57,7 +58,19 @@ impl World {
             Case::Uninstall => (with_package(&origins[0], true), (Some(1), Some(1)), (Some(1), None)),
             Case::Remove => (with_package(&origins[0], true), (Some(1), Some(1)), (None, None)),
         };
-        Self { case, origins, base, before, after, recovered: RefCell::default(), tried: RefCell::default() }
+        if !can_exchange {
+            base.forget_exchange();
+        }
+        Self {
+            case,
+            origins,
+            base,
+            can_exchange,
+            before,
+            after,
+            recovered: RefCell::default(),
+            tried: RefCell::default(),
+        }
     }
 
     /// The source package of the download.
@@ -92,6 +105,9 @@ impl World {
             claims: Mutex::default(),
             audits: Mutex::default(),
         };
+        if self.can_exchange && matches!(self.case, Case::Reinstall | Case::Update) {
+            assert!(read(&disk, "p/local/bin/run").is_some(), "the installation is absent");
+        }
         let version = |dir: &str, owned: Option<PackageId>| {
             let index = self.origins.iter().position(|origin| Some(origin.id()) == owned).expect("has a marker");
             assert!(self.origins[index].is_in(&disk, dir), "{dir} is torn");
@@ -275,7 +291,11 @@ impl World {
 }
 
 fn check(case: Case, points_min: u64) {
-    let world = World::new(case);
+    check_world(&World::new(case, true), points_min);
+}
+
+fn check_world(world: &World, points_min: u64) {
+    let case = world.case;
     let (crashes, failures) = (world.crash_everywhere(), world.fail_everywhere());
     println!("{case:?}: {crashes} crashes, {failures} failures");
     assert!(crashes > points_min && failures > 10, "{case:?}: only {crashes} crashes, {failures} failures");
@@ -304,6 +324,16 @@ fn install_over_another_outlives_every_crash() {
 #[test]
 fn update_keeps_the_old_version_through_every_crash() {
     check(Case::Update, 1000);
+}
+
+#[test]
+fn install_over_another_outlives_every_crash_on_a_disk_without_exchange() {
+    check_world(&World::new(Case::Reinstall, false), 1000);
+}
+
+#[test]
+fn update_outlives_every_crash_on_a_disk_without_exchange() {
+    check_world(&World::new(Case::Update, false), 1000);
 }
 
 #[test]

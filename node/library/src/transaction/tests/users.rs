@@ -162,6 +162,7 @@ fn folder_without_a_receipt_is_recognised_among_users_files() {
 #[test]
 fn save_made_while_the_folder_is_away_joins_the_new_version() {
     let base = with_package(&version(1, &[("run", "one")]), false);
+    base.forget_exchange();
     write(&base, "p/saves/1", b"early");
     base.settle();
     let interrupted = (0..).map(|at| {
@@ -175,6 +176,31 @@ fn save_made_while_the_folder_is_away_joins_the_new_version() {
     write(&disk, "p/saves/2", b"late");
     open(&disk);
     holds(&disk, &[("run", "two"), ("saves/1", "early"), ("saves/2", "late")]);
+}
+
+#[test]
+fn settings_edited_between_a_crash_and_the_restart_are_kept() {
+    let base = with_package(&version(1, &[("keys.cfg", "wasd"), ("run", "one")]), false);
+    write(&base, "p/keys.cfg", b"early");
+    base.settle();
+    let next = version(2, &[("keys.cfg", "wasd"), ("run", "two")]);
+    let mut cases = 0;
+    for at in 0.. {
+        let disk = base.fork();
+        let library = open(&disk);
+        disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
+        if put(&library, &next, false).is_ok() {
+            break;
+        }
+        let disk = disk.lose_power(Keep::All);
+        if read(&disk, "p/keys.cfg").expect("is never absent") == b"wasd" {
+            cases += 1;
+            write(&disk, "p/keys.cfg", b"later");
+            open(&disk);
+            holds(&disk, &[("keys.cfg", "later"), ("keys.cfg.old", "early"), ("run", "two")]);
+        }
+    }
+    assert!(cases > 0);
 }
 
 /// Paths that packages and users both use, so that they meet as files, folders and backups.
@@ -199,6 +225,9 @@ fn no_byte_of_a_user_is_lost_whatever_happens() {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let mut origin = draw_version(rng, 0);
         let mut disk = with_package(&origin, rng.bool());
+        if seed % 2 == 1 {
+            disk.forget_exchange();
+        }
         let mut written = BTreeSet::new();
         for step in 1..12 {
             // The user writes and deletes.
