@@ -87,7 +87,7 @@ pub enum Doubt {
     Empty,
     /// Version 0.2.0 has put the files there from another path, or into another subfolder.
     OtherSource,
-    /// The source lacks more than half of the files that it had. A file that has moved is not lost.
+    /// The source has less than half as many files as it had.
     MostLost {
         /// The number of files that the source had.
         sent: u32,
@@ -149,10 +149,12 @@ pub(crate) struct Plan {
     removed_folders: u32,
     /// The number of files that go, apart from [bookkeeping](crate::repositories), which counts in none of the following.
     removed_files: u32,
-    /// The number of files of the last sending, and of those whose content the new one lacks.
+    /// The number of files of the last sending, of those whose content the new one lacks, and of those that are new and
+    /// have not moved.
     sent: u32,
     lost: u32,
-    /// The bytes of the same files, and of those that are new and have not moved.
+    new: u32,
+    /// The bytes of the same files.
     sent_bytes: u64,
     lost_bytes: u64,
     new_bytes: u64,
@@ -246,7 +248,7 @@ impl Plan {
         for (path, (item, mode)) in coming {
             let before = earlier.get(path).filter(|before| is_same_kind(&before.item, item));
             plan.count_coming(before, item, *mode);
-            if before.is_none() && !earlier.is_empty() && !is_bookkeeping(path) {
+            if before.is_none() && *item != Item::Folder && !earlier.is_empty() && !is_bookkeeping(path) {
                 *newcomers.entry(item).or_default() += 1;
             }
         }
@@ -270,6 +272,7 @@ impl Plan {
             }
             plan.count_gone(path, before, removal);
         }
+        plan.new = newcomers.values().sum();
         plan.new_bytes = newcomers.iter().map(|(item, count)| item.bytes() * u64::from(*count)).sum();
         // A folder stays for the leftovers in it, and goes with them.
         let above: Vec<String> =
@@ -327,6 +330,9 @@ impl Plan {
     /// The reason not to carry out this plan without [`Removal::Allowed`], if there is one.
     pub(crate) const fn refusal(&self, is_other_source: bool) -> Option<Refusal> {
         let shrink_bytes = self.lost_bytes.saturating_sub(self.new_bytes);
+        // New files of about the size of the lost ones hold the same data in fewer shards.
+        let is_repacked =
+            self.lost_bytes >= SHRINK_BYTES_MIN && self.lost_bytes.abs_diff(self.new_bytes) <= self.lost_bytes / 10;
         let doubt = if !self.removes() {
             return None;
         } else if self.is_empty {
@@ -335,7 +341,7 @@ impl Plan {
             return None;
         } else if is_other_source {
             Doubt::OtherSource
-        } else if self.lost > self.sent / 2 {
+        } else if self.lost.saturating_sub(self.new) > self.sent / 2 && !is_repacked {
             Doubt::MostLost { sent: self.sent }
         } else if shrink_bytes > self.sent_bytes / 2 && shrink_bytes >= SHRINK_BYTES_MIN {
             Doubt::MostBytesLost { percent: (self.lost_bytes as u128 * 100 / self.sent_bytes as u128) as u8 }
@@ -424,11 +430,13 @@ mod tests {
             ("a=1 b=2", "", [0, 0, 2, 0], Some(Doubt::Empty)),
             ("d/a=1", "d/ lost+found/", [0, 0, 1, 0], Some(Doubt::Empty)),
             ("d/", "", [0, 0, 0, 0], Some(Doubt::Empty)),
-            ("a=1 b=2", "w=5 x=6 y=7 z=8", [4, 0, 2, 0], most(2)),
+            ("a=1 b=2", "w=5 x=6 y=7 z=8", [4, 0, 2, 0], None),
+            ("r1/a=1 r1/b=2 r1/c=3", "r2/x=4 r2/y=5", [2, 0, 3, 0], None),
+            ("a=1 b=2 c=3", "x=4 d/ e/ .git/y=5", [2, 0, 3, 0], most(3)),
             ("a>x b>y c=1", "c=1", [0, 0, 2, 0], most(3)),
             ("old/a=1 old/b=2 c=3", "new/a=1 new/b=2 c=3", [2, 0, 2, 0], None),
             ("a= b= c=", "marker=", [1, 0, 3, 0], most(3)),
-            ("a=1", "a/b=2", [1, 0, 1, 0], most(1)),
+            ("a=1", "a/b=2", [1, 0, 1, 0], None),
             ("a=1 b=2 .git/x=3 .git/y=4 .git/z=5", ".git/x=3 .git/y=4 .git/z=5", [0, 0, 2, 0], most(2)),
             ("a=1 d/.git/x=3 d/.git/y=4", "a=1 d/.git/pack=5", [1, 0, 2, 0], None),
             ("a/b=1 c=2", "a=3 c>a", [1, 1, 1, 0], None),
@@ -454,6 +462,16 @@ mod tests {
         assert_eq!(doubt("share/".to_owned()), Some(Doubt::MostBytesLost { percent: 99 }));
         assert_eq!([doubt(large("moved", "x")), doubt(large("successor", "y"))], [None, None]);
         assert_eq!(Plan::new(&held("a=1 b=2 c=longer"), &parsed("a=1 b=2"), Removal::Guarded).refusal(false), None);
+    }
+
+    #[test]
+    fn same_bytes_in_fewer_files_are_no_loss() {
+        let shard =
+            |name: &str, units: usize| format!("{name}={} ", name.repeat(units * SHRINK_BYTES_MIN as usize / 4));
+        let before = held(&["a", "b", "c", "d"].map(|name| shard(name, 1)).concat());
+        let is_refused =
+            |units| Plan::new(&before, &parsed(&shard("x", units)), Removal::Guarded).refusal(false).is_some();
+        assert_eq!([3, 4, 9].map(is_refused), [true, false, true]);
     }
 
     #[test]

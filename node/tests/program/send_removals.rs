@@ -82,8 +82,8 @@ fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
     lab.expect(&["data"], 0, "4 added");
     fs::remove_dir_all(lab.at("data")).expect("removes");
     lab.fill("data", &["turns/folder"]);
-    symlink("turns", lab.at("data/latest")).expect("links");
     lab.expect(&["data"], 9, "4 files of 4");
+    symlink("turns", lab.at("data/latest")).expect("links");
     lab.expect(&["data", "--no-delete"], 0, "2 added, 0 changed, 0 removed, 3 kept");
     lab.expect(&["data"], 0, "0 added, 0 changed, 0 removed, 3 kept");
     lab.fill("data", &["more"]);
@@ -199,14 +199,14 @@ fn bookkeeping_of_a_repository_neither_hides_a_loss_nor_counts_as_one() {
     let lab = Lab::new();
     let (_pc, colleague) = (lab.taker("pc"), lab.colleague("pc"));
     let records = [".git/HEAD", ".git/index", ".git/hooks/a", ".git/hooks/b", ".git/refs/heads/index"];
-    lab.fill("code", &["a", "b"]);
+    lab.fill("code", &["a", "b", "c"]);
     lab.fill("code", &records);
-    lab.expect(&["code"], 0, "7 added");
+    lab.expect(&["code"], 0, "8 added");
     lab.fill("other/code", &["x"]);
     lab.fill("other/code", &records);
     let (code, text) = lab.send_from(&colleague, &["other/code"]);
     assert!(code == Some(9) && text.contains("has little in common"), "{code:?} {text}");
-    lab.expect(&["other/code"], 9, "it would remove 2 files of 2");
+    lab.expect(&["other/code"], 9, "it would remove 3 files of 3");
 
     lab.write("pc.lib/code/.git/index", "after git status");
     lab.write("pc.lib/code/.git/refs/heads/index", "a commit");
