@@ -27,6 +27,7 @@ mod excludes;
 mod instalments;
 pub mod journal;
 mod link_list;
+mod link_paths;
 pub mod manifest;
 pub mod pace;
 pub mod path;
@@ -56,6 +57,7 @@ pub mod unstable {
     pub use crate::excludes::{Excludes, NameRules, TooManyRules};
     pub use crate::instalments::Need;
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
+    pub use crate::link_paths::{Hop, resolves};
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};
     pub use crate::question::{Dialect, Place, Question, Request};

@@ -21,6 +21,8 @@ pub enum Question {
     KnowsLinks,
     /// Whether the peer updates sent folders in place, and so keeps to terms and wishes. If so, the answer is empty.
     KnowsMirrors,
+    /// Whether the peer makes exact copies, and checks the links that lead out of a sending. If so, the answer is empty.
+    KnowsExact,
     /// A package's manifest.
     Manifest(PackageId),
     /// Who has made a package.
@@ -119,6 +121,7 @@ impl Question {
             | Self::KnowsQuestions
             | Self::KnowsLinks
             | Self::KnowsMirrors
+            | Self::KnowsExact
             | Self::Authors(_)
             | Self::Anchors(_)
             | Self::Place(_)

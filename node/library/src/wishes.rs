@@ -24,12 +24,20 @@ pub struct Wishes {
     pub adopt: bool,
     /// Whether files that were changed at the receiver are replaced without an old copy.
     pub overwrite: bool,
+    /// Whether everything that the source lacks is removed, also the receiver's own files.
+    pub exact: bool,
     /// The patterns that the source was listed with.
     pub excludes: Excludes,
     /// The paths of the source that could not be sent, sorted.
     pub skipped: Vec<String>,
     /// Those of `skipped` that have no content, such as sockets; sorted.
     pub special: Vec<String>,
+    /// The symbolic links that resolve at the sender by way of something that is not sent, by their paths in the package.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outward_links: Vec<String>,
+    /// The names of the transfers of the same command that those links lead into. They may arrive later.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub companions: Vec<String>,
     /// The encoded link list, so that a receiver can plan before it fetches a piece. Empty if it is too long.
     #[serde(with = "serde_bytes")]
     pub link_list: Vec<u8>,
@@ -58,7 +66,15 @@ impl Wishes {
     /// The wishes that describe the source and its place, without what one command allows and when it began.
     #[must_use]
     pub fn lasting(&self) -> Self {
-        Self { adopt: false, overwrite: false, link_list: Vec::new(), begun_ms: None, age_ms: None, ..self.clone() }
+        Self {
+            adopt: false,
+            overwrite: false,
+            exact: false,
+            link_list: Vec::new(),
+            begun_ms: None,
+            age_ms: None,
+            ..self.clone()
+        }
     }
 
     /// The skipped paths whose content the sending lacks.

@@ -41,6 +41,7 @@ mod send_arguments;
 mod send_colleagues;
 mod send_dry_runs;
 mod send_in_place;
+mod send_links;
 mod send_nested;
 mod send_removals;
 mod send_room;

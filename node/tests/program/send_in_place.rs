@@ -149,7 +149,7 @@ fn what_cannot_be_sent_is_named_and_the_rest_arrives() {
 
     lab.write("blobs/5f", "weights");
     fs::create_dir(lab.at("model")).and_then(|()| symlink("../blobs/5f", lab.at("model/weights"))).expect("links");
-    lab.expect(&["model"], 0, "lead out of the folder");
+    lab.expect(&["model"], 9, "lead out of the folder");
     lab.expect(&["model", "--copy-links"], 0, "1 changed");
     assert_eq!(lab.read("pc.lib/model/weights"), "weights");
 }

@@ -229,3 +229,23 @@ fn what_was_sent_before_it_was_excluded_is_named_once_and_can_be_taken_back() {
     lab.foretell(&words, 0, "0 added, 0 changed, 1 removed");
     assert_eq!(lab.names("pc.lib/course/solutions"), ["mine"]);
 }
+
+#[test]
+fn sender_is_told_of_a_folder_that_stays_and_an_exact_copy_removes_it() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    lab.fill("env", &["a", "b", "c", "gone/deep/code"]);
+    lab.expect(&["env"], 0, "4 added");
+    lab.fill("tools", &["x"]);
+    lab.expect(&["tools", "--into", "env"], 0, "1 added");
+    lab.fill("pc.lib/env", &["gone/deep/__pycache__/code", "logs/today", "mine"]);
+    fs::remove_dir_all(lab.at("env/gone")).expect("removes");
+    lab.foretell(&["env", "--delete", "--overwrite"], 0, "unless excluded): gone/\n");
+    assert!(lab.holds("pc.lib/env", &["gone/deep/__pycache__/code", "mine", "tools/x"]));
+    lab.write("pc.lib/env/a", "edited");
+    lab.foretell(&["env", "--exact", "--exclude", "logs"], 0, "0 added, 1 changed, 3 removed");
+    assert_eq!(lab.names("pc.lib/env"), ["a", "b", "c", "logs"]);
+    lab.fill("pc.lib/env", &["mine"]);
+    lab.expect(&["env"], 0, "0 removed");
+    lab.expect(&["env", "--exact", "--no-delete"], 2, "cannot be used with");
+}

@@ -51,7 +51,7 @@ impl Drop for SmallDisk {
 }
 
 impl Lab {
-    fn draw(&self, path: &str, bytes: usize) {
+    pub(crate) fn draw(&self, path: &str, bytes: usize) {
         let mut content = vec![0; bytes];
         fastrand::fill(&mut content);
         self.write(path, content);

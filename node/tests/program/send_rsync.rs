@@ -236,8 +236,13 @@ impl Case<'_> {
             excludes.extend(["--exclude", PATTERNS[self.rng.usize(..PATTERNS.len())]]);
         }
         let (deletes, overwrites) = (self.rng.u8(..4) > 0, self.rng.u8(..5) == 0);
+        let is_exact = deletes && self.rng.u8(..3) == 0;
         let mut flags = excludes.clone();
-        flags.push(if deletes { "--delete" } else { "--no-delete" });
+        flags.push(match (is_exact, deletes) {
+            (true, _) => "--exact",
+            (false, true) => "--delete",
+            (false, false) => "--no-delete",
+        });
         flags.extend(overwrites.then_some("--overwrite"));
         flags.extend(adopts.then_some("--adopt"));
         let case = format!("{} round {round} {flags:?}", self.name);
@@ -265,10 +270,16 @@ impl Case<'_> {
         let attic = read_tree(&self.lab.at("pc.lib/.banyan/old").join(&self.name));
         for (path, entry) in before.iter().filter(|(_, entry)| entry.content.is_users()) {
             let is_kept = after.values().chain(attic.values()).any(|found| found.content == entry.content);
-            assert!(is_kept || (overwrites && fresh.contains_key(path)), "{case}: the user's {path:?} is lost");
+            assert!(
+                is_kept || is_exact || (overwrites && fresh.contains_key(path)),
+                "{case}: the user's {path:?} is lost"
+            );
         }
         // The differences of the manual: what is the user's stays, and so do old copies and the folders of both.
         let updated = read_tree(&updated);
+        if is_exact && is_updated {
+            assert_eq!(after.keys().collect::<Vec<_>>(), updated.keys().collect::<Vec<_>>(), "{case}");
+        }
         for (path, found) in after.iter().rev().filter(|(path, _)| !fresh.contains_key(*path)) {
             let is_old_copy = path.to_string_lossy().contains(".old");
             if found.content.is_users() || is_old_copy || self.foreign.contains(path) || updated.contains_key(path) {

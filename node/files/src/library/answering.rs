@@ -17,7 +17,7 @@ impl Handler for Library {
                 Question::Catalog(digest) => packages.own_catalog(digest),
                 Question::KnowsLinks if cfg!(unix) => Some(Vec::new()),
                 Question::KnowsLinks => None,
-                Question::KnowsQuestions | Question::KnowsMirrors => Some(Vec::new()),
+                Question::KnowsQuestions | Question::KnowsMirrors | Question::KnowsExact => Some(Vec::new()),
                 Question::Manifest(package) => {
                     let held = packages.held(package)?;
                     self.cx.spawn_blocking(move || held.manifest().encode()).await.ok()

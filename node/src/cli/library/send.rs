@@ -92,6 +92,13 @@ pub(crate) struct Send {
     /// Follow symbolic links and send copies of their targets, even those outside the folder
     #[arg(long)]
     copy_links: bool,
+    /// Send copies of the targets of the symbolic links that lead out of the folder, and keep the other links
+    #[arg(long)]
+    copy_unsafe_links: bool,
+    /// Make the folder on the receivers equal to the source, like rsync --delete: also delete the files that were
+    /// created or changed there, and keep no backup copies. Implies --delete and --overwrite
+    #[arg(long, conflicts_with = "no_delete")]
+    exact: bool,
     /// Delete previously sent files that are not in the source. This includes files from other senders, and applies
     /// even if the source is empty or has lost most of its files or bytes
     #[arg(long)]
@@ -113,6 +120,18 @@ pub(crate) struct Send {
     detach: bool,
     #[command(flatten)]
     show: Show,
+}
+
+impl Send {
+    /// The treatment of symbolic links that the flags ask for.
+    const fn links(&self) -> Links {
+        match (self.copy_links, self.copy_unsafe_links, cfg!(windows)) {
+            (true, ..) | (_, true, true) => Links::Followed,
+            (false, true, false) => Links::KeptInside,
+            (false, false, true) => Links::Copied,
+            (false, false, false) => Links::Kept,
+        }
+    }
 }
 
 const EXAMPLES: &str = "EXAMPLES:
@@ -153,15 +172,8 @@ pub(crate) async fn send(args: Send) -> Outcome {
     }
     let args = Send { to: targets::read(&args.to, &mut lists)?, ..args };
     let excludes = args.exclusions.read(&mut lists)?;
-    let links = if args.copy_links {
-        Links::Followed
-    } else if cfg!(windows) {
-        Links::Copied
-    } else {
-        Links::Kept
-    };
     // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
-    let listings = list_all((&args.paths, args.name.as_deref()), links, &excludes)?;
+    let listings = list_all((&args.paths, args.name.as_deref()), args.links(), &excludes)?;
     if let Some(into) = &args.into {
         let doubled = listings.iter().filter(|(listing, _)| Path::new(into).ends_with(&listing.name));
         let doubled: Vec<String> =
@@ -199,7 +211,8 @@ async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes
         let wishes = Wishes {
             into: args.into.clone(),
             adopt: args.adopt,
-            overwrite: args.overwrite,
+            overwrite: args.overwrite || args.exact,
+            exact: args.exact,
             excludes,
             ..Wishes::default()
         };
@@ -281,6 +294,7 @@ fn list_all(
         ));
     }
     warn("these are excluded, and are not sent", &left_out);
+    Listing::find_companions(&mut listings);
     Ok(listings)
 }
 
@@ -343,7 +357,7 @@ async fn send_one(
     (begun, output): (&mut Option<u64>, &mut Output),
 ) -> Outcome {
     let Send { keep_offering, rate, detach, dry_run, expect, .. } = *args;
-    let removal = if args.delete {
+    let removal = if args.delete || args.exact {
         Removal::Allowed
     } else if args.no_delete {
         Removal::Never
@@ -353,7 +367,7 @@ async fn send_one(
     let serial = fastrand::u32(..);
     let begin = async |listing: Listing, can_copy_links| {
         warn("symbolic links are sent as copies of their targets", &listing.copied_links);
-        warn("these links lead out of the folder; --copy-links sends their targets", &listing.stray_links);
+        warn("these links lead out of the folder; --copy-unsafe-links sends their targets", &listing.stray_links);
         let (to, mut wishes) = (args.to.clone(), wishes.clone());
         if args.delete_excluded {
             // Receivers spare only what they know to be excluded. An offer would list its source by the same patterns.
@@ -380,7 +394,8 @@ async fn send_one(
     let (job, _reader) = match (begin(listing, true).await, with_links) {
         // All get copies if some receiver cannot hold links. A folder that cannot be copied goes only to the others.
         (Err(failure), Some(listing)) if failure.view.code == LibraryError::NoLinks.code() => {
-            let copied = Listing::of(listing.source.clone(), listing.name.clone(), (Links::Copied, &wishes.excludes));
+            let how = (args.links().without_list(), &wishes.excludes);
+            let copied = Listing::of(listing.source.clone(), listing.name.clone(), how);
             begin(copied.unwrap_or(listing), false).await?
         }
         (begun, _) => begun?,

@@ -35,7 +35,7 @@ pub(crate) use self::{
     held::{Held, Opened, Partial},
     lookup::{Found, short_id},
     metadata::anchored,
-    parcel::{Files, Manner, Parcel, SentHashes},
+    parcel::{Files, Manner, Parcel, SentHashes, hop_on_disk},
     peers::PeerCatalogs,
     placing::Paused,
     record::Record,

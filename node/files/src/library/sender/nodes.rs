@@ -74,7 +74,12 @@ impl Sender {
     /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. A peer
     /// that does not answer at all is not among them.
     pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let is_without = |peer| async move { (!self.knows(peer, Question::KnowsLinks).await?).then_some(peer) };
+        self.unaware_of(Question::KnowsLinks, peers).await
+    }
+
+    /// Those of `peers` that do not know `question`. A peer that does not answer at all is not among them.
+    pub(super) async fn unaware_of(self: &Arc<Self>, question: Question, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let is_without = |peer| async move { (!self.knows(peer, question).await?).then_some(peer) };
         let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
         asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
     }

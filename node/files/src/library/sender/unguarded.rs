@@ -94,8 +94,9 @@ impl Sending {
 impl Sender {
     /// Decides whether `sending` may be offered to `peer`. Waits for as long as the peer does not answer.
     pub(crate) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
+        let is_exact = sending.parcel.wishes.exact;
         loop {
-            match self.knows(peer, Question::KnowsMirrors).await {
+            match self.knows(peer, if is_exact { Question::KnowsExact } else { Question::KnowsMirrors }).await {
                 Some(true) => return Clearance::Guarded,
                 Some(false) => break,
                 None => sleep(POLL_INTERVAL).await,
@@ -103,8 +104,12 @@ impl Sender {
         }
         let (parcel, removal) = (&sending.parcel, sending.parcel.terms.removal);
         let wishes = &parcel.wishes;
-        let flags =
-            [("--dry-run", parcel.heading.is_dry_run), ("--into", wishes.into.is_some()), ("--adopt", wishes.adopt)];
+        let flags = [
+            ("--exact", is_exact),
+            ("--dry-run", parcel.heading.is_dry_run),
+            ("--into", wishes.into.is_some()),
+            ("--adopt", wishes.adopt),
+        ];
         if let Some((flag, _)) = flags.into_iter().find(|(_, is_given)| *is_given) {
             return Clearance::Withheld(format!("its version does not support {flag}: upgrade it"));
         }

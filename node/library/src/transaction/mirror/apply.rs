@@ -214,10 +214,10 @@ impl<'a, S: Store> Run<'a, S> {
             attributes.changes = Some(changes);
         }
         self.mirror.senders.retain(&self.mirror.entries);
-        Applied { mirror: self.mirror, effects: self.tally.into_effects(changes) }
+        Applied { mirror: self.mirror, effects: self.tally.into_effects(changes, steps) }
     }
 
-    /// Puts the folders in place, then the files and symbolic links, then the hard links.
+    /// Carries out the puts. Each [stage](Steps::stages) is durable before the next begins.
     fn put_all(&mut self, work: &Work, steps: &Steps) -> Result<(), StoreError> {
         let tree = self.tree;
         let mut above = parent(&self.mirror.site.top);
@@ -227,7 +227,7 @@ impl<'a, S: Store> Run<'a, S> {
             self.unsynced.insert(above.to_owned());
         }
         self.sync()?;
-        let [folders, files, links] = steps.stages(tree);
+        let [folders, later @ ..] = steps.stages(tree);
         // The folders that have come with all their plain files.
         let mut moved: BTreeSet<&str> = BTreeSet::new();
         for (path, _) in folders {
@@ -239,10 +239,13 @@ impl<'a, S: Store> Run<'a, S> {
             }
         }
         self.sync()?;
-        for stage in [files, links] {
+        for stage in later.into_iter().filter(|stage| !stage.is_empty()) {
             for (path, replaces) in stage {
-                let put = self.put(work, path, replaces, moved.contains(parent(path)));
-                if !self.tally.note(path, put) {
+                let has_arrived = !self.tally.hold(path, steps) && {
+                    let put = self.put(work, path, replaces, moved.contains(parent(path)));
+                    self.tally.note(path, put)
+                };
+                if !has_arrived {
                     match replaces {
                         Replaces::This(entry) | Replaces::Any(Some(entry)) => {
                             self.mirror.entries.insert(path.clone(), entry.clone())
@@ -341,7 +344,14 @@ impl<'a, S: Store> Run<'a, S> {
                 if found.is_some_and(|found| found.inode != 0 || self.again) && store.metadata(&first)? == found {
                     return Ok(());
                 }
-                store.hard_link(&first, at)?;
+                match (store.hard_link(&first, at), store.metadata(&first)?) {
+                    // A disk without inode numbers, such as FAT, has no hard links.
+                    (Err(_), Some(original)) if original.inode == 0 => {
+                        self.copy((&first, &original), &beside, wanted)?;
+                        return self.replace_from(path, &beside, replaces);
+                    }
+                    (linked, _) => linked?,
+                }
             }
             _ => return Err(fault(path, LINK_FAULT)),
         }
@@ -420,6 +430,11 @@ impl<'a, S: Store> Run<'a, S> {
         if may_go || (self.again && self.has_content(&place, &found, &self.tree.wanted[path].item)) {
             return Ok(());
         }
+        if found.kind == Kind::Other && matches!(self.tree.wanted[path].item, Item::Link(_)) {
+            // The user's link keeps its name too until the new one takes it, so that the path is never absent.
+            let store = self.store;
+            return self.set_aside_by(path, &|from, to| store.hard_link(from, to).or_else(|_| store.rename(from, to)));
+        }
         self.set_aside(path)
     }
 
@@ -444,8 +459,13 @@ impl<'a, S: Store> Run<'a, S> {
 
     /// Gives what is at `path` the name of an old copy, durably: the rename that follows must not outlast this one.
     fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
+        let store = self.store;
+        self.set_aside_by(path, &|from, to| store.rename(from, to))
+    }
+
+    fn set_aside_by(&mut self, path: &str, name: old_copies::Naming<'_>) -> Result<(), StoreError> {
         let place = self.mirror.site.place(path);
-        let aside = old_copies::set_aside(self.store, (&self.mirror.site, self.tree), path)?;
+        let aside = old_copies::set_aside(self.store, (&self.mirror.site, self.tree), path, name)?;
         self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
         self.asides.insert(path.to_owned(), aside);
         self.store.sync_dir(parent(&place))

@@ -56,11 +56,13 @@ impl<S: Store> Library<S> {
         }
         let mut put = BTreeSet::new();
         for (path, replaces) in steps.stages(&update.tree).concat() {
-            let result = forecast.put(path, replaces);
-            forecast.tally.note(path, result);
+            if !forecast.tally.hold(path, steps) {
+                let result = forecast.put(path, replaces);
+                forecast.tally.note(path, result);
+            }
             put.insert(path);
         }
-        if !forecast.tally.postpone(&steps.removals) {
+        if !forecast.tally.postpone(steps) {
             forecast.remove_all(&steps.removals);
         }
         // A change without a put is one of the mode.
@@ -73,7 +75,7 @@ impl<S: Store> Library<S> {
         let listed =
             steps.planned.iter().filter(|it| tally.happens(it)).map(|it| (it.change, it.shown(site))).collect();
         let changes = tally.count(&steps.planned, steps.kept);
-        Ok((tally.into_effects(changes), listed))
+        Ok((tally.into_effects(changes, steps), listed))
     }
 }
 
@@ -135,7 +137,7 @@ impl<'a, S: Store> Forecast<'a, S> {
             {
                 self.tally.removed.insert(path.clone());
             } else {
-                self.tally.unremoved.insert(path.clone());
+                self.tally.note_unremoved(path, &entry.item, &self.update.tree);
             }
         }
     }

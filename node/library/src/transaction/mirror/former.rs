@@ -56,6 +56,7 @@ impl<S: Store> Library<S> {
             senders: Senders::new(&receipt, ByPath::new()),
             receipt,
             wishes: Wishes::default(),
+            overdue: Default::default(),
             begun_ms: 0,
             made,
             entries,

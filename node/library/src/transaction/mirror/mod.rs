@@ -15,6 +15,7 @@
 mod apply;
 mod audit;
 mod effects;
+mod exact;
 mod forecast;
 mod former;
 mod groups;
@@ -29,6 +30,7 @@ mod senders;
 mod settle;
 pub(super) mod staging;
 mod survey;
+mod switches;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +84,8 @@ pub struct Mirror {
     /// What sendings have put here, by path from the top.
     entries: BTreeMap<String, Entry>,
     senders: Senders,
+    /// The entries whose removal has passed the safety check, and was postponed or has failed.
+    overdue: BTreeSet<String>,
     /// For each file of the manifest, the path from the top of its first name.
     names: Vec<Option<String>>,
     /// Whether the disk stores modes.
@@ -134,6 +138,8 @@ struct Stored<Entries> {
     /// Apart from the entries, which are arrays: older versions skip an unknown field, but not a further item.
     #[serde(default)]
     senders: ByPath,
+    #[serde(default)]
+    overdue: BTreeSet<String>,
 }
 
 impl From<StoredEntry> for Entry {
@@ -239,16 +245,29 @@ impl Mirror {
             wishes: self.wishes.clone(),
             begun_ms: self.begun_ms,
             senders: self.senders.by_path.clone(),
+            overdue: self.overdue.clone(),
         })
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms, senders } =
+        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms, senders, overdue } =
             ciborium::from_reader(bytes).ok()?;
         let receipt = Receipt::decode(&receipt)?;
         let names = tree::build(&site, &receipt, &made)?.names;
         let senders = Senders::new(&receipt, senders);
-        Some(Self { site, receipt, wishes, begun_ms, made, entries, senders, names, has_modes, is_former: false })
+        Some(Self {
+            site,
+            receipt,
+            wishes,
+            begun_ms,
+            made,
+            entries,
+            senders,
+            overdue,
+            names,
+            has_modes,
+            is_former: false,
+        })
     }
 }
 

@@ -10,6 +10,9 @@ use crate::{
 
 const ATTIC: &str = ".banyan/old";
 
+/// Gives what is at the first place the second as a name.
+pub(super) type Naming<'a> = &'a dyn Fn(&str, &str) -> Result<(), StoreError>;
+
 /// The name for the old copy with `number`, from 1, of the file `name`.
 #[must_use]
 pub fn old_name(name: &str, number: u64) -> String {
@@ -31,17 +34,22 @@ pub(super) fn free_place<S: Store>(store: &S, at: (&Site, &Tree), path: &str) ->
 }
 
 /// Makes an old copy of what is at `path`, and returns its place. The rename is not durable yet.
-pub(super) fn set_aside<S: Store>(store: &S, at: (&Site, &Tree), path: &str) -> Result<String, StoreError> {
+pub(super) fn set_aside<S: Store>(
+    store: &S,
+    at: (&Site, &Tree),
+    path: &str,
+    name: Naming<'_>,
+) -> Result<String, StoreError> {
     let place = at.0.place(path);
     let mut aside = free_place(store, at, path)?;
     if aside.starts_with(ATTIC) {
-        if move_to_attic(store, &place, &aside).is_ok() {
+        if prepare_attic(store, &aside).and_then(|()| name(&place, &aside)).is_ok() {
             return Ok(aside);
         }
         // The attic is on another disk, or that is full. A further copy in the tree is better than a failure.
         aside = first_free(store, at, &place, 1)?;
     }
-    store.rename(&place, &aside).map(|()| aside)
+    name(&place, &aside).map(|()| aside)
 }
 
 /// The old copy of `path` at `aside`, for a message: from the mirror's top, or from the library if it is in the attic.
@@ -49,13 +57,12 @@ pub(super) fn shown(path: &str, aside: &str) -> String {
     if aside.starts_with(ATTIC) { aside.to_owned() } else { path_of(parent(path), name_of(aside)) }
 }
 
-fn move_to_attic<S: Store>(store: &S, place: &str, aside: &str) -> Result<(), StoreError> {
+fn prepare_attic<S: Store>(store: &S, aside: &str) -> Result<(), StoreError> {
     create_dirs(store, parent(aside))?;
     // The files may come from private folders.
     store.restrict(ATTIC, 0o700)?;
     // A power cut must not keep the rename and lose the folder that it leads into.
-    sync_dirs(store, OWN_DIR, [parent(aside)])?;
-    store.rename(place, aside)
+    sync_dirs(store, OWN_DIR, [parent(aside)])
 }
 
 /// The first place for an old copy of `place`, with a number from `first`, that neither the disk nor the sending has.

@@ -66,6 +66,7 @@ impl Mirror {
             begun_ms: self.begun_ms,
             made: Made::default(),
             entries: BTreeMap::new(),
+            overdue: BTreeSet::new(),
             names: Vec::new(),
             has_modes: self.has_modes,
             is_former: false,
@@ -83,7 +84,7 @@ impl Mirror {
 /// whether the sender has left out a path, which is a folder or not.
 pub(super) fn join<'a>(
     (site, earlier, inner): (&Site, Option<&'a Mirror>, &Inner),
-    (tree, sender, removal): (&Tree, &Sender, Removal),
+    (tree, sender, removal, is_exact): (&Tree, &Sender, Removal, bool),
     is_spared: &dyn Fn(&str, bool) -> bool,
 ) -> Joined<'a> {
     let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
@@ -96,8 +97,9 @@ pub(super) fn join<'a>(
         // A colleague's addition keeps its own record, so that it stays listed, and peers can still catch up with it.
         let is_colleagues = !joined.record.as_ref().is_some_and(|record| record.has(top))
             && nested.map(|(_, it)| it).chain([mirror]).all(|it| it.is_all_foreign(sender, removal));
-        let is_lost =
-            is_part && !is_colleagues && !is_spared(top, is_folder) && inner_mirror_of(&joined.separate, top).is_none();
+        let is_lost = (is_exact || (is_part && !is_colleagues))
+            && !is_spared(top, is_folder)
+            && inner_mirror_of(&joined.separate, top).is_none();
         if !tree.reaches(top) && !is_lost {
             joined.separate.insert(top.clone());
             continue;

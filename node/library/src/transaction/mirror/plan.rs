@@ -1,6 +1,9 @@
 //! Plans the update of a mirror: compares a sending with the record and with the disk, and changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +86,24 @@ pub(super) struct Steps {
     /// The files that a later update brings. What is at their paths stays for now.
     #[serde(default)]
     pub(super) deferred: BTreeSet<String>,
+    /// The [switches](super::switches) among the puts and the deferred files.
+    #[serde(default)]
+    pub(super) switches: BTreeSet<String>,
+    /// The removals that wait for the switches.
+    #[serde(default)]
+    pub(super) pinned: BTreeSet<String>,
+    /// Whether files are missing whatever the steps do: they are deferred, or the sender could not read them.
+    #[serde(default)]
+    pub(super) is_partial: bool,
+    /// The links that resolve at the sender, and not here.
+    #[serde(default)]
+    pub(super) dead_links: Vec<String>,
+    /// Whether the removals go ahead whatever their paths hold.
+    #[serde(default)]
+    pub(super) is_exact: bool,
+    /// The removals of what no sending has put there. They never go on record.
+    #[serde(default)]
+    pub(super) unsent: BTreeSet<String>,
 }
 
 /// What a new entry may take the place of. Anything else at its path is kept as an old copy.
@@ -106,20 +127,29 @@ impl Steps {
         self.puts.iter().filter(|(_, replaces)| !matches!(replaces, Replaces::Nothing)).map(|(path, _)| path)
     }
 
-    /// The puts in the order in which they are made: the folders, the files and symbolic links, and the hard links.
-    pub(super) fn stages(&self, tree: &Tree) -> [Vec<&(String, Replaces)>; 3] {
-        let [mut folders, mut files, mut links] = [Vec::new(), Vec::new(), Vec::new()];
+    /// The puts in the order in which they are made: the folders, the new files, the new links, the changed files, the
+    /// remaining hard links, and the switches. So what a changed file refers to is there before it.
+    pub(super) fn stages(&self, tree: &Tree) -> [Vec<&(String, Replaces)>; 6] {
+        let [mut folders, mut new, mut new_links, mut changed, mut links, mut switches]: [Vec<_>; 6] =
+            Default::default();
+        let replacing: BTreeSet<&str> = self.replacing().map(String::as_str).collect();
         for put @ (path, _) in &self.puts {
             let wanted = &tree.wanted[path];
-            if wanted.item == Item::Folder {
-                folders.push(put);
-            } else if tree.first_name(path, wanted).is_none() {
-                files.push(put);
-            } else {
-                links.push(put);
-            }
+            let is_new = !replacing.contains(path.as_str());
+            let stage = match (&wanted.item, tree.first_name(path, wanted)) {
+                (Item::Folder, _) => &mut folders,
+                _ if self.switches.contains(path) => &mut switches,
+                (Item::Link(_), _) => &mut new_links,
+                (_, Some(first)) if is_new && !replacing.contains(first) => &mut new_links,
+                (_, Some(_)) => &mut links,
+                (_, None) if is_new => &mut new,
+                (_, None) => &mut changed,
+            };
+            stage.push(put);
         }
-        [folders, files, links]
+        // A link near the top may lead to the deeper ones.
+        switches.sort_by_key(|(path, _)| Reverse(path.matches('/').count()));
+        [folders, new, new_links, changed, links, switches]
     }
 }
 
@@ -149,13 +179,14 @@ impl Update {
         !self.steps.removals.is_empty()
     }
 
-    /// The room that the update frees. The files that have only moved to where they are `unfetched` free none.
+    /// The room that the update frees in advance. Pinned files, and those that have only moved to where they are
+    /// `unfetched`, free none.
     #[must_use]
     pub fn gains(&self, unfetched: &Unfetched) -> Gains {
         let needed = unfetched.places();
         let mut gains = Gains::default();
         for (path, bytes) in &self.freed {
-            if needed.contains(self.mirror.site.place(path).as_str()) {
+            if needed.contains(self.mirror.site.place(path).as_str()) || self.steps.pinned.contains(path) {
                 continue;
             }
             match self.tree.wanted.get(path).map(|wanted| (&wanted.item, wanted.file)) {
@@ -192,6 +223,10 @@ pub(super) struct Planner<'a, S> {
     has_modes: bool,
     /// What is at each path of the sending and of the record.
     pub(super) seen: BTreeMap<&'a str, Status>,
+    /// What is at the other paths that an exact copy removes.
+    pub(super) unsent_seen: BTreeMap<String, Status>,
+    /// The entries that the source has lost, and whose removal is postponed.
+    pub(super) overdue: BTreeSet<String>,
     /// The tops of the mirrors within this one that stay separate.
     pub(super) inner: &'a BTreeSet<String>,
     pub(super) entries: BTreeMap<String, Entry>,
@@ -225,7 +260,7 @@ impl<S: Store> Library<S> {
         let mut attributes = receipt.attributes.clone().unwrap_or_default();
         let wishes = attributes.wishes.take().unwrap_or_default();
         let source = attributes.source_in_package(&wishes.name);
-        let transfer = (&tree, &sender_of(receipt), attributes.removal());
+        let transfer = (&tree, &sender_of(receipt), attributes.removal(), wishes.exact);
         let Joined { record, taken: overlaps, separate } =
             join((site, earlier, inner), transfer, &|path, is_folder| {
                 is_spared(site, (&wishes, &source), path, is_folder)
@@ -241,6 +276,8 @@ impl<S: Store> Library<S> {
             wishes: &wishes,
             has_modes: earlier.is_none_or(|mirror| mirror.has_modes),
             seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
+            unsent_seen: BTreeMap::new(),
+            overdue: BTreeSet::new(),
             inner: &separate,
             entries: BTreeMap::new(),
             excluded: Listing::default(),
@@ -255,14 +292,16 @@ impl<S: Store> Library<S> {
         if let Some(refusal) = planner.plan_removals(receipt, &attributes)? {
             return Ok(Err(refusal));
         }
+        planner.plan_exact(&source)?;
         let top_rights = planner.top_rights();
         planner.steps.top_rights = Some(top_rights);
         planner.plan_arrivals(unfetched, top_rights)?;
         let moves = planner.plan_moves(unfetched)?;
+        planner.plan_switches();
         planner.plan_openings();
         let freed = planner.freed();
         let closed = planner.plan_groups();
-        let Planner { entries, steps, has_modes, excluded, foreign, .. } = planner;
+        let Planner { entries, steps, has_modes, excluded, foreign, overdue, .. } = planner;
         // A removal that fails or has to wait stays on record.
         let on_record = entries.keys().chain(steps.removals.iter().map(|(path, _)| path));
         let senders = Senders::after(earlier, (receipt, &tree), on_record);
@@ -300,6 +339,7 @@ impl<S: Store> Library<S> {
             made,
             entries,
             senders,
+            overdue,
             names,
             has_modes,
             is_former: false,
@@ -332,7 +372,7 @@ impl<S: Store> Planner<'_, S> {
         self.seen.get(path).and_then(mode_of_folder).is_some_and(|mode| mode & 0o100 == 0)
     }
 
-    /// The rights of the top. A folder that the receiver's user has closed to others stays closed.
+    /// The rights of the top. A folder that the receiver's user has closed to others stays closed, except in an exact copy.
     fn top_rights(&self) -> Rights {
         let wanted = &self.tree.wanted[""];
         let (Rights::Exact(mode), Some(now)) = (wanted.rights, self.seen.get("").and_then(mode_of_folder)) else {
@@ -343,7 +383,7 @@ impl<S: Store> Planner<'_, S> {
             entries.iter().find(|(path, ..)| *path == mirror.site.inner).map(|(_, mode, _)| *mode)
         });
         let is_closed_here = is_private(now) && sent_before.is_none_or(|before| before & !now & 0o044 != 0);
-        if is_closed_here { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
+        if is_closed_here && !self.wishes.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
     }
 
     /// Decides on each entry of the sending.
@@ -444,7 +484,7 @@ impl<S: Store> Planner<'_, S> {
     fn freed(&self) -> BTreeMap<String, u64> {
         let mut freed = BTreeMap::new();
         for path in self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.replacing()) {
-            if let Some(seen) = self.seen.get(path.as_str())
+            if let Some(seen) = self.seen.get(path.as_str()).or_else(|| self.unsent_seen.get(path))
                 && seen.found.kind == Kind::File
                 && !seen.is_linked
             {
@@ -487,7 +527,7 @@ impl<S: Store> Planner<'_, S> {
         if let Some(change) = change {
             self.count(change, path, &wanted.item);
         }
-        if (self.wishes.overwrite || is_status_cache(path)) && !is_folder && seen.is_some() {
+        if (self.wishes.overwrite || self.wishes.exact || is_status_cache(path)) && !is_folder && seen.is_some() {
             replaces = Replaces::Any(before);
         }
         self.steps.puts.push((path.to_owned(), replaces));
@@ -505,9 +545,10 @@ impl<S: Store> Planner<'_, S> {
         if changing.is_empty() || !self.has_modes {
             return;
         }
-        for (path, seen) in &self.seen {
+        let unsent = self.unsent_seen.iter().map(|(path, seen)| (path.as_str(), seen));
+        for (path, seen) in self.seen.iter().map(|(path, seen)| (*path, seen)).chain(unsent) {
             let Some(before) = mode_of_folder(seen) else { continue };
-            let mut mode = match self.tree.wanted.get(*path) {
+            let mut mode = match self.tree.wanted.get(path) {
                 Some(wanted) if wanted.item == Item::Folder => before & (wanted.rights.applied_to(before) | !0o077),
                 _ => before,
             };
@@ -515,7 +556,7 @@ impl<S: Store> Planner<'_, S> {
                 mode |= 0o700;
             }
             if mode != before {
-                self.steps.opened.push(((*path).to_owned(), mode, before));
+                self.steps.opened.push((path.to_owned(), mode, before));
             }
         }
     }

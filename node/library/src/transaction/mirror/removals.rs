@@ -66,7 +66,11 @@ impl<'a, S: Store> Planner<'a, S> {
         if !has_lost {
             return Ok(None);
         }
-        let compared = earlier.iter().map(|(path, (entry, found))| {
+        // What has waited for new files would now look like a loss without successors.
+        let unchecked = earlier.iter().filter(|(path, _)| {
+            removal != Removal::Guarded || !mirror.overdue.contains(**path) || self.tree.wanted.contains_key(**path)
+        });
+        let compared = unchecked.map(|(path, (entry, found))| {
             ((*path).clone(), Earlier { item: entry.item.clone(), found: *found, is_leftover: entry.is_leftover })
         });
         let coming = self.tree.wanted.iter().map(|(path, wanted)| (path.clone(), (wanted.item.clone(), None)));
@@ -97,6 +101,7 @@ impl<'a, S: Store> Planner<'a, S> {
                 self.entries.insert(path.clone(), entry.clone());
                 self.steps.kept += u32::from(entry.item != Item::Folder);
                 self.steps.postpones = true;
+                self.overdue.insert(path.clone());
             } else if is_lost {
                 self.plan_removal(path, entry.clone())?;
             }
@@ -188,8 +193,14 @@ impl<'a, S: Store> Planner<'a, S> {
             None if self.is_hidden(path) => {}
             _ => return Ok(()),
         }
+        self.push_removal(path, entry);
+        Ok(())
+    }
+
+    /// Adds the removal of `entry` to the steps.
+    pub(super) fn push_removal(&mut self, path: &str, entry: Entry) {
         // Without a free place the put fails, and says why.
-        if let Some(displacer) = displacer
+        if let Some(displacer) = self.steps.displacer(self.tree, path)
             && !self.steps.asides.contains_key(displacer)
             && let Ok(aside) = old_copies::free_place(self.look.store, (self.look.site, self.tree), displacer)
         {
@@ -197,7 +208,6 @@ impl<'a, S: Store> Planner<'a, S> {
         }
         self.count(Change::Removed, path, &entry.item);
         self.steps.removals.push((path.to_owned(), entry));
-        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 //! A file in the place of a new folder, or a folder in the place of a new file, has become an old copy by then, and is
 //! removed there. A removal that waits or fails stays on record for the next sending.
 //!
-//! Only where room is short do the removals come first.
+//! Only where room is short do the removals come first, except those that a [switch](super::switches) pins.
 
 use super::{
     Entry, Library, TransactionError, Unfetched, Update, apply::Run, plan::Steps, survey::check_comparable, tree::below,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl<S: Store> Library<S> {
-    /// Carries out only the removals of `update`, except those of the files that have moved, and counts them.
+    /// Carries out only the removals of `update`, except those of pinned and moved files, and counts them.
     ///
     /// This writes nothing, so it works on a full disk. The record still names the files: the next plan finds them missing,
     /// and names those that could not be removed.
@@ -30,7 +30,8 @@ impl<S: Store> Library<S> {
         run.open_folders(&steps);
         for (path, entry) in &steps.removals {
             let place = run.mirror.site.place(path);
-            if needed.contains(place.as_str()) || !run.remove(&place, entry).unwrap_or(false) {
+            let must_stay = needed.contains(place.as_str()) || steps.pinned.contains(path);
+            if must_stay || !run.remove(&place, entry, &steps).unwrap_or(false) {
                 continue;
             }
             if entry.item == Item::Folder {
@@ -51,17 +52,22 @@ impl<S: Store> Library<S> {
 impl<S: Store> Run<'_, S> {
     /// Carries out the removals of `steps`, or postpones them.
     pub(super) fn remove_all(&mut self, steps: &Steps) {
-        if self.tally.postpone(&steps.removals) {
+        if self.tally.postpone(steps) {
             for (path, entry) in &steps.removals {
                 if !self.has_made_way(path, steps) {
-                    self.mirror.entries.insert(path.clone(), entry.clone());
+                    self.keep_on_record(path, entry, steps);
                 }
             }
             return;
         }
         for (path, entry) in &steps.removals {
+            if steps.is_partial && steps.pinned.contains(path) && !self.has_made_way(path, steps) {
+                self.tally.unremoved.insert(path.clone());
+                self.keep_on_record(path, entry, steps);
+                continue;
+            }
             let Some(place) = self.place_after_puts(path, steps) else { continue };
-            match self.remove(&place, entry) {
+            match self.remove(&place, entry, steps) {
                 Ok(true) => {
                     self.tally.removed.insert(path.clone());
                     continue;
@@ -69,10 +75,18 @@ impl<S: Store> Run<'_, S> {
                 Ok(false) => {}
                 Err(error) => drop(self.tally.note(path, Err(error))),
             }
-            self.tally.unremoved.insert(path.clone());
-            if self.has_fault_within(path) && !self.tree.reaches(path) {
-                self.mirror.entries.insert(path.clone(), entry.clone());
+            self.tally.note_unremoved(path, &entry.item, self.tree);
+            if self.tally.has_fault_within(path) && !self.tree.reaches(path) {
+                self.keep_on_record(path, entry, steps);
             }
+        }
+    }
+
+    /// Leaves the removal of `entry` to the next update, if a sending has put it there.
+    fn keep_on_record(&mut self, path: &str, entry: &Entry, steps: &Steps) {
+        if !steps.unsent.contains(path) {
+            self.mirror.entries.insert(path.to_owned(), entry.clone());
+            self.mirror.overdue.insert(path.to_owned());
         }
     }
 
@@ -81,13 +95,6 @@ impl<S: Store> Run<'_, S> {
         steps
             .displacer(self.tree, path)
             .is_some_and(|put| self.asides.contains_key(put) || !self.tally.failed.contains(put))
-    }
-
-    /// Whether a step has failed at `path` or below it.
-    fn has_fault_within(&self, path: &str) -> bool {
-        let inside = format!("{path}/");
-        self.tally.failed.contains(path)
-            || self.tally.failed.range(inside.clone()..).next().is_some_and(|failed| failed.starts_with(&inside))
     }
 
     /// The place in the store of what was at `path`. `None` if it has made way without an old copy.
@@ -102,7 +109,7 @@ impl<S: Store> Run<'_, S> {
     }
 
     /// Removes `entry` at `place`. Returns whether it is gone: a folder stays for what it holds, and a file for an edit.
-    fn remove(&mut self, place: &str, entry: &Entry) -> Result<bool, StoreError> {
+    fn remove(&mut self, place: &str, entry: &Entry, steps: &Steps) -> Result<bool, StoreError> {
         self.unsynced.insert(parent(place).to_owned());
         let seen = match self.store.status(place) {
             Ok(Some(seen)) => seen,
@@ -112,8 +119,13 @@ impl<S: Store> Run<'_, S> {
         if entry.item == Item::Folder && seen.found.kind == Kind::Dir && self.store.list(place)?.is_empty() {
             return self.store.remove_dir(place).map(|()| true);
         }
-        check_comparable(self.store, place, &seen, entry)?;
-        if !self.is_still(place, &seen, entry) {
+        let may_go = if steps.is_exact {
+            entry.item != Item::Folder && seen.found.kind != Kind::Dir
+        } else {
+            check_comparable(self.store, place, &seen, entry)?;
+            self.is_still(place, &seen, entry)
+        };
+        if !may_go {
             return Ok(false);
         }
         self.stirred.insert(seen.found.inode);

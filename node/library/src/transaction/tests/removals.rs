@@ -432,3 +432,51 @@ fn colleagues_files_do_not_hide_that_a_source_has_lost_most_of_its_own() {
     assert_eq!(send("ann", &["a", "b", "c"]), Ok(Changes { added: 3, kept: 6, ..Changes::default() }));
     assert_eq!(send("ann", &["a"]), Err(Refusal { files: 2, doubt: Doubt::MostLost { sent: 3 } }));
 }
+
+#[test]
+fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
+    let base = SimStore::new();
+    send(&open(&base), &sending(&["a=1", "lost/b=2", "edited=3"]), Removal::Guarded, 1)
+        .expect("works")
+        .expect("is taken");
+    for path in ["a", "lost/cache/b", "edited", "file/x", "folder", "own/keep.log", "own/x"] {
+        write(&base, &format!("p/{path}"), b"mine");
+    }
+    let next = sending(&["a=1", "file=4", "folder/x=5"]);
+    let wishes =
+        Wishes { exact: true, excludes: vec!["*.log".to_owned()].try_into().expect("valid"), ..Wishes::default() };
+    let act =
+        |library: &Arc<Library<SimStore>>| send_with(library, &next, (Removal::Allowed, 1), wishes.clone()).is_ok();
+    let before = files(&base, "p");
+    after_every_crash(&base, &act, &|disk| {
+        let is_new = open(disk).mirrors().expect("reads")[0].receipt.manifest == next.manifest;
+        assert_eq!(files(disk, "p"), if is_new { "a=1 file=4 folder/x=5 own/keep.log=mine" } else { &before });
+    });
+}
+
+#[test]
+fn pointer_file_changes_last_and_what_it_named_stays_until_then() {
+    let base = SimStore::new();
+    let first = sending(&["a=r1", "b=1", "r1/x=2", "r1/y=3", "r1/z=4"]);
+    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    let next = sending(&["a=r2", "b=5", "r2/x=6", "r2/y=7"]);
+    let is_usable = |disk: &SimStore| match &read(disk, "p/a").expect("is there")[..] {
+        b"r1" => assert_eq!(holds(disk, &["r1/x", "r1/y", "r1/z"]), [true; 3]),
+        _ => assert!(files(disk, "p").contains("b=5") && files(disk, "p").ends_with("r2/x=6 r2/y=7")),
+    };
+    after_every_crash(&base, &|library| send(library, &next, Removal::Guarded, 1).is_ok(), &is_usable);
+    send_part(&open(&base), &next, (Removal::Guarded, 1), Wishes::default(), Some(&["a", "b"]))
+        .expect("works")
+        .expect("is taken");
+    assert_eq!(files(&base, "p"), "a=r1 b=1 r1/x=2 r1/y=3 r1/z=4 r2/x=6 r2/y=7");
+}
+
+#[test]
+fn postponed_removals_are_not_checked_again() {
+    let disk = SimStore::new();
+    let library = open(&disk);
+    send(&library, &sending(&["a", "b", "c"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    let (next, unread) = (sending(&["x", "y"]), Wishes { skipped: vec!["z".to_owned()], ..Wishes::default() });
+    send_with(&library, &next, (Removal::Guarded, 1), unread).expect("works").expect("is taken");
+    assert_eq!(send(&library, &next, Removal::Guarded, 1).expect("works").map(|changes| changes.removed), Ok(3));
+}

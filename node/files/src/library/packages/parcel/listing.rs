@@ -16,7 +16,7 @@ use banyan_system::platform::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::walk::Links;
+use super::{outward::Outward, walk::Links};
 
 /// A file or folder, with all that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -43,6 +43,11 @@ pub struct Listing {
     /// The symbolic links that are kept, and lead out of the source by a relative path.
     #[serde(default)]
     pub stray_links: Vec<String>,
+    #[serde(default)]
+    pub(super) outward_links: Vec<Outward>,
+    /// The names of the other listings of the command that outward links lead into.
+    #[serde(default)]
+    pub(super) companions: Vec<String>,
     /// The paths from the source that cannot be sent, each with the reason.
     #[serde(default)]
     pub skipped: Vec<(String, String)>,

@@ -2,6 +2,7 @@
 
 mod hashing;
 mod listing;
+mod outward;
 mod read_ahead;
 mod relisting;
 mod remembered;
@@ -29,8 +30,8 @@ use tokio::{
     time::sleep_until,
 };
 
-pub(crate) use self::hashing::SentHashes;
 use self::{hashing::KeepGoing, walk::SPECIAL};
+pub(crate) use self::{hashing::SentHashes, outward::hop_on_disk};
 pub use self::{
     listing::{Listing, Unread},
     walk::Links,
@@ -228,6 +229,8 @@ impl Parcel {
             name: listing.name.clone(),
             skipped: skipped.iter().map(|(path, _)| path.clone()).collect(),
             special: skipped.iter().filter(|(_, why)| why == SPECIAL).map(|(path, _)| path.clone()).collect(),
+            outward_links: listing.outward_paths(),
+            companions: listing.companions.clone(),
             link_list: if heading.is_dry_run || link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
                 link_list
             } else {

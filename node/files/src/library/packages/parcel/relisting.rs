@@ -22,7 +22,7 @@ impl Listing {
         if *removal == Removal::Allowed && !self.files.iter().all(|file| paths.contains(file.path.as_str())) {
             *removal = Removal::Guarded;
         }
-        Ok(again)
+        Ok(Self { companions: self.companions.clone(), ..again })
     }
 
     /// A listing of this name without any content.
@@ -39,6 +39,8 @@ impl Listing {
             hole_bytes: 0,
             copied_links: Vec::new(),
             stray_links: Vec::new(),
+            outward_links: Vec::new(),
+            companions: Vec::new(),
             skipped: Vec::new(),
         }
     }

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
+    outward::{Exit, Outward, exit_of, stays_inside},
     read_ahead::{Entries, ReadAhead},
 };
 use crate::{fs_store::keeps_inodes, library::packages::root::now_ns};
@@ -40,8 +41,28 @@ pub enum Links {
     Kept,
     /// Links within the folder arrive as copies. Other links and such names are refused.
     Copied,
-    /// All links arrive as copies of what they lead to. Such names are refused.
+    /// All links arrive as what they lead to, and the names of one file as hard links. Such names are refused.
     Followed,
+    /// As `Followed`, but each name is a copy of its own, for receivers without link lists.
+    Duplicated,
+    /// As `Kept`, but the links that leave what is sent are treated as with `Followed`.
+    KeptInside,
+}
+
+impl Links {
+    /// Whether the listing may have symbolic links, and names that no package may have.
+    const fn keeps_any(self) -> bool {
+        matches!(self, Self::Kept | Self::KeptInside)
+    }
+
+    /// The nearest treatment that needs no link list.
+    #[must_use]
+    pub const fn without_list(self) -> Self {
+        match self {
+            Self::Kept | Self::Copied => Self::Copied,
+            Self::Followed | Self::Duplicated | Self::KeptInside => Self::Duplicated,
+        }
+    }
 }
 
 /// A walk through the source.
@@ -55,7 +76,9 @@ struct Walk<'a> {
     keeps_inodes: bool,
     /// The canonical paths of the folders that enclose the current entry.
     within: Vec<PathBuf>,
-    /// The path in the manifest of each file that has several names, by its device and inode.
+    /// The depth of the innermost enclosing folder that is the copy of a link's target; 0 if there is none.
+    floor: usize,
+    /// The path in the manifest of each file that may have several names, by its device and inode.
     shared: BTreeMap<(u64, u64), PackagePath>,
     problems: Vec<String>,
 }
@@ -85,6 +108,8 @@ impl Listing {
             hole_bytes: 0,
             copied_links: Vec::new(),
             stray_links: Vec::new(),
+            outward_links: Vec::new(),
+            companions: Vec::new(),
             skipped: Vec::new(),
         };
         let (read_ahead, keeps_inodes) = (ReadAhead::of(&source, excludes), keeps_inodes(&source));
@@ -96,6 +121,7 @@ impl Listing {
             mapped: mapped_for_writing(),
             keeps_inodes,
             within: Vec::new(),
+            floor: 0,
             shared: BTreeMap::new(),
             problems: Vec::new(),
         };
@@ -138,7 +164,7 @@ impl Walk<'_> {
                 return true;
             }
         };
-        if self.links != Links::Kept {
+        if !self.links.keeps_any() {
             self.problem(path, fault);
         }
         false
@@ -159,9 +185,15 @@ impl Walk<'_> {
             self.folder(&path, own, (place, &metadata), is_plain);
         } else if !metadata.is_symlink() {
             self.skip(&path, SPECIAL);
-        } else if self.links == Links::Kept {
+        } else if !self.is_copied(&path, place) {
             match fs::read_link(place).map(|text| text_of(text.as_os_str())) {
                 Ok(Some(text)) => {
+                    if let Some(exit) = exit_of(place, (&self.listing.source, self.excludes))
+                        && place.exists()
+                    {
+                        let needs_neighbour = self.links == Links::Kept && exit == Exit::Relative;
+                        self.listing.outward_links.push(Outward { path: path.clone(), needs_neighbour });
+                    }
                     if leads_out(&path, &text) {
                         self.listing.stray_links.push(path);
                     }
@@ -173,15 +205,28 @@ impl Walk<'_> {
             }
         } else {
             match canonical(place) {
-                Ok(target) if self.links == Links::Followed || target.starts_with(&self.listing.source) => {
+                Ok(target) if self.links != Links::Copied || target.starts_with(&self.listing.source) => {
                     self.listing.copied_links.push(path.clone());
+                    let floor = std::mem::replace(&mut self.floor, path.split('/').count());
                     self.visit(path, &target, target.symlink_metadata(), is_plain);
+                    self.floor = floor;
                 }
                 Ok(_) => self.problem(&path, "a link that leads out of the folder"),
-                Err(_) if self.links == Links::Followed => self.skip(&path, "a dangling link"),
+                Err(_) if self.links != Links::Copied => self.skip(&path, "a dangling link"),
                 Err(_) => self.problem(&path, "a dangling link"),
             }
         }
+    }
+
+    /// Whether the link at `place`, whose path from the source is `path`, is replaced by its target.
+    fn is_copied(&self, path: &str, place: &Path) -> bool {
+        if self.links != Links::KeptInside {
+            return self.links != Links::Kept;
+        }
+        let Some(text) = fs::read_link(place).ok().and_then(|text| text_of(text.as_os_str())) else { return false };
+        // A link to another link of the source stays. That one is judged on its own.
+        !stays_inside((path, &text), self.floor, place.is_dir(), self.excludes)
+            && (self.floor > 0 || exit_of(place, (&self.listing.source, self.excludes)).is_some())
     }
 
     /// Lists a file, whose path in the package is `own`.
@@ -194,7 +239,12 @@ impl Walk<'_> {
         if !self.keeps_inodes {
             identity.inode = 0;
         }
-        let is_shared = self.links == Links::Kept && identity.names > 1 && identity.inode != 0;
+        let may_have_names = match self.links {
+            Links::Kept => identity.names > 1,
+            Links::Followed | Links::KeptInside => cfg!(unix),
+            Links::Copied | Links::Duplicated => false,
+        };
+        let is_shared = may_have_names && identity.inode != 0;
         let key = (identity.device, identity.inode);
         if let Some(first) = self.shared.get(&key).filter(|_| is_shared) {
             self.listing.links.0.push((own, Link::Hard(first.clone())));
@@ -251,11 +301,11 @@ impl Walk<'_> {
                 self.problem(path, format!("more than {FILES_MAX} files and folders"));
                 return;
             }
-            let text = text_of(&name).filter(|_| self.links == Links::Kept || name.to_str().is_some());
+            let text = text_of(&name).filter(|_| self.links.keeps_any() || name.to_str().is_some());
             let below = path_of(path, text.as_deref().unwrap_or(&name.to_string_lossy()));
             let place = place.join(&name);
             let is_folder = match &metadata {
-                Ok(found) if found.is_symlink() && self.links != Links::Kept => place.is_dir(),
+                Ok(found) if found.is_symlink() && self.is_copied(&below, &place) => place.is_dir(),
                 found => found.as_ref().is_ok_and(Metadata::is_dir),
             };
             if self.excludes.matches(&below, is_folder) {

@@ -253,8 +253,16 @@ impl Receiver {
         };
         drop(answers);
         // A peer passes on neither what the sender has allowed, nor another place than it has told of.
-        let wishes =
-            Wishes { name, into, adopt: false, overwrite: false, begun_ms: Some(begun_ms), age_ms: None, ..told };
+        let wishes = Wishes {
+            name,
+            into,
+            adopt: false,
+            overwrite: false,
+            exact: false,
+            begun_ms: Some(begun_ms),
+            age_ms: None,
+            ..told
+        };
         job.wishes.get_or_init(|| wishes);
         self.fetch_or_repair(job, false).await
     }

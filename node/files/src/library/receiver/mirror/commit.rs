@@ -3,10 +3,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
-    transaction::{Listing, TransactionError},
+    transaction::TransactionError,
     unstable::{Applied, Changes, Effects, Made, Outcome, Refusal, Removal, Sequel, Survey, Unfetched, Update, Wishes},
 };
-use banyan_system::{lock, logging};
+use banyan_system::{lock, logging, platform::files::text_of};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
-    packages::Root,
+    packages::{Root, hop_on_disk},
     receiver::{
         Receiver,
         arrival::Debt,
@@ -42,7 +42,8 @@ pub(super) fn plan(
     keep_going: &dyn Fn() -> bool,
 ) -> Result<Option<Update>, LibraryError> {
     match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
-        Ok(Ok(update)) => {
+        Ok(Ok(mut update)) => {
+            update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
             to.check_parts(coming, update.overlaps())?;
             match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| coming.is_older_than(part)) {
                 Some(newer) => Err(superseded(&to.root, newer)),
@@ -262,18 +263,20 @@ impl Receiver {
         self: &Arc<Self>,
         job: &Arc<Job>,
         (coming, to): (&Coming, &Destination),
-        Effects { changes, set_aside, faults, postpones_removals }: Effects,
+        effects: Effects,
         turn: OwnedMutexGuard<()>,
     ) -> Result<(), LibraryError> {
+        let (shortfall, stayed) = (effects.shortfall("has arrived"), effects.remark_on_stayed());
+        let Effects { changes, set_aside, postpones_removals, .. } = effects;
         self.packages.refresh();
         coming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
-        if let Some(remark) = set_aside.after(&format!("{} is now", coming.what_makes_way())) {
+        for remark in [set_aside.after(&format!("{} is now", coming.what_makes_way())), stayed].into_iter().flatten() {
             job.note(job.view().note.into_iter().chain([remark.clone()]));
             job.add_remark(remark);
         }
         let (receiver, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let deliver = move || {
-            if let Some(text) = faults.after("the rest has arrived, but not") {
+            if let Some(text) = shortfall {
                 // The program must not run on a part. The sending that completes the folder owes it anew.
                 at.root.strike_debt(&at.site.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
@@ -298,7 +301,7 @@ impl Receiver {
 
 /// Lets `root` list the mirror that an update has left, which `has_all` files unless some were deferred. Blocks.
 fn record(root: &Root, Applied { mirror, effects }: Applied, has_all: bool) -> Effects {
-    root.set_mirror(Arc::new(mirror), has_all && effects.faults == Listing::default());
+    root.set_mirror(Arc::new(mirror), has_all && effects.is_whole());
     effects
 }
 

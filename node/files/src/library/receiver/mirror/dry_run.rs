@@ -26,17 +26,20 @@ impl Receiver {
         progress.next_step((&coming, to), Leeway::default(), &keep_going)?;
         let update = plan(&coming, to, made, (&mut progress.survey, None), &keep_going)?.ok_or_else(unknown)?;
 
-        let (Effects { changes, set_aside, faults, postpones_removals }, listed) = library.forecast(&update)?;
+        let (effects, listed) = library.forecast(&update)?;
+        let (shortfall, stayed) = (effects.shortfall("would arrive"), effects.remark_on_stayed());
+        let Effects { changes, set_aside, postpones_removals, .. } = effects;
         remark_on(job, &update);
         let first = listed.iter().take(LISTED_MAX).map(|(change, path)| (*change, shown(path))).collect();
         coming.note_outcome(job, to, Outcome { changes, listed: first, ..Outcome::default() });
         if listed.len() > LISTED_MAX {
             job.add_remark(format!("{} more paths would change", listed.len() - LISTED_MAX));
         }
-        if let Some(remark) = set_aside.after(&format!("{} would become", coming.what_makes_way())) {
+        let set_aside = set_aside.after(&format!("{} would become", coming.what_makes_way()));
+        for remark in [set_aside, stayed].into_iter().flatten() {
             job.add_remark(remark);
         }
-        if let Some(text) = faults.after("the rest would arrive, but not") {
+        if let Some(text) = shortfall {
             return Err(failure(job, text, postpones_removals));
         }
         if let Some(delivered) = self.forecast_delivery((&to.root, update.record()), changes.is_any(), overwrite)? {

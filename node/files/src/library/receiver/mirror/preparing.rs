@@ -57,11 +57,18 @@ impl Progress {
         let whole_bytes = coming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
         let slack = BLOCK_BYTES * files;
         let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: leeway.is_resumed };
+        // The pointer files are tiny, and come with the last instalment whatever the order of the others is.
+        let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
             // Room on another disk is of no use to the download.
             let update = if is_on_disk_of(&to.root.path, &to.site.top) { update.as_ref() } else { None };
-            demand(coming, unfetched, update, &mut self.needed_bytes)
+            let mut demand = demand(coming, unfetched, update, &mut self.needed_bytes);
+            demand.needs.retain(|need| !pointers.contains(&need.file));
+            demand
         });
+        if !self.reception.is_last(&unfetched) {
+            unfetched.deferred.extend(pointers.into_iter().filter(|file| !unfetched.found.contains_key(file)));
+        }
         if let Work::NoRoom(needed, free) = work {
             room::refuse(&to.root, manifest.id(), (needed, free), leeway.may_insist)?;
             return Ok((Work::Fetch, unfetched));

@@ -94,7 +94,10 @@ impl Destination {
     pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
         for top in tops {
             let part = &self.inner[top];
-            if coming.wishes().adopt || part.is_part_of((&self.site, self.earlier.as_deref()), top) {
+            if coming.wishes().adopt
+                || coming.wishes().exact
+                || part.is_part_of((&self.site, self.earlier.as_deref()), top)
+            {
                 continue;
             }
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };

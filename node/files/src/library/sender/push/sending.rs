@@ -36,6 +36,9 @@ const SKIPPED_LISTED_MAX: usize = 1000;
 /// The reason given for a target whose identity two machines have.
 const TWINS: &str = "two machines have its identity, and at most one was reached: its data directory was copied; \
                      on the clone, stop the node and remove the file `identity` there";
+/// The reason given for a target that has all files, and may have dead links.
+const UNCHECKED_LINKS: &str = "its version takes the files, but cannot check the links that lead out of the folder: \
+                               upgrade it, or use --copy-unsafe-links";
 
 impl Sender {
     /// Carries out the job of a sending, and ends it.
@@ -218,6 +221,10 @@ impl Push {
         let served = self.targets.those_of(asked, Recipient::is_done);
         if !served.is_empty() {
             self.left_out.extend(sending.parcel.skipped.iter().cloned());
+        }
+        if sending.parcel.listing().depends_on_neighbours() {
+            let unable = self.sender.unaware_of(Question::KnowsExact, served.clone()).await;
+            self.targets.fail(&unable, UNCHECKED_LINKS);
         }
         if sending.parcel.has_links() {
             // An older node that could not be asked before has taken the link list for a plain file.
