@@ -2,7 +2,7 @@
 # not pass between pods. First make the key that admits them, and the token by which other pods use them:
 #   banyan key new mesh.key && kubectl create secret generic banyan --from-file=mesh.key
 #   kubectl create secret generic banyan-tokens --from-literal=tokens="$(openssl rand -hex 32)"
-# kubernetes-app.yaml is such a pod.
+# kubernetes-app.yaml is such a pod, and kubernetes-model.yaml is one that waits for a model.
 # `kubectl exec ds/banyan -- banyan peers` shows who is there, and `banyan library` what they have.
 apiVersion: v1
 kind: Service
@@ -58,6 +58,26 @@ spec:
         fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
+      initContainers:
+        # Kubernetes creates the machine's folders for root.
+        - name: folders
+          image: localhost/banyan
+          imagePullPolicy: IfNotPresent
+          command: ["chown", "10001:10001", "/srv/library", "/var/lib/banyan", "/run/banyan"]
+          securityContext:
+            runAsNonRoot: false
+            runAsUser: 0
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+              add: [CHOWN]
+          volumeMounts:
+            - name: library
+              mountPath: /srv/library
+            - name: state
+              mountPath: /var/lib/banyan
+            - name: socket
+              mountPath: /run/banyan
       containers:
         - name: banyan
           # The image that the Containerfile builds, loaded on every machine; or its name in your registry.
@@ -79,10 +99,15 @@ spec:
               value: 0.0.0.0:9464
             - name: BANYAN_LIBRARY
               value: /srv/library
+            # Every node that has the key may send files. List peer ids to allow only some.
+            - name: BANYAN_LIBRARY_ACCEPT
+              value: all
+            - name: BANYAN_SOCKET
+              value: /run/banyan/banyan.sock
             - name: BANYAN_LABEL
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.name
+                  fieldPath: spec.nodeName
             # Tracks and packages then enter each zone once. Kubernetes 1.35 and later copy this label from the machine to the
             # pod. Where it is missing, the value is empty and the pod's subnet stands for the site; to name zones there, run
             # one DaemonSet for each, with a nodeSelector on this label and the zone as a plain value.
@@ -135,6 +160,8 @@ spec:
               mountPath: /srv/library
             - name: state
               mountPath: /var/lib/banyan
+            - name: socket
+              mountPath: /run/banyan
             - name: tmp
               mountPath: /tmp
       volumes:
@@ -147,12 +174,12 @@ spec:
           secret:
             secretName: banyan-tokens
             defaultMode: 0440
-        # Packages go with the pod. To keep them, name a folder of the machine that belongs to user 10001:
-        #   hostPath: { path: /srv/library, type: Directory }
+        # Folders of the machine, so that the node's files and identity outlast its pod.
         - name: library
-          emptyDir: {}
-        # Who the node is lasts as long as the pod.
+          hostPath: { path: /srv/library, type: DirectoryOrCreate }
         - name: state
-          emptyDir: {}
+          hostPath: { path: /var/lib/banyan, type: DirectoryOrCreate }
+        - name: socket
+          hostPath: { path: /run/banyan, type: DirectoryOrCreate }
         - name: tmp
           emptyDir: {}

@@ -46,6 +46,8 @@ pub struct RowExtension {
     is_tunnel: bool,
     #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
+    records: Option<u64>,
 }
 
 impl RowExtension {
@@ -213,6 +215,20 @@ impl RowExtension {
         self.is_unwired && !self.is_tunnel
     }
 
+    /// The same extension with another digest of the [transfer records](Self::records).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_records(self, records: Option<u64>) -> Self {
+        Self { records, ..self }
+    }
+
+    /// The digest of the owner's transfer records, if it keeps them. It is opaque to gossip.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn records(&self) -> Option<u64> {
+        self.records
+    }
+
     /// The same extension with another [version](Self::version).
     #[must_use]
     pub fn with_version(self, version: Option<&str>) -> Self {
@@ -304,6 +320,7 @@ mod tests {
             .with_downlink(Some(u64::MAX))
             .with_uplink_bound(Some(u64::MAX))
             .with_tunnel(true)
+            .with_records(Some(u64::MAX))
             .with_topics(&[7; 200])
             .with_version(Some("10.20.300-beta.4"))
             .encode_with(&row);

@@ -31,6 +31,13 @@ impl<'a> Signed<'a> {
         Self { kind: "seal", mesh, body: digest }
     }
 
+    /// The data to sign for an encoded transfer record.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn transfer(mesh: &'a MeshName, record: &'a [u8]) -> Self {
+        Self { kind: "transfer", mesh, body: record }
+    }
+
     /// The bytes to sign. They begin with the kind and the mesh, so a signature is not valid in any other context.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {

@@ -46,6 +46,8 @@
 //! | `POST /v1/library/jobs/{id}/cancel` | stops a job |
 //! | `POST` or `DELETE /v1/library/roots` | starts or stops sharing a folder: `{"path":…}` |
 //! | `POST /v1/library/make` | turns a subfolder of a shared folder into a package: `{"path":…}` |
+//! | `GET /v1/library/transfers`, `/v1/library/transfers/{name}` | the standing transfers, and which nodes have each |
+//! | `POST /v1/library/withdraw` | ends a standing transfer: `{"name":…,"delete":…}` |
 //! | `POST /v1/send` | the dialogue of `banyan send` with its node |
 //! | `POST /v1/open` | the URL of the library's page, for a local user: `{"uid":…}` |
 //! | `POST /v1/share` | the URL of the page for sharing a screen, for a local user: `{"uid":…}` |

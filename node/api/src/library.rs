@@ -10,7 +10,10 @@ use axum::{
 };
 use banyan_files::library::{Kind, Library, LibraryError, Selector};
 use banyan_library::push::{NoTarget, Targets};
-use banyan_proto::views::library::{JobView, RootRequest, ShareRequest, StartRequest};
+use banyan_proto::views::{
+    library::{JobView, RootRequest, ShareRequest, StartRequest},
+    transfers::WithdrawRequest,
+};
 use banyan_system::text::percent_decode;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
@@ -38,6 +41,9 @@ enum Route {
     Roots,
     Make,
     Start(Kind),
+    /// All standing transfers, or those of one name.
+    Transfers(Option<String>),
+    Withdraw,
 }
 
 impl Route {
@@ -48,6 +54,9 @@ impl Route {
             let text = percent_decode(text).ok_or_else(|| ApiError::bad_encoding(text))?;
             return Ok(Self::Package(selector(&text)?));
         }
+        if let Some(text) = rest.strip_prefix("/transfers/") {
+            return Ok(Self::Transfers(Some(percent_decode(text).ok_or_else(|| ApiError::bad_encoding(text))?)));
+        }
         let segments: Vec<&str> = rest.split('/').skip(1).take(4).collect();
         let number = |text: &str| text.parse().map_err(|_| unknown());
         Ok(match segments[..] {
@@ -57,6 +66,8 @@ impl Route {
             ["jobs", id, "explain"] => Self::Explain(number(id)?),
             ["jobs", id, "cancel"] => Self::Cancel(number(id)?),
             ["roots"] => Self::Roots,
+            ["transfers"] => Self::Transfers(None),
+            ["withdraw"] => Self::Withdraw,
             ["make"] => Self::Make,
             ["get"] => Self::Start(Kind::Get),
             ["install"] => Self::Start(Kind::Install),
@@ -71,8 +82,10 @@ impl Route {
 
     const fn methods(&self) -> &'static str {
         match self {
-            Self::Library | Self::Package(_) | Self::Jobs | Self::Job(_) | Self::Explain(_) => "GET",
-            Self::Cancel(_) | Self::Make | Self::Start(_) => "POST",
+            Self::Library | Self::Package(_) | Self::Jobs | Self::Job(_) | Self::Explain(_) | Self::Transfers(_) => {
+                "GET"
+            }
+            Self::Cancel(_) | Self::Make | Self::Start(_) | Self::Withdraw => "POST",
             Self::Roots => "POST, DELETE",
         }
     }
@@ -100,8 +113,17 @@ pub(super) async fn answer(
         let library = shared.node.share(&path).await?;
         return Ok(json_view(library.view().await?));
     }
-    let library = shared.node.library().ok_or_else(no_library)?;
+    let library = match route {
+        // These need no shared folder.
+        Route::Transfers(_) | Route::Withdraw => shared.node.sender(),
+        _ => shared.node.library().ok_or_else(no_library)?,
+    };
     Ok(match route {
+        Route::Transfers(name) => json_view(library.transfers(name.as_deref()).await?),
+        Route::Withdraw => {
+            let WithdrawRequest { name, delete } = read(body, r#"{"name":"hub/model"}"#).await?;
+            json_view(library.withdraw(&name, delete).await?)
+        }
         Route::Library => json_view(library.view().await?),
         Route::Package(package) => json_view(library.package(&package).await?),
         Route::Jobs => json_view(library.jobs().await?),

@@ -10,6 +10,7 @@ use banyan_proto::views::{
     open::OpenRequest,
     schemas::schema_of,
     topics::BatchRequest,
+    transfers::WithdrawRequest,
 };
 use schemars::SchemaGenerator;
 use serde_json::Value;
@@ -257,7 +258,7 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/v1/peers/{peer}/ping", "Measures a round trip to a peer", View("banyan.ping/v1")),
     get(
         "/v1/wait/{condition}",
-        "Responds when a condition is met: ready, peers=N, track=T or receivers=N@T",
+        "Responds when a condition is met: ready, peers=N, track=T, receivers=N@T or transfer=NAME",
         View("banyan.waited/v1"),
     )
     .query(&[("timeout", "respond after this time at the latest: 5 or 5s, 500ms, 2m")])
@@ -390,6 +391,12 @@ pub(crate) const ROUTES: &[Route] = &[
         .body(START_JOB_BODY)
         .for_library_page(),
     post("/v1/library/push", "Pushes a package to other nodes", View("banyan.job/v1")).body(START_JOB_BODY),
+    get("/v1/library/transfers", "The standing transfers, and who lacks each", View("banyan.transfers/v1"))
+        .needs(Right::Administer),
+    get("/v1/library/transfers/{*name}", "One standing transfer, with all its nodes", View("banyan.transfers/v1"))
+        .needs(Right::Administer),
+    post("/v1/library/withdraw", "Ends a standing transfer", View("banyan.transfers/v1"))
+        .body(Json(schema_of::<WithdrawRequest>)),
     post("/v1/send", "Sends a file or folder. Only for `banyan send` of the same version", Answer::Bytes)
         .body(Body::Bytes),
     post("/v1/library/roots", "Shares a folder", View("banyan.library/v1")).body(SHARE_BODY).for_library_page(),

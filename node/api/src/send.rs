@@ -33,7 +33,7 @@ const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Largest frame after the order, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
 /// Maximum number of choices of nodes in an order, and the length of each in bytes.
-pub const CHOICES_MAX: (usize, usize) = (256, 256);
+pub const CHOICES_MAX: (usize, usize) = (4096, 256);
 /// The time that the command has for its order, and for each answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -150,7 +150,10 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
 
 fn check_choices(choices: &[String]) -> Result<(), ApiError> {
     if choices.is_empty() || choices.len() > CHOICES_MAX.0 || choices.iter().any(|it| it.len() > CHOICES_MAX.1) {
-        return Err(ApiError::bad_argument("--to takes 1 to 256 names of at most 256 bytes", "use a pattern or a tag"));
+        return Err(ApiError::bad_argument(
+            "--to takes 1 to 4096 names of at most 256 bytes",
+            "use a pattern or a tag",
+        ));
     }
     Ok(())
 }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use axum::{extract::State, http::Uri, response::Response};
+use banyan_files::library::{Library, LibraryError};
 use banyan_gossip::TrackName;
 use banyan_proto::views::checkup::Waited;
 use banyan_runtime::{NodeError, handle::wait::Condition};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Shared,
@@ -21,7 +22,15 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time for finding out what is missing, after the timeout. An inquiry of the mesh takes at most 1.5 s.
 pub const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Parses a condition: `ready`, `peers=N`, `track=T` or `receivers=N@T`.
+/// The interval between checks whether a standing transfer has arrived.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The name in a condition of the form `transfer=NAME`.
+pub fn transfer_in(text: &str) -> Option<&str> {
+    text.strip_prefix("transfer=").filter(|name| !name.is_empty())
+}
+
+/// Parses any other condition: `ready`, `peers=N`, `track=T` or `receivers=N@T`.
 pub fn parse_condition(text: &str) -> Result<Condition, String> {
     match text.split_once('=') {
         None if text == "ready" => Ok(Condition::Ready),
@@ -33,7 +42,7 @@ pub fn parse_condition(text: &str) -> Result<Condition, String> {
             Ok(Condition::Receivers(track, query::parse_receivers(count)?))
         }
         _ => Err(format!(
-            "{:?} is not a valid condition: expected ready, peers=N, track=T or receivers=N@T",
+            "{:?} is not a valid condition: expected ready, peers=N, track=T, receivers=N@T or transfer=NAME",
             text.chars().take(64).collect::<String>()
         )),
     }
@@ -41,8 +50,13 @@ pub fn parse_condition(text: &str) -> Result<Condition, String> {
 
 pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let text = name_after(&uri, "/v1/wait/")?;
-    let condition = parse_condition(&text).map_err(|error| ApiError::bad_argument(error, "write /v1/wait/peers=3"))?;
     let limit = query::timeout(&uri)?.unwrap_or(TIMEOUT);
+    if let Some(name) = transfer_in(&text) {
+        let missing = shared.stopping.run_until_cancelled(wait_for_transfer(&shared.node.sender(), name, limit)).await;
+        let missing = missing.ok_or(NodeError::Shutdown)??;
+        return Ok(json_view(Waited { condition: text, met: missing.is_none(), missing }));
+    }
+    let condition = parse_condition(&text).map_err(|error| ApiError::bad_argument(error, "write /v1/wait/peers=3"))?;
     let waited = tokio::select! {
         waited = timeout(limit, shared.node.wait(&condition)) => waited,
         () = shared.stopping.cancelled() => return Err(NodeError::Shutdown.into()),
@@ -58,6 +72,23 @@ pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Respo
         },
     };
     Ok(json_view(Waited { condition: text, met: missing.is_none(), missing }))
+}
+
+/// Waits up to `limit` until this node has the standing transfer `name`. Returns why it does not.
+async fn wait_for_transfer(library: &Library, name: &str, limit: Duration) -> Result<Option<String>, LibraryError> {
+    let (started, mut missing) = (Instant::now(), "the node could not determine this in time".to_owned());
+    loop {
+        let left = limit.saturating_sub(started.elapsed());
+        match timeout(left.saturating_add(LAST_LOOK_TIMEOUT), library.lacks_transfer(name)).await {
+            Ok(Ok(Some(reason))) => missing = reason,
+            Ok(met) => return met,
+            Err(_) => {}
+        }
+        if started.elapsed() >= limit {
+            return Ok(Some(missing));
+        }
+        sleep(TRANSFER_INTERVAL.min(left)).await;
+    }
 }
 
 #[cfg(test)]

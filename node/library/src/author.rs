@@ -30,6 +30,13 @@ impl Author {
         Self { peer, library: library.0 }
     }
 
+    /// The author of what the node `peer` sends. No library holds that, so an id that no other node has stands for one.
+    #[must_use]
+    pub fn of_sender(peer: PeerId) -> Self {
+        let hash = blake3::hash(peer.to_string().as_bytes());
+        Self { peer, library: std::array::from_fn(|at| hash.as_bytes()[at]) }
+    }
+
     fn is(&self, other: &Self) -> bool {
         self.peer == other.peer || self.library == other.library
     }

@@ -120,7 +120,14 @@ impl Question {
     /// The request with the number `id` that asks this. `None` if no release knows the question.
     pub(crate) fn disguised(self, id: u64) -> Option<Ask> {
         Some(match self {
-            Self::Sendings | Self::KnowsExact => return None,
+            Self::Sendings
+            | Self::KnowsExact
+            | Self::KnowsRecords
+            | Self::RecordDigests
+            | Self::Records(_)
+            | Self::TakeRecords(_)
+            | Self::Reports(_)
+            | Self::Description(_) => return None,
             Self::KnowsQuestions => Ask::Catalog(id, KNOWS_QUESTIONS),
             Self::Catalog(digest) => Ask::Catalog(id, digest),
             Self::KnowsLinks => Ask::Catalog(id, KNOWS_LINKS),

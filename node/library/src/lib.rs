@@ -34,6 +34,7 @@ pub mod path;
 pub mod piece;
 pub mod push;
 mod question;
+mod records;
 mod repositories;
 pub mod scan;
 mod sending;
@@ -61,6 +62,12 @@ pub mod unstable {
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};
     pub use crate::question::{Dialect, Place, Question, Request};
+    pub use crate::records::{
+        Body, KnownReceiver, Location, MissedTransfer, Record, SignedRecord, Signer, StandingTransfer, Withdrawal,
+        description::{Description, DescriptionId, Permits},
+        duties::{Duty, DutyState, Report, Task},
+        table::{Buckets, REMEMBERED_S, TABLE_BYTES_MAX, Table},
+    };
     pub use crate::sending::{
         Heading, Sender, Subject,
         audience::{Audience, Known, Names, Standing},

@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use crate::{
     catalog::CATALOG_BYTES_MAX,
     manifest::{MANIFEST_BYTES_MAX, PackageId},
+    records::{
+        description::DescriptionId,
+        table::{Buckets, TABLE_BYTES_MAX},
+    },
     wire::{Ask, WireError, decode, put_control},
 };
 
@@ -43,6 +47,18 @@ pub enum Question {
     Outcome(PackageId),
     /// The summaries of the sendings that the peer holds, and that were meant for the asking node too.
     Sendings,
+    /// Whether the peer keeps transfer records. If so, the answer is empty.
+    KnowsRecords,
+    /// The digests of the buckets of the peer's transfer records.
+    RecordDigests,
+    /// The peer's transfer records in these buckets.
+    Records(Buckets),
+    /// Asks the peer to fetch the asking node's transfer records, which have this digest. The answer is empty.
+    TakeRecords(u64),
+    /// The same, and then the reports on the peer's duties.
+    Reports(u64),
+    /// The description of a transfer that the peer holds, and that was meant for the asking node too.
+    Description(DescriptionId),
 }
 
 /// The form in which a peer takes questions.
@@ -113,13 +129,21 @@ impl Question {
     #[must_use]
     pub const fn answer_bytes_max(self) -> usize {
         match self {
-            Self::Manifest(_) | Self::Attributes(_) | Self::ExactAttributes(_) | Self::Wishes(_) | Self::Outcome(_) => {
-                MANIFEST_BYTES_MAX
-            }
+            Self::Manifest(_)
+            | Self::Attributes(_)
+            | Self::ExactAttributes(_)
+            | Self::Wishes(_)
+            | Self::Outcome(_)
+            | Self::Description(_) => MANIFEST_BYTES_MAX,
+            Self::Records(_) => TABLE_BYTES_MAX,
             Self::Catalog(_)
             | Self::Sendings
             | Self::KnowsQuestions
             | Self::KnowsLinks
+            | Self::KnowsRecords
+            | Self::RecordDigests
+            | Self::TakeRecords(_)
+            | Self::Reports(_)
             | Self::KnowsMirrors
             | Self::KnowsExact
             | Self::Authors(_)

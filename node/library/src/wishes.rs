@@ -47,6 +47,11 @@ pub struct Wishes {
     pub age_ms: Option<u64>,
     /// The Unix time at which the sending began, by its sender's clock. A holder whose clock has stood still tells a wrong age.
     pub sent_ms: Option<i64>,
+    /// The signed record, if this is a standing transfer.
+    #[serde(with = "serde_bytes")]
+    pub record: Vec<u8>,
+    /// The version of `record`. For another transfer its receiver notes the latest standing one that it replaces, or 0.
+    pub version: u64,
 }
 
 impl Wishes {

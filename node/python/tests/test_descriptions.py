@@ -49,7 +49,7 @@ def test_a_generated_client_writes_and_publishes(mesh: Mesh) -> None:
 
 
 def test_the_manifests_and_the_compose_file_fit_their_schemas() -> None:
-    run("kubernetes-validate", "--strict", PACKAGING / "kubernetes.yaml", PACKAGING / "kubernetes-app.yaml")
+    run("kubernetes-validate", "--strict", *sorted(PACKAGING.glob("kubernetes*.yaml")))
     run("check-jsonschema", "--builtin-schema", "vendor.compose-spec", PACKAGING / "compose.yaml")
 
 

@@ -90,6 +90,8 @@ pub(crate) enum Command {
     Library(library::Library),
     /// Send files or folders to other nodes, and report the result for each.
     Send(library::Send),
+    /// List the standing transfers and the nodes that have them, or withdraw one.
+    Transfers(library::Transfers),
     /// Browse and download the mesh's packages in a web browser.
     Open(open::OpenArgs),
     /// Run a demo: start local nodes, stream to them, and kill some relays.

@@ -189,6 +189,7 @@ async fn execute(asked: Invocation) -> Outcome {
         Command::Invite(args) => key::invite(args).await,
         Command::Library(args) => library::library(args).await,
         Command::Send(args) => library::send(args).await,
+        Command::Transfers(args) => library::transfers(args).await,
         Command::Open(args) => open::open(args).await,
         Command::Bench(bench) => bench::bench(bench).await,
     }

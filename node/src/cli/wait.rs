@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_api::{
     query,
-    wait::{LAST_LOOK_TIMEOUT, parse_condition},
+    wait::{LAST_LOOK_TIMEOUT, parse_condition, transfer_in},
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,8 +20,9 @@ use crate::views::checkup::Waited;
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// What to wait for. ready: the node is listening. peers=N: N other nodes are alive. track=T: the track is being
-    /// published, and arrives here if this node subscribes to it. receivers=N@T: N nodes have a subscriber to the track
-    #[arg(value_name = "ready|peers=N|track=T|receivers=N@T", value_parser = check)]
+    /// published, and arrives here if this node subscribes to it. receivers=N@T: N nodes have a subscriber to the track.
+    /// transfer=NAME: this node has the current revision of the standing transfer
+    #[arg(value_name = "ready|peers=N|track=T|receivers=N@T|transfer=NAME", value_parser = check)]
     condition: String,
     /// Give up after this time: 10s, 500ms, 2m [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
@@ -34,6 +35,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan wait ready && echo it runs
   banyan wait peers=3 --timeout 30
   banyan wait track=cam/front --timeout 10 && banyan subscribe cam/front | ffplay -
+  banyan wait transfer=hub/model --timeout 10m && ./serve-model
 
 EXIT CODES:
   0 the condition is met, 6 it was not met in time";
@@ -48,7 +50,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_DELAY: Duration = Duration::from_millis(250);
 
 fn check(text: &str) -> Result<String, String> {
-    parse_condition(text).map(|_| text.to_owned())
+    if transfer_in(text).is_none() {
+        parse_condition(text)?;
+    }
+    Ok(text.to_owned())
 }
 
 pub(crate) async fn wait(args: Args) -> Outcome {

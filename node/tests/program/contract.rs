@@ -132,6 +132,8 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-library-list", Shows(&["library", "list"], "banyan.library/v1", "banyan.title/v1")),
     ("banyan-library-jobs", Shows(&["library", "jobs"], "banyan.jobs/v1", "banyan.job/v1")),
     ("banyan-send", Not("send.rs has files")),
+    ("banyan-transfers", Shows(&["transfers"], "banyan.transfers/v1", "banyan.transfer/v1")),
+    ("banyan-transfers-withdraw", Not("send_standing.rs has transfers")),
     ("banyan-share", Not("its output is an address; share.rs uses it")),
     ("banyan-open", Not("its output is an address; open.rs uses it")),
     ("banyan-library-show", Not("library_cli.rs has packages")),

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::topics::mesh;
 
 /// The files that the node of [`used_data_dir`] can do without, each with a length above its bound.
-const FILES: [(&str, u64); 10] = [
+const FILES: [(&str, u64); 11] = [
     ("incarnation", 1 << 20),
     ("peers", 1 << 20),
     ("events", 1 << 20),
@@ -19,6 +19,7 @@ const FILES: [(&str, u64); 10] = [
     ("publications", 5 << 20),
     ("libraries", 5 << 20),
     ("receivers", 17 << 20),
+    ("transfers", 17 << 20),
     ("sent-to-older", 5 << 20),
     ("topics-writers", 17 << 20),
     ("topics-log", 513 << 20),
@@ -74,6 +75,7 @@ fn used_data_dir(folder: &Path) -> PathBuf {
     let data = folder.join("a");
     fs::write(data.join("uplinks"), "1000000 10.0.0.0/16 wired\n").expect("it is written");
     fs::write(data.join("publications"), "logs 1 2\nlogs 1 2 complete 3\n").expect("it is written");
+    fs::write(data.join("receivers"), "{}").expect("it is written");
     fs::write(data.join("sent-to-older"), [0x9f, 0xff]).expect("it is written");
     data
 }
@@ -164,7 +166,7 @@ fn a_sender_that_has_lost_its_receivers_reports_no_success_until_the_user_accept
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();
     let data = used_data_dir(folder);
-    fs::write(data.join("receivers"), "{").expect("it is written");
+    fs::write(data.join("transfers"), "{").expect("it is written");
     stop(Process::start(folder, "a", &[]));
     // The loss outlasts a restart. `b` is off, and forgotten.
     let a = Process::start(folder, "a", &[]);
@@ -172,9 +174,9 @@ fn a_sender_that_has_lost_its_receivers_reports_no_success_until_the_user_accept
     until("c has the file, and the loss is told", || {
         let (code, error) = send(&a, folder);
         assert_ne!(code, Some(0));
-        code == Some(9) && error.contains("receivers.damaged")
+        code == Some(9) && error.contains("transfers.damaged")
     });
-    fs::remove_file(data.join("receivers.damaged")).expect("it is there");
+    fs::remove_file(data.join("transfers.damaged")).expect("it is there");
     assert_eq!(send(&a, folder).0, Some(0));
 }
 

@@ -46,6 +46,7 @@ mod send_nested;
 mod send_removals;
 mod send_room;
 mod send_rsync;
+mod send_standing;
 mod send_team;
 mod sending;
 mod settings;

@@ -11,13 +11,15 @@ use super::{
 
 impl Handler for Library {
     fn answer(&self, peer: PeerId, question: Question) -> BoxFuture<'_, Option<Vec<u8>>> {
-        let Self { packages, receiver, .. } = self;
+        let Self { packages, records, receiver, .. } = self;
         Box::pin(async move {
             match question {
                 Question::Catalog(digest) => packages.own_catalog(digest),
                 Question::KnowsLinks if cfg!(unix) => Some(Vec::new()),
                 Question::KnowsLinks => None,
-                Question::KnowsQuestions | Question::KnowsMirrors | Question::KnowsExact => Some(Vec::new()),
+                Question::KnowsQuestions | Question::KnowsMirrors | Question::KnowsExact | Question::KnowsRecords => {
+                    Some(Vec::new())
+                }
                 Question::Manifest(package) => {
                     let held = packages.held(package)?;
                     self.cx.spawn_blocking(move || held.manifest().encode()).await.ok()
@@ -32,6 +34,14 @@ impl Handler for Library {
                 Question::Place(package) => receiver.place_blob(package),
                 Question::Remark(package) => receiver.remark_blob(package),
                 Question::Outcome(package) => receiver.outcome_blob(package),
+                Question::RecordDigests => Some(records.state().table.bucket_digests()),
+                Question::Records(buckets) => records.records_blob(buckets),
+                Question::TakeRecords(digest) => records.pull(peer, digest).await.map(|()| Vec::new()),
+                Question::Reports(digest) => {
+                    records.pull(peer, digest).await?;
+                    receiver.reports_blob().await
+                }
+                Question::Description(id) => receiver.description_blob(&peer, id).await,
             }
         })
     }

@@ -85,6 +85,14 @@ pub enum LibraryError {
     #[error("{0}")]
     #[doc(hidden)]
     ReceiversForgotten(String),
+    /// No standing transfer has this name.
+    #[error("there is no standing transfer called {0}")]
+    #[doc(hidden)]
+    NoTransfer(String),
+    /// A transfer has arrived, but no node can pass it on to those that come later.
+    #[error("{0}")]
+    #[doc(hidden)]
+    NotStanding(String),
     /// The node has stopped.
     #[error("the library has stopped")]
     Unavailable,
@@ -95,7 +103,7 @@ impl LibraryError {
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::NotFound(_) | Self::NoTarget(_) => "not_found",
+            Self::NotFound(_) | Self::NoTarget(_) | Self::NoTransfer(_) => "not_found",
             Self::BadSource(_) => "invalid_argument",
             Self::NoLinks | Self::Removal(_) => "conflict",
             Self::TimedOut(_) => "timeout",
@@ -111,7 +119,7 @@ impl LibraryError {
             Self::Io(_) | Self::ReceiversForgotten(_) => "io",
             Self::Cancelled => "cancelled",
             Self::PusherGone(_) => "pusher_gone",
-            Self::PushFailed(_) => "push_failed",
+            Self::PushFailed(_) | Self::NotStanding(_) => "push_failed",
             Self::Unavailable => "unavailable",
         }
     }
@@ -144,6 +152,8 @@ impl LibraryError {
             Self::ReceiversForgotten(_) => {
                 "check that no machine is missing above; `banyan doctor` says what to do with the file"
             }
+            Self::NoTransfer(_) => "`banyan transfers` lists them, and `banyan send --standing` makes one",
+            Self::NotStanding(_) => "upgrade a receiver, and send it again",
             Self::Unavailable => "start the node again with `banyan run`",
         }
     }

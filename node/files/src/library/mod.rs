@@ -1,10 +1,12 @@
 //! The library's I/O layer: carries out the decisions of [`banyan_library`] with real links, disks and clocks.
 //!
-//! Four parts each own their state, and call only the parts below them. [`Library`] passes each request to one of them.
+//! Five parts each own their state, and call only the parts below them. [`Library`] passes each request to one of them.
 //!
 //! ```text
 //!   sender      receiver     what is sent to whom; what is fetched, and where it goes
 //!        \      /
+//!        records             what the mesh has been told belongs where
+//!           |
 //!        transfer            streams, catalogs, manifests and pieces between peers
 //!           |
 //!        packages            what lies on this node, and what peers offer
@@ -22,7 +24,9 @@ pub mod liars;
 mod packages;
 pub mod port;
 mod receiver;
+mod records;
 mod sender;
+mod standing;
 mod transfer;
 
 use std::{
@@ -30,10 +34,10 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::AllowList,
     push::{Accept, Targets},
+    unstable::Signer,
 };
 use banyan_proto::views::{
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
@@ -47,7 +51,8 @@ use self::{
     jobs::{Job, Jobs},
     packages::{Packages, PeerCatalogs},
     port::{Asking, LibraryHandle, Port},
-    receiver::Receiver,
+    receiver::{REQUESTS_MAX, Receiver},
+    records::Records,
     sender::Sender,
     transfer::Transfers,
 };
@@ -56,7 +61,7 @@ pub use self::{
     jobs::Kind,
     packages::{Errand, FolderState, ID_DIGITS_MIN, Links, Listing, Memory, Selector, Unread},
     receiver::RemoveRecording,
-    sender::Order,
+    sender::{Declaration, Order},
 };
 
 /// Capacity of the queue of incoming streams that wait to be served.
@@ -68,6 +73,8 @@ pub struct Library {
     cx: Arc<Context>,
     jobs: Arc<Jobs>,
     packages: Arc<Packages>,
+    transfers: Arc<Transfers>,
+    records: Arc<Records>,
     sender: Arc<Sender>,
     receiver: Arc<Receiver>,
 }
@@ -78,35 +85,40 @@ impl Library {
     #[doc(hidden)]
     #[inline(never)]
     pub fn start<'a>(
-        me: PeerId,
+        signer: Signer,
         port: Port,
         places: (&'a [PathBuf], Option<&'a Path>),
         allow: AllowList,
         arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
     ) -> BoxFuture<'a, Result<(Self, LibraryHandle), (PathBuf, LibraryError)>> {
-        Box::pin(Self::open(me, port, places, allow, arrivals))
+        Box::pin(Self::open(signer, port, places, allow, arrivals))
     }
 
     async fn open(
-        me: PeerId,
+        signer: Signer,
         port: Port,
         (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
         arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
     ) -> Result<(Self, LibraryHandle), (PathBuf, LibraryError)> {
+        let me = signer.me();
         let (jobs, cx) = (Arc::new(Jobs::new(port.clone())), Arc::new(Context::new(me, port, data_dir)));
         let (catalogs, peers) = watch::channel(PeerCatalogs::new(me));
         let (opening, opened) = mpsc::channel(1);
         let packages = Arc::new(Packages::new(cx.clone(), allow, peers, opening));
         let transfers = Arc::new(Transfers::new(cx.clone(), packages.clone()));
-        let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), packages.clone(), transfers.clone()));
-        let receiver =
-            Arc::new(Receiver::new((cx.clone(), jobs.clone()), packages.clone(), transfers.clone(), arrivals));
+        let records = Arc::new(Records::new(cx.clone(), transfers.clone(), signer));
+        let below = (packages.clone(), transfers.clone(), records.clone());
+        let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), below.clone()));
+        let (report_requests, requested_reports) = mpsc::channel(REQUESTS_MAX);
+        let receiver = Arc::new(Receiver::new((cx.clone(), jobs.clone()), below, arrivals, report_requests));
         cx.spawn(receiver.clone().resume_in_roots(opened));
         cx.spawn_background(Box::pin(packages.clone().follow_folders()));
         cx.spawn_background(Box::pin(transfers.clone().follow_catalogs(catalogs)));
         cx.spawn_background(Box::pin(receiver.clone().restore_receipts()));
         cx.spawn_background(Box::pin(receiver.clone().catch_up_after_absences()));
+        cx.spawn_background(Box::pin(records.clone().advertise()));
+        cx.spawn_background(Box::pin(records.clone().follow_peers()));
 
         let (asking, asked) = mpsc::channel(INCOMING_STREAMS_MAX);
         let handle = cx.handle(asking);
@@ -114,19 +126,25 @@ impl Library {
             handle.stop().await;
             return Err(failure);
         }
+        // Only now, or the duties would be compared with no folder.
+        cx.spawn_background(Box::pin(receiver.clone().keep_duties(requested_reports)));
+        if records.state().table.digest() != 0 {
+            // This node may be the only one that has a record.
+            cx.activate();
+        }
         sender.resume_sendings();
-        let library = Self { cx, jobs, packages, sender, receiver };
-        library.cx.spawn(library.clone().serve(transfers, asked));
+        let library = Self { cx, jobs, packages, transfers, records, sender, receiver };
+        library.cx.spawn(library.clone().serve(asked));
         Ok((library, handle))
     }
 
     /// Serves each stream that a peer opens, until the node stops.
-    async fn serve(self, transfers: Arc<Transfers>, mut asked: mpsc::Receiver<Asking>) {
+    async fn serve(self, mut asked: mpsc::Receiver<Asking>) {
         let handler = Arc::new(self.clone());
         loop {
             tokio::select! {
                 () = self.cx.stop.cancelled() => return self.packages.release(),
-                Some(asking) = asked.recv() => transfers.serve_peer(asking, handler.clone()),
+                Some(asking) = asked.recv() => self.transfers.serve_peer(asking, handler.clone()),
             }
         }
     }
@@ -136,6 +154,12 @@ impl Library {
     #[doc(hidden)]
     pub fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
         self.packages.has_folders().then(|| self.packages.inventory().announced.digest())
+    }
+
+    /// The digest of the transfer records, for this node's first row.
+    #[doc(hidden)]
+    pub fn records_digest(&self) -> u64 {
+        self.records.state().table.digest()
     }
 
     /// Lets `remove` delete this node's recordings.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_gossip::{LibraryDigest, PeerId};
-use banyan_library::unstable::Position;
+use banyan_library::unstable::{Names, Position};
 use banyan_proto::views::{Event, Peer};
 use banyan_system::{activity::Activity, logging, pace::SharedPace, problems::Problems};
 use banyan_transport::{
@@ -32,8 +32,8 @@ pub struct Rows {
     pub rows: Vec<PeerRow>,
     /// The peers whose last rows have no library, also those that are dead or have left.
     pub without_library: Vec<PeerId>,
-    /// This node's own label.
-    pub label: Option<String>,
+    /// This node's own label, tags and site.
+    pub own: Names,
 }
 
 /// The fields of a peer's row that the library needs.
@@ -47,6 +47,8 @@ pub struct PeerRow {
     pub label: Option<String>,
     /// The name of its site.
     pub site: Option<String>,
+    /// The digest of its transfer records, if it keeps them.
+    pub records: Option<u64>,
 }
 
 /// A request from the library to the core task.
@@ -77,6 +79,8 @@ pub enum LibraryRequest {
     Served(BTreeMap<PeerId, u64>),
     /// Sets the library digest in this node's row.
     Offer(Option<LibraryDigest>),
+    /// Sets the digest of the transfer records in this node's row.
+    Records(u64),
     /// An event for the node's user.
     Tell(Event),
     /// Establishes the link to a peer, and keeps it open.
@@ -211,6 +215,11 @@ impl Port {
     /// Advertises the digest `library` in this node's row, or that the node has no library.
     pub(crate) async fn offer(&self, library: Option<LibraryDigest>) {
         self.send(LibraryRequest::Offer(library)).await;
+    }
+
+    /// Advertises the `digest` of the transfer records in this node's row.
+    pub(crate) async fn advertise_records(&self, digest: u64) {
+        self.send(LibraryRequest::Records(digest)).await;
     }
 
     /// Sends an event to the node's user. The event is dropped if the request queue is full.

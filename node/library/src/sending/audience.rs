@@ -19,7 +19,7 @@ pub struct Names {
     pub site: Option<String>,
     /// Whether another node has had the same label at the same time, as cloned machines do.
     pub has_twin: bool,
-    /// Whether the node is on the roster.
+    /// Whether the node has lately taken a transfer.
     #[serde(skip)]
     pub has_taken: bool,
     /// Whether it had no library when it was last heard of.
@@ -114,6 +114,12 @@ impl Audience {
     /// Whether each choice names a single node.
     pub fn is_closed(&self) -> bool {
         self.0.iter().all(Choice::is_one_node)
+    }
+
+    /// Whether the node `peer` is meant, as far as it can tell by its own `names`.
+    pub fn includes(&self, peer: &PeerId, names: &Names) -> bool {
+        let is_like = |choice: &Choice| *choice != Choice::Nodes(Target::All) && choice.resembles(peer, names);
+        self.0.iter().any(|choice| choice.matches(peer, names) || is_like(choice))
     }
 
     /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:

@@ -23,6 +23,8 @@ pub struct Recipient {
     pub(super) state: State,
     /// Whether the target has an offer of the present round.
     pub(super) is_attached: bool,
+    /// Whether the target waits for a later wave of the present round.
+    pub(super) is_queued: bool,
     /// Since when a round has had no stream to the target.
     pub(super) away_since: Option<Instant>,
     /// The target's label, for the time when it is not in the peer table.
@@ -77,6 +79,7 @@ impl Recipient {
         Self {
             state,
             is_attached: false,
+            is_queued: false,
             away_since: None,
             label,
             bytes: 0,
@@ -100,6 +103,16 @@ impl Recipient {
     /// Whether the target could not be asked, or was lost on the way.
     pub fn is_absent(&self) -> bool {
         self.state == State::Lost || self.lacks_library()
+    }
+
+    /// Whether the target is offline, or was lost on the way.
+    pub fn is_lost(&self) -> bool {
+        self.state == State::Lost
+    }
+
+    /// Whether the target can take part in the present wave: it has the package, or is being offered it.
+    pub const fn is_in_wave(&self) -> bool {
+        self.can_succeed() && !self.is_queued
     }
 
     pub(super) fn lacks_library(&self) -> bool {

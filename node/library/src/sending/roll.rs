@@ -14,7 +14,7 @@ use super::{
 };
 use crate::wire::PushState;
 
-/// Maximum number of targets of one round; each needs a link.
+/// Maximum number of targets that are served at a time; each needs a link. A larger round has several *waves*.
 pub const TARGETS_MAX: usize = 256;
 /// A target that is unreachable for this long counts as lost.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(20);
@@ -119,11 +119,21 @@ impl Roll {
         }
     }
 
-    /// Begins a round with the pending targets, whose time to answer runs from `now`.
-    pub fn begin_round(&mut self, now: Instant) {
-        for target in self.recipients.values_mut().filter(|target| target.is_pending()) {
-            target.away_since = Some(now);
+    /// Begins a round, or its next wave, with the pending targets. Returns those to serve, whose time to answer runs from `now`.
+    pub fn begin_round(&mut self, now: Instant) -> Vec<PeerId> {
+        let mut wave = Vec::new();
+        for (peer, target) in self.recipients.iter_mut().filter(|(_, target)| target.is_pending()) {
+            target.is_queued = wave.len() == TARGETS_MAX;
+            target.away_since = (!target.is_queued).then_some(now);
+            wave.extend((!target.is_queued).then_some(*peer));
         }
+        wave
+    }
+
+    /// Drops the targets that are offline and the choices that select no node, since they do not count as failures.
+    pub fn excuse_offline(&mut self) {
+        self.recipients.retain(|_, target| !target.is_lost());
+        self.unknown.clear();
     }
 
     /// The offer to `peer` is on its way.
@@ -170,7 +180,7 @@ impl Roll {
     }
 
     /// Lets the targets install once enough of them have the package. Returns the result if the round has ended; an error
-    /// says how many have it.
+    /// says how many have it. If targets are still pending then, only a wave has ended.
     pub fn decide(&mut self) -> Option<Result<(), String>> {
         let all = self.len();
         let needed = self.activate_when.map_or(all, |percent| (all * usize::from(percent)).div_ceil(100).max(1));
@@ -188,7 +198,8 @@ impl Roll {
             }
         }
         if with_us > done {
-            return None;
+            // A wave that has ended makes way for the next.
+            return (self.count(Recipient::is_in_wave) == done).then_some(Ok(()));
         }
         Some(if done >= needed { Ok(()) } else { Err(format!("{done} of {all} have it")) })
     }

@@ -11,7 +11,7 @@ use banyan_gossip::PeerId;
 use super::{
     audience::{Audience, Known, Names, Standing},
     recipient::Recipient,
-    roll::{Roll, TARGETS_MAX},
+    roll::Roll,
 };
 
 /// The interval between checks for nodes that have come on.
@@ -79,8 +79,6 @@ pub enum Ending<E> {
     Complete,
     /// (those that have it, those that are meant)
     Lacking(usize, usize),
-    /// This many nodes are on and meant, which is more than a round can have.
-    TooMany(usize),
     /// It was cut short.
     Failed(E),
 }
@@ -148,9 +146,6 @@ impl<E> Rounds<E> {
             roll.unknown.retain(|choice| others.contains(choice));
         }
         let pending = roll.pending().count();
-        if pending > TARGETS_MAX {
-            return Step::End(Ending::TooMany(pending));
-        }
         let is_fresh = std::mem::take(&mut self.is_listing_fresh);
         if self.is_relisted && !is_fresh && (pending > 0 || condition.has_changed) { Step::Relist } else { Step::Check }
     }

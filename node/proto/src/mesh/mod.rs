@@ -124,6 +124,8 @@ pub struct Mesh {
     held: BTreeSet<PeerId>,
     /// The encoded summary of this node's topics, for its row.
     topics: Vec<u8>,
+    /// The digest of this node's transfer records, for its row.
+    records: Option<u64>,
     /// The version of this node's program, for its row.
     version: Option<&'static str>,
     close_reasons: BTreeMap<PeerId, &'static str>,
@@ -189,6 +191,7 @@ impl Mesh {
             wanted_links: BTreeSet::new(),
             held: BTreeSet::new(),
             topics: Vec::new(),
+            records: None,
             version: None,
             close_reasons: BTreeMap::new(),
             seen_table_revision: 0,

@@ -327,6 +327,13 @@ impl Mesh {
         self.settle(now);
     }
 
+    /// Puts the digest of this node's transfer records into its row.
+    #[doc(hidden)]
+    pub fn set_records(&mut self, now: Instant, digest: u64) {
+        self.row_changed |= self.records.replace(digest) != Some(digest);
+        self.settle(now);
+    }
+
     /// Puts the encoded summary of this node's topics and questions into its row.
     #[doc(hidden)]
     pub fn set_topics(&mut self, now: Instant, advert: Vec<u8>) {

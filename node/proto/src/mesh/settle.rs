@@ -43,7 +43,7 @@ impl Mesh {
             let extension =
                 extension.with_topics(&self.topics).with_history().with_long_paths().with_version(self.version);
             // Admission is the driver's work. The one that has it, the real node, is the one that tells its version.
-            let extension = extension.with_revocation(self.version.is_some());
+            let extension = extension.with_revocation(self.version.is_some()).with_records(self.records);
             self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
         }
         if let Some(feeders) = self.trees.take_changed_parents() {

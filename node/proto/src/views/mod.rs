@@ -27,6 +27,8 @@ pub mod sites;
 pub mod standing;
 #[doc(hidden)]
 pub mod topics;
+#[doc(hidden)]
+pub mod transfers;
 pub mod why;
 
 use std::collections::BTreeMap;

@@ -20,6 +20,7 @@ use super::{
     sites::Sites,
     standing::{ListedPeer, PeerList, StatusReport},
     topics::{AnswerView, Batch, Heard, ObjectView, QuestionView, Replied, TopicsView, Written},
+    transfers::{TransferView, TransfersView},
     why::{PeerDetail, Why},
 };
 
@@ -56,6 +57,8 @@ pub const ALL: &[Named] = &[
     view::<JobsView>(),
     view::<JobReport>(),
     view::<ExplainView>(),
+    view::<TransfersView>(),
+    view::<TransferView>(),
     view::<Ping>(),
     view::<Health>(),
     view::<Waited>(),

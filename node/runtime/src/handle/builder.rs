@@ -13,7 +13,7 @@ use banyan_gossip::{
     Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy,
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
 };
-use banyan_library::{catalog::AllowList, push::Accept};
+use banyan_library::{catalog::AllowList, push::Accept, unstable::Signer};
 use banyan_proto::{
     admission::{Keyring, MeshKey},
     mesh::{self, Mesh},
@@ -419,9 +419,10 @@ impl Builder {
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
         let problems = Problems::default();
+        let signer = Signer::new(mesh.me(), self.mesh.clone(), Arc::new(Ed25519Keys::from_seed(&identity.seed)));
         let (port, library_requests) = Port::new(host.clone(), problems.clone());
         let (library, library_handle) = Library::start(
-            mesh.me(),
+            signer,
             port,
             (&self.library, self.data_dir.as_deref()),
             self.library_allow,
@@ -431,6 +432,7 @@ impl Builder {
         .map_err(|(path, error)| BuildError::Library { path, reason: error.to_string() })?;
         if let Some(digest) = library.first_digest() {
             mesh.set_library(Instant::now(), Some(digest));
+            mesh.set_records(Instant::now(), library.records_digest());
         }
         let (topics, topics_requests) =
             Hub::start(me, (stored, self.topics), mesh.config(), host.clone(), problems.clone());

@@ -20,7 +20,7 @@ use crate::{
 /// Hands `order` to the node, and waits until it has read the files. Returns the job, and the task that goes on reading
 /// for the node.
 pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, AbortOnDropHandle<Option<()>>)> {
-    let is_strict = order.wishes.exact || order.listing.depends_on_neighbours();
+    let is_strict = order.standing || order.wishes.exact || order.listing.depends_on_neighbours();
     let bytes = if is_strict { encode(&Strict { strict: &order }) } else { encode(&order) };
     let bytes = bytes.ok_or_else(|| Failure::usage("its path is not UTF-8", "rename the folder that it is in"))?;
     let (answers, body) = mpsc::channel(1);

@@ -6,6 +6,7 @@ mod dialogue;
 mod lists;
 mod send;
 mod targets;
+mod transfers;
 mod wait;
 mod watch;
 
@@ -28,6 +29,7 @@ use crate::views::{
 
 pub(crate) use args::Library;
 pub(crate) use send::{Send, send};
+pub(crate) use transfers::{Transfers, transfers};
 
 /// Carries out a command.
 pub(crate) async fn library(Library { action, read }: Library) -> Outcome {

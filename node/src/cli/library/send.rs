@@ -69,6 +69,10 @@ pub(crate) struct Send {
     /// The name of the file or folder on the receivers
     #[arg(long = "as", value_name = "NAME", value_parser = parse_name)]
     name: Option<String>,
+    /// Keep this content at this place on all nodes that match --to, including those that join, return or are wiped
+    /// later. They fetch it from each other. See `banyan transfers`
+    #[arg(long, conflicts_with = "keep_offering")]
+    standing: bool,
     /// Update an existing folder of that name even if it has little in common with the source
     #[arg(long)]
     adopt: bool,
@@ -139,6 +143,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan send disk.img                                     to every node
   banyan send slides/ notes.pdf --to pc-1,pc-2
   banyan send draft --as course --into teaching --exclude .git --to @room.txt --dry-run
+  banyan send model --into hub --to tag:gpu --standing     also to the nodes that come later
   banyan send disk.img --to 'room-*' --rate 20M --keep-offering 8h --detach";
 
 fn parse_rate(text: &str) -> Result<u64, String> {
@@ -356,7 +361,7 @@ async fn send_one(
     (listing, timeout): (Listing, Option<Duration>),
     (begun, output): (&mut Option<u64>, &mut Output),
 ) -> Outcome {
-    let Send { keep_offering, rate, detach, dry_run, expect, .. } = *args;
+    let Send { keep_offering, rate, detach, dry_run, expect, standing, .. } = *args;
     let removal = if args.delete || args.exact {
         Removal::Allowed
     } else if args.no_delete {
@@ -386,6 +391,8 @@ async fn send_one(
             wishes,
             dry_run,
             expect,
+            standing,
+            declaration: None,
         };
         dialogue::begin(client, order).await
     };

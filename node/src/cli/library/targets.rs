@@ -22,7 +22,7 @@ const QUOTED_MAX: usize = 80;
 
 const NO_NAME: &str = "select nodes with all, labels, 'pc-*', 'pc[01-12]', tag:KEY=VALUE, site=NAME, peer ids or @FILE";
 const NO_RANGE: &str = "write a range as in pc[01-12], pc[1,3,5-7], pc[01:12] or pc[a:f]";
-const TOO_MANY: &str = "there may be 256 names of 256 bytes each; use a pattern or a tag";
+const TOO_MANY: &str = "there may be 4096 names of 256 bytes each; use a pattern or a tag";
 
 /// A part of a line, or the hint for one that is not understood.
 type Understood<T> = Result<T, &'static str>;
@@ -337,8 +337,8 @@ mod tests {
     #[test]
     fn what_is_not_understood_is_refused() {
         let words = "all,!a|all,-a|all:!a|!root@a|all but a|all site=north|all:4|web:db|room=1|tag:|tag:a b|site=|label=|a#b|\
-            10.0.0.1|root@10.0.0.[1-2]|::1|a/b|ä|a[|a]|a[]|a[2-1]|a[1-b]|a[1:5:0]|a[1-2-3]|a[1-257]|a[1-99][1-99]|\
-            a[0-18446744073709551615]|a[1-200],b[1-200]";
+            10.0.0.1|root@10.0.0.[1-2]|::1|a/b|ä|a[|a]|a[]|a[2-1]|a[1-b]|a[1:5:0]|a[1-2-3]|a[1-4097]|a[1-99][1-99]|\
+            a[0-18446744073709551615]|a[1-3000],b[1-3000]";
         for word in words.split('|') {
             assert_eq!((of_words(&["pc1", word]), of_file(format!("pc1\n{word}"))), (None, None), "{word}");
         }

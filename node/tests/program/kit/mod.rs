@@ -1,5 +1,6 @@
 //! The fixtures of this suite: meshes, video sources and a browser. What all suites share is in `banyan_testkit`.
 
+pub(crate) mod cluster;
 pub(crate) mod fleet;
 pub(crate) mod served;
 #[cfg(feature = "video")]

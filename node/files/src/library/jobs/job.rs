@@ -15,7 +15,7 @@ use banyan_library::{
     manifest::PackageId,
     sentinel::Title,
     transaction::Cancel,
-    unstable::{Outcome, Sender, Subject, Wishes},
+    unstable::{Description, Outcome, Permits, Sender, Subject, Wishes},
 };
 use banyan_proto::views::{
     Event,
@@ -63,6 +63,15 @@ impl Pushed {
     }
 }
 
+/// What a transfer record and a peer's description say of a sending, in place of its sender.
+#[derive(Debug)]
+pub(crate) struct Recorded {
+    pub(crate) sender: PeerId,
+    /// It has been checked against the record.
+    pub(crate) description: Description,
+    pub(crate) permits: Permits,
+}
+
 /// One operation on a package, running or finished.
 #[derive(Debug)]
 pub(crate) struct Job {
@@ -89,6 +98,8 @@ pub(crate) struct Job {
     pub(crate) verdict: OnceLock<VerdictView>,
     /// At a receiver that catches up: the wishes that a peer has passed on.
     pub(crate) wishes: OnceLock<Wishes>,
+    /// At a receiver that follows a transfer record.
+    pub(crate) recorded: OnceLock<Recorded>,
     is_withdrawn: AtomicBool,
     may_link: AtomicBool,
     started: Instant,
@@ -177,6 +188,7 @@ impl Job {
             earlier_sender: OnceLock::new(),
             verdict: OnceLock::new(),
             wishes: OnceLock::new(),
+            recorded: OnceLock::new(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),
             started: Instant::now(),
@@ -274,6 +286,11 @@ impl Job {
 
     pub(crate) fn is_over(&self) -> bool {
         lock(&self.status).ended.is_some()
+    }
+
+    /// Whether the job waits for a peer.
+    pub(crate) fn is_waiting(&self) -> bool {
+        lock(&self.status).state == State::Waiting
     }
 
     /// Whether the package is fully fetched and waits for the other targets of its push.

@@ -14,7 +14,7 @@ use banyan_system::lock;
 
 pub use self::words::Kind;
 pub(crate) use self::{
-    job::{Job, Pushed},
+    job::{Job, Pushed, Recorded},
     words::Phase,
 };
 use super::{error::LibraryError, port::Port};
@@ -90,6 +90,11 @@ impl Jobs {
     /// The running job on `package`, unless it is being cancelled.
     pub(crate) fn on_package(&self, package: PackageId) -> Option<Arc<Job>> {
         self.oldest(&|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
+    }
+
+    /// The running job that fetches `package`.
+    pub(crate) fn receiving(&self, package: PackageId) -> Option<Arc<Job>> {
+        self.oldest(&|job| job.package == package && matches!(job.kind, Kind::Get | Kind::Update) && !job.is_over())
     }
 
     /// The running job on `subject`, or on another version of it.

@@ -100,15 +100,20 @@ impl Held {
         }
     }
 
-    /// Whether the package was sent to all nodes, or the user shares it.
+    /// Whether any node may need the package: it was sent to all, is a standing transfer, or the user shares it.
     pub(crate) fn is_for_all(&self) -> bool {
         let attributes = match self {
             Self::Complete { local: Local { content: Content::Made(..), .. }, .. } => return true,
+            Self::Complete { local: Local { content: Content::Sent(mirror, _), .. }, .. }
+                if !mirror.wishes.record.is_empty() =>
+            {
+                return true;
+            }
             Self::Complete { local, .. } => local.receipt().and_then(|receipt| receipt.attributes.as_ref()),
             Self::Partial(partial) => partial.attributes.as_ref(),
             Self::Sent(parcel) => Some(&parcel.attributes),
         };
-        attributes.is_some_and(Attributes::is_for_all)
+        attributes.is_some_and(|it| it.is_for_all() || it.wishes().is_some_and(|wishes| !wishes.record.is_empty()))
     }
 
     pub(crate) fn pieces(&self) -> PieceSet {

@@ -11,7 +11,6 @@ use banyan_library::{
     catalog::CATALOG_BYTES_MAX,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     piece::Piece,
-    transaction::LibraryId,
     unstable::{ANCHOR_BYTES, anchor},
 };
 
@@ -33,11 +32,7 @@ impl Packages {
             }
             Held::Complete { local, .. } => local.authors().to_vec(),
             Held::Partial(partial) => partial.authors.clone(),
-            Held::Sent(_) => {
-                // No library holds it, so an id that no other node has stands for one.
-                let hash = blake3::hash(self.cx.me.to_string().as_bytes());
-                vec![Author::new(self.cx.me, LibraryId(std::array::from_fn(|at| hash.as_bytes()[at])))]
-            }
+            Held::Sent(_) => vec![Author::of_sender(self.cx.me)],
         };
         Some(author::encode(&authors))
     }

@@ -29,10 +29,11 @@ use banyan_library::{
 use banyan_system::lock;
 use tokio::sync::{Notify, mpsc, watch};
 
-use self::{folders::Folder, inventory::Inventory};
+use self::folders::Folder;
 pub(crate) use self::{
     folders::OpenedRoot,
     held::{Held, Opened, Partial},
+    inventory::Inventory,
     lookup::{Found, short_id},
     metadata::anchored,
     parcel::{Files, Manner, Parcel, SentHashes, hop_on_disk},

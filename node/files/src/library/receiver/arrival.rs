@@ -135,6 +135,12 @@ impl Receiver {
         }
     }
 
+    /// The folders of `root` for which the program has yet to succeed, each with its package. Blocks.
+    pub(super) fn owed_in(&self, root: &Root) -> Vec<(String, PackageId)> {
+        let debts = self.on_arrival.as_ref().and_then(|_| root.debts().ok()).unwrap_or_default();
+        debts.into_iter().map(|debt| (debt.folder, debt.package)).collect()
+    }
+
     /// Records `debt` durably, if the node has a program. The debt for what is in the folder now stays, in case the
     /// commit fails. Blocks.
     pub(super) fn owe(&self, root: &Root, mut debt: Debt) -> Result<(), LibraryError> {

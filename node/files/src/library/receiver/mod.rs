@@ -1,6 +1,6 @@
 //! Changes what is on this node's disks: fetches what its user asks for, and what peers push or send to it.
 //!
-//! A job begins in `operations` or `pushed`. It goes on in `package` for something that an author shares, and in `mirror`
+//! A job begins in `operations`, `pushed` or `mirror::duties`. It goes on in `package` for something that an author shares, and in `mirror`
 //! for something that was sent. Both fill a download with what is here already (`reuse`, `shifted`), have the rest
 //! [transferred](super::transfer), commit it, and then serve the `inbox` and the program for arrivals (`arrival`).
 
@@ -22,14 +22,17 @@ use std::{path::PathBuf, sync::Arc};
 use banyan_gossip::PeerId;
 use banyan_library::push::Accept;
 use banyan_proto::views::library::JobView;
+use tokio::sync::mpsc;
 
+pub(crate) use self::mirror::duties::REQUESTS_MAX;
 pub use self::operations::RemoveRecording;
-use self::{arrival::Turns, inbox::Inbox, operations::Recorder};
+use self::{arrival::Turns, inbox::Inbox, mirror::duties::ReportRequest, operations::Recorder};
 use super::{
     context::Context,
     error::LibraryError,
     jobs::{Jobs, Kind},
     packages::{Packages, Selector},
+    records::Records,
     transfer::Transfers,
 };
 
@@ -40,6 +43,9 @@ pub(crate) struct Receiver {
     jobs: Arc<Jobs>,
     packages: Arc<Packages>,
     transfers: Arc<Transfers>,
+    records: Arc<Records>,
+    /// To the task that carries out the duties.
+    report_requests: mpsc::Sender<ReportRequest>,
     accept: Accept,
     /// The program to run when something that was pushed is in place.
     on_arrival: Option<PathBuf>,
@@ -51,12 +57,12 @@ pub(crate) struct Receiver {
 impl Receiver {
     pub(crate) fn new(
         (cx, jobs): (Arc<Context>, Arc<Jobs>),
-        packages: Arc<Packages>,
-        transfers: Arc<Transfers>,
+        (packages, transfers, records): (Arc<Packages>, Arc<Transfers>, Arc<Records>),
         (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
+        report_requests: mpsc::Sender<ReportRequest>,
     ) -> Self {
         let (turns, recorder, inbox) = (Turns::default(), Recorder::default(), inbox.map(Inbox::new));
-        Self { cx, jobs, packages, transfers, accept, on_arrival, turns, recorder, inbox }
+        Self { cx, jobs, packages, transfers, records, report_requests, accept, on_arrival, turns, recorder, inbox }
     }
 
     /// Whether `peer` may push to this node.

@@ -104,38 +104,39 @@ impl Receiver {
                 receiver.cx.blocking(move || verify(&root, &folder, &local, &job)).await
             } else {
                 let owner = Arc::clone(&receiver);
-                root.operate(&receiver.cx, move |root| remove(root, &folder, &job, &owner.recorder)).await
+                root.operate(&receiver.cx, move |root| owner.remove(root, &folder, &job)).await
             };
             receiver.packages.refresh();
             running.end(result);
         });
         Ok(job.view())
     }
-}
 
-/// Uninstalls or removes a package. The job's note lists the user's files that were deleted with the package. Blocks.
-fn remove(root: &Root, folder: &str, job: &Job, recorder: &Recorder) -> Result<(), LibraryError> {
-    if job.kind == Kind::Remove
-        && let Some(remove_recording) = recorder.0.get()
-        && remove_recording(&root.path.join(folder)).map_err(|error| LibraryError::Io(format!("{folder}: {error}")))?
-    {
-        root.refresh_record(folder);
-        return Ok(());
-    }
-    if let Some(mirror) = root.mirror(folder) {
-        let left = root.library.remove_mirror(&mirror, &root.mirrors_within(folder))?;
-        root.forget_mirror(folder);
-        if let Some(note) = left.after(&format!("removed what was sent as {}, and kept your", job.name)) {
-            job.note([note]);
+    /// Uninstalls or removes a package. The job's note lists the user's files that were deleted with the package. Blocks.
+    pub(super) fn remove(&self, root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
+        if job.kind == Kind::Remove
+            && let Some(remove_recording) = self.recorder.0.get()
+            && remove_recording(&root.path.join(folder))
+                .map_err(|error| LibraryError::Io(format!("{folder}: {error}")))?
+        {
+            root.refresh_record(folder);
+            return Ok(());
         }
-        return Ok(());
+        if let Some(mirror) = root.mirror(folder) {
+            let left = root.library.remove_mirror(&mirror, &root.mirrors_within(folder))?;
+            root.forget_mirror(folder);
+            if let Some(note) = left.after(&format!("removed what was sent as {}, and kept your", job.name)) {
+                job.note([note]);
+            }
+            return Ok(());
+        }
+        let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
+        let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };
+        root.refresh_record(folder);
+        done?;
+        if let Some(users) = users.after("with your") {
+            job.note([format!("{} {} {} {users}", job.kind.past_tense(), job.name, job.version)]);
+        }
+        Ok(())
     }
-    let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
-    let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };
-    root.refresh_record(folder);
-    done?;
-    if let Some(users) = users.after("with your") {
-        job.note([format!("{} {} {} {users}", job.kind.past_tense(), job.name, job.version)]);
-    }
-    Ok(())
 }

@@ -5,8 +5,8 @@
 
 mod nodes;
 mod push;
+mod recording;
 mod relisting;
-mod roster;
 mod saved;
 mod targets;
 mod unguarded;
@@ -22,7 +22,7 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::{Entry, Holding},
     manifest::PackageId,
-    unstable::{Audience, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes},
+    unstable::{Audience, Question, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes},
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::{lock, logging};
@@ -33,8 +33,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+pub use self::recording::Declaration;
 use self::{
-    roster::Roster,
     saved::{Saved, SavedOrder},
     unguarded::Ledger,
 };
@@ -43,6 +43,7 @@ use super::{
     error::LibraryError,
     jobs::{Job, Jobs, Kind},
     packages::{Errand, Files, Listing, Manner, Packages, Parcel, SentHashes, now_ms, now_s},
+    records::Records,
     transfer::Transfers,
 };
 
@@ -50,8 +51,8 @@ use super::{
 const ROUNDS_MAX: usize = 32;
 /// The interval between checks while a sending waits to begin.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum number of nodes that can catch up with a sending that is not for all: as many as a sender remembers.
-const MEANT_MAX: usize = 1024;
+/// Maximum number of nodes that can catch up with an ordinary sending that is not for all.
+const MEANT_MAX: usize = 4096;
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
@@ -88,6 +89,12 @@ pub struct Order {
     /// The sending is complete only if at least this many nodes have it.
     #[serde(default)]
     pub expect: Option<usize>,
+    /// Whether the command asks for a standing transfer.
+    #[serde(default)]
+    pub standing: bool,
+    /// Set by the node if this is a standing transfer.
+    #[serde(default)]
+    pub declaration: Option<Declaration>,
 }
 
 /// The state of the source when a sending is prepared.
@@ -111,6 +118,8 @@ pub(crate) struct Sending {
     is_relisted: bool,
     /// Set if the sending goes on after a restart.
     pub(crate) saved: Option<Arc<Saved>>,
+    /// Set if it is a standing transfer.
+    declaration: Option<Declaration>,
 }
 
 impl Sending {
@@ -125,18 +134,18 @@ impl Sending {
     }
 }
 
-/// The owner of this node's sendings and pushes, and of what it remembers of their receivers.
+/// The owner of this node's sendings and pushes.
 #[derive(Debug)]
 pub(crate) struct Sender {
     cx: Arc<Context>,
     jobs: Arc<Jobs>,
     packages: Arc<Packages>,
     transfers: Arc<Transfers>,
+    records: Arc<Records>,
     sendings: Mutex<Sendings>,
     sent_hashes: SentHashes,
     /// Limits the sendings that are pushed at the same time.
     rounds: Semaphore,
-    roster: Mutex<Roster>,
     ledger: Mutex<Ledger>,
     started: Instant,
 }
@@ -149,24 +158,23 @@ struct Sendings {
 }
 
 impl Sender {
-    /// Loads what is remembered of earlier receivers. Blocks briefly.
+    /// Loads what is remembered of receivers with old versions. Blocks briefly.
     pub(crate) fn new(
         (cx, jobs): (Arc<Context>, Arc<Jobs>),
-        packages: Arc<Packages>,
-        transfers: Arc<Transfers>,
+        (packages, transfers, records): (Arc<Packages>, Arc<Transfers>, Arc<Records>),
     ) -> Self {
         let data_dir = cx.data_dir.as_deref();
         Self {
             sendings: Mutex::default(),
             sent_hashes: SentHashes::new(data_dir),
             rounds: Semaphore::new(ROUNDS_MAX),
-            roster: Roster::load(data_dir).into(),
             ledger: Ledger::load(data_dir).into(),
             started: Instant::now(),
             cx,
             jobs,
             packages,
             transfers,
+            records,
         }
     }
 
@@ -179,10 +187,15 @@ impl Sender {
         order.wishes.begun_ms = Some(now_ms());
         order.wishes.sent_ms = order.wishes.begun_ms;
         let audience = Audience::new(&order.to);
-        self.cx.activate();
+        self.records.catch_up().await;
         if order.keep_offering.is_none() {
             self.meet(&audience).await?;
         }
+        // A node that has just started may have met its first peer meanwhile.
+        if !self.records.is_current() {
+            self.records.catch_up().await;
+        }
+        self.declare(&mut order).await?;
         let known = self.known_nodes().await?;
         let able = audience.select(&known).filter(|(.., standing)| *standing == Standing::Able);
         let able: Vec<PeerId> = able.map(|(peer, ..)| peer).collect();
@@ -190,7 +203,10 @@ impl Sender {
             order.wishes.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();
         }
         order.wishes.part_of = order.listing.folders_above_among(order.wishes.into.as_deref().unwrap_or_default());
-        if order.can_copy_links && order.listing.has_links() && !self.without_links(able.clone()).await.is_empty() {
+        if order.can_copy_links
+            && order.listing.has_links()
+            && !self.unaware_of(Question::KnowsLinks, able.clone()).await.is_empty()
+        {
             return Err(LibraryError::NoLinks);
         }
         let is_lasting = order.detach || order.keep_offering.is_some();
@@ -234,14 +250,17 @@ impl Sender {
         };
         let is_alone = !matches!(reading, Reading::Listed(Some(_)));
         let parcel = Arc::new(match reading {
-            Reading::Listed(command) => self.pack(Files::new(order.listing, command), manner, deadline).await?,
+            Reading::Listed(command) => {
+                self.pack((Files::new(order.listing, command), manner), order.declaration.clone(), deadline).await?
+            }
             Reading::Missing => Parcel::stand_in(order.listing, manner)?,
         });
         let packed = Arc::clone(&parcel);
         let is_relisted = order.keep_offering.is_some()
             && (is_alone || self.cx.blocking(move || Ok(packed.listing().is_visible())).await?);
         let offered_until = order.keep_offering.map(after);
-        Ok(Sending { parcel, audience, deadline, offered_until, expect: order.expect, is_relisted, saved })
+        let Order { expect, declaration, .. } = order;
+        Ok(Sending { parcel, audience, deadline, offered_until, expect, is_relisted, saved, declaration })
     }
 
     /// Lets the next sending of the source of `sending` read all its files.
@@ -257,8 +276,8 @@ impl Sender {
 
     async fn pack(
         self: &Arc<Self>,
-        files: Files,
-        manner: Manner,
+        (files, manner): (Files, Manner),
+        declaration: Option<Declaration>,
         deadline: Option<Instant>,
     ) -> Result<Parcel, LibraryError> {
         let (sender, unwanted): (_, CancellationToken) = (Arc::clone(self), self.cx.stop.child_token());
@@ -267,12 +286,14 @@ impl Sender {
             .blocking(move || {
                 let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
                 let keep_going = || !unwanted.is_cancelled() && !is_late();
-                match Parcel::pack(files, manner, &sender.sent_hashes, &keep_going) {
+                let mut parcel = match Parcel::pack(files, manner, &sender.sent_hashes, &keep_going) {
                     Err(LibraryError::Cancelled) if is_late() => {
                         Err(LibraryError::TimedOut("the timeout expired before it was read".to_owned()))
                     }
                     packed => packed,
-                }
+                }?;
+                declaration.map_or(Ok(()), |declaration| sender.sign(&mut parcel, &declaration))?;
+                Ok(parcel)
             })
             .await
     }

@@ -1,10 +1,13 @@
-//! The nodes that a sending may be meant for: those that are on, those on the roster, and what each can hold.
+//! The nodes that a sending may be meant for: those that are on, earlier receivers, and what each can hold.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Audience, Known, Names, Question, Standing};
-use banyan_system::{lock, logging};
+use banyan_library::unstable::{Audience, Body, Known, KnownReceiver, Names, Question, Standing};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -13,18 +16,21 @@ use crate::library::{error::LibraryError, packages::now_s, port::Rows};
 
 /// A node that has just started gets this long to learn of a node that is meant.
 const MEETING_TIME: Duration = Duration::from_secs(2);
-/// Timeout for the question whether a node carries out link lists.
+/// Timeout for the question whether a node knows a feature.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Sender {
-    /// The other nodes: those of the peer table, and those of the roster.
-    pub(super) async fn known_nodes(&self) -> Result<Known, LibraryError> {
+    /// The other nodes: those of the peer table, and the receivers that the transfer records name.
+    pub(crate) async fn known_nodes(&self) -> Result<Known, LibraryError> {
         let Rows { rows: live, without_library, .. } =
             self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
         let peers = self.cx.port.peers().await.ok_or(LibraryError::Unavailable)?;
-        let mut known: Known = lock(&self.roster)
-            .nodes(now_s())
-            .map(|(peer, names)| (peer, (Names { has_taken: true, ..names.clone() }, Standing::Gone)))
+        let state = self.records.state();
+        let (retired, receivers): (Vec<_>, Vec<_>) =
+            state.table.receivers(now_s()).into_iter().partition(|it| it.is_retired);
+        let mut known: Known = receivers
+            .into_iter()
+            .map(|it| (it.peer, (Names { has_taken: true, ..it.names.clone() }, Standing::Gone)))
             .collect();
         for view in peers {
             if let Ok(peer) = view.peer_id.parse() {
@@ -46,9 +52,15 @@ impl Sender {
             }
         }
         known.remove(&self.cx.me);
-        let roster = lock(&self.roster);
-        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !roster.is_retired(peer));
+        let retired: BTreeSet<PeerId> = retired.into_iter().map(|it| it.peer).collect();
+        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !retired.contains(peer));
         Ok(known)
+    }
+
+    /// Lets a node that has just started wait briefly for a peer with a library.
+    pub(crate) async fn meet_peers(&self) {
+        // Whether there is one is for the caller to find out.
+        let _ = self.meet(&Audience::new(&["all".to_owned()])).await;
     }
 
     /// Fails if `audience` selects no node. Waits briefly for one that can take something.
@@ -71,13 +83,7 @@ impl Sender {
         }
     }
 
-    /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. A peer
-    /// that does not answer at all is not among them.
-    pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
-        self.unaware_of(Question::KnowsLinks, peers).await
-    }
-
-    /// Those of `peers` that do not know `question`. A peer that does not answer at all is not among them.
+    /// Those of `peers` whose version or system does not know `question`. A peer that does not answer at all is not among them.
     pub(super) async fn unaware_of(self: &Arc<Self>, question: Question, peers: Vec<PeerId>) -> Vec<PeerId> {
         let is_without = |peer| async move { (!self.knows(peer, question).await?).then_some(peer) };
         let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
@@ -116,11 +122,11 @@ impl Sender {
         self.transfers.question(peer, Question::KnowsLinks).await.is_some()
     }
 
-    /// Fails if the roster may lack nodes, so that a sending cannot tell whether all that are meant have it.
-    pub(super) async fn check_roster(self: &Arc<Self>) -> Result<(), LibraryError> {
+    /// Fails if the records may lack receivers, so that a sending cannot tell whether all that are meant have it.
+    pub(super) async fn check_receivers(self: &Arc<Self>) -> Result<(), LibraryError> {
         let sender = Arc::clone(self);
         self.cx
-            .blocking(move || match lock(&sender.roster).loss() {
+            .blocking(move || match sender.records.loss() {
                 Some(loss) => Err(LibraryError::ReceiversForgotten(format!(
                     "offline receivers may have been forgotten, since {loss}"
                 ))),
@@ -129,22 +135,9 @@ impl Sender {
             .await
     }
 
-    /// Adds nodes that have taken something to the roster.
-    pub(super) async fn remember_receivers(self: &Arc<Self>, receivers: Vec<(PeerId, Names)>) {
-        let sender = Arc::clone(self);
-        let save = move || {
-            let mut roster = lock(&sender.roster);
-            receivers.into_iter().for_each(|(peer, names)| roster.note(now_s(), peer, names));
-            if let Err(error) = roster.save() {
-                logging::warn!(%error, "cannot record which nodes received the transfer");
-            }
-        };
-        // A panic shows in the log.
-        let _ = self.cx.spawn_blocking(save).await;
-    }
-
     /// Stops counting the nodes that `choices` select, and that are off, among those that are meant. Returns their names.
     pub(crate) async fn retire(self: &Arc<Self>, choices: &[String]) -> Result<Vec<String>, LibraryError> {
+        self.records.catch_up().await;
         let mut gone = self.known_nodes().await?;
         gone.retain(|_, (_, standing)| *standing == Standing::Gone);
         let audience = Audience::new(choices);
@@ -152,16 +145,13 @@ impl Sender {
         if !unmatched.is_empty() {
             return Err(LibraryError::NoTarget(format!("no offline node is known as {}", unmatched.join(" or "))));
         }
-        let sender = Arc::clone(self);
-        let retire = move || {
-            let mut roster = lock(&sender.roster);
-            let mut retired = Vec::new();
-            for (peer, names, _) in audience.select(&gone) {
-                roster.retire(peer);
-                retired.push(names.label.clone().unwrap_or_else(|| peer.to_string()));
-            }
-            roster.save().map(|()| retired).map_err(|error| LibraryError::Io(error.to_string()))
-        };
-        self.cx.blocking(retire).await
+        let retired: Vec<KnownReceiver> = audience
+            .select(&gone)
+            .map(|(peer, names, _)| KnownReceiver { peer, names: names.clone(), noted_s: now_s(), is_retired: true })
+            .collect();
+        let names = retired.iter().map(|it| it.names.label.clone().unwrap_or_else(|| it.peer.to_string())).collect();
+        self.records.publish(retired.into_iter().map(Body::Receiver).collect()).await?;
+        self.records.hand_over(&[]).await;
+        Ok(names)
     }
 }

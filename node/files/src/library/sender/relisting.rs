@@ -31,9 +31,11 @@ impl Sender {
     async fn replace(
         self: &Arc<Self>,
         sending: &Sending,
-        (files, manner): (Files, Manner),
+        (files, mut manner): (Files, Manner),
     ) -> Result<Arc<Sending>, LibraryError> {
-        let parcel = Arc::new(self.pack(files, manner, sending.deadline).await?);
+        // The record of a standing transfer names its content.
+        manner.wishes.version += u64::from(sending.declaration.is_some());
+        let parcel = Arc::new(self.pack((files, manner), sending.declaration.clone(), sending.deadline).await?);
         let next = Arc::new(Sending { parcel, ..sending.clone() });
         let replaced = sending.parcel.manifest.id();
         {

@@ -221,6 +221,8 @@ mod tests {
                 wishes: Default::default(),
                 dry_run: false,
                 expect: None,
+                standing: false,
+                declaration: None,
             };
             let order = SavedOrder { order, begun_s: 7, awaited: Vec::new() }.remainder(7 + age_s)?;
             Some([order.timeout, order.keep_offering].map(|time| time.map(|time| time.as_secs())))

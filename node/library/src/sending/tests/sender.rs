@@ -252,3 +252,23 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
         assert_eq!((installed, result.map(|it| it.is_ok())), expected, "seed {seed}");
     }
 }
+
+#[test]
+fn a_thousand_targets_are_served_in_waves_and_none_is_lost_while_it_waits() {
+    let (mut roll, mut now) = (Roll::new(None), Instant::now());
+    for number in 0..1000_u32 {
+        roll.add(PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes()), Standing::Able, None);
+    }
+    let mut waves = Vec::new();
+    while roll.pending().next().is_some() {
+        let wave = roll.begin_round(now);
+        wave.iter().for_each(|peer| roll.handle_state(*peer, PushState::Fetching));
+        now += 2 * LOST_AFTER;
+        assert!(roll.handle_timeout(now).is_empty() && roll.decide().is_none());
+        wave.iter().for_each(|peer| roll.handle_state(*peer, PushState::Done));
+        assert_eq!(roll.decide(), Some(Ok(())));
+        roll.end_round(false);
+        waves.push(wave.len());
+    }
+    assert_eq!((waves, roll.count(Recipient::is_done)), (vec![256, 256, 256, 232], 1000));
+}

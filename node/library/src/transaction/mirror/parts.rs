@@ -62,7 +62,7 @@ impl Mirror {
             site,
             senders: Senders::new(&receipt, ByPath::new()),
             receipt,
-            wishes: Wishes::default(),
+            wishes: Wishes { version: self.wishes.version, ..Wishes::default() },
             begun_ms: self.begun_ms,
             made: Made::default(),
             entries: BTreeMap::new(),

@@ -147,5 +147,9 @@ impl Update {
         let sent = links.filter(|path| self.tree.wanted.contains_key(*path));
         let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut look)).map(str::to_owned).collect();
         self.steps.dead_links = dead;
+        if !self.steps.dead_links.is_empty() {
+            // No later comparison with the disk would show that, so the mirror must not pass for a standing transfer.
+            (self.mirror.wishes.record, self.mirror.wishes.version) = (Vec::new(), 0);
+        }
     }
 }

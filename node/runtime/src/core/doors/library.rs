@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_files::library::port::{Asking, LibraryRequest, PeerRow, Rows};
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Names;
 use banyan_system::logging;
 use banyan_transport::host::Stream;
 
@@ -28,6 +29,7 @@ impl Core {
                 self.meters.package_egress.inc_by(away.map(|(_, bytes)| bytes).sum());
             }
             LibraryRequest::Offer(library) => self.mesh.set_library(now, library),
+            LibraryRequest::Records(digest) => self.mesh.set_records(now, digest),
             LibraryRequest::Tell(event) => self.emit(event),
             LibraryRequest::Link(peer, reply) => self.request_link(peer, Holder::Library, reply),
             LibraryRequest::LetGo(peer) => self.release_link(&peer, Holder::Library),
@@ -43,11 +45,15 @@ impl Core {
                 library: row.library.clone(),
                 label: row.label.as_ref().map(ToString::to_string),
                 site: table.site(&row.peer).map(str::to_owned),
+                records: table.extension(&row.peer).and_then(|extension| extension.records()),
             });
             let without_library =
                 table.iter().filter(|(_, row)| row.library.is_none()).map(|(_, row)| row.peer).collect();
             let label = self.mesh.config().label.as_ref().map(ToString::to_string);
-            Rows { revision, rows: rows.collect(), without_library, label }
+            let me = self.mesh.me();
+            let tags = table.row(&me).map(|row| row.tags.clone()).unwrap_or_default();
+            let own = Names { label, tags, site: table.site(&me).map(str::to_owned), ..Names::default() };
+            Rows { revision, rows: rows.collect(), without_library, own }
         })
     }
 

@@ -29,7 +29,8 @@ pub(super) const FILES_LOW: Kind = Kind::doubt("files_out");
 const STATE_FOLDERS: [&str; 2] = ["sendings", "sent-hashes"];
 
 /// The state files that cannot be made again, by their name or that of their folder, each with what its loss means.
-const LOSSES: [(&str, &str); 16] = [
+const LOSSES: [(&str, &str); 17] = [
+    ("transfers", "standing transfers and offline receivers are known only if a peer still has their records"),
     ("receivers", "`banyan send` no longer remembers the machines that are offline"),
     ("sent-to-older", "a transfer to a node of version 0.2.0 needs --delete or --no-delete"),
     ("sendings", "an interrupted transfer cannot resume: send it again"),

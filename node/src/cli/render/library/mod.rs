@@ -1,5 +1,7 @@
 //! Rendering the library's views.
 
+pub(crate) mod transfers;
+
 use std::collections::BTreeMap;
 
 use banyan_gossip::unstable::sort;

@@ -7,7 +7,9 @@ use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
     transaction::Receipt,
-    unstable::{LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes},
+    unstable::{
+        Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes,
+    },
 };
 use serde::Serialize;
 use tokio::time::sleep;
@@ -77,11 +79,38 @@ impl Receiver {
         if !may_pass_on(mirror, peer) {
             return None;
         }
-        let mut wishes = Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() };
-        if mirror.all_made().link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
-            wishes.link_list.clone_from(&mirror.all_made().link_list);
+        encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, told_wishes(mirror)))
+    }
+
+    /// The description `id`, if an unchanged copy of that transfer is here and may be passed on to `peer`.
+    pub(super) async fn description(&self, peer: &PeerId, id: DescriptionId) -> Option<Description> {
+        let mut mirrors = Vec::new();
+        for local in self.sent_here().into_iter().filter(|local| id.is_of(local.package())) {
+            if let Content::Sent(mirror, _) = &local.content
+                && (*peer == self.cx.me
+                    || (self.packages.held(local.package()).is_some()
+                        && (!mirror.wishes.record.is_empty() || may_pass_on(mirror, peer))))
+            {
+                mirrors.push((Arc::clone(mirror), local.title.name.clone()));
+            }
         }
-        encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, wishes.told(now_ms())))
+        let describe = |(mirror, title): (Arc<Mirror>, String)| {
+            let attributes = mirror.receipt.attributes.as_ref()?;
+            Some(Description::new(mirror.receipt.manifest.id(), title, attributes, told_wishes(&mirror)))
+        };
+        let find = move || mirrors.into_iter().filter_map(describe).find(|description| description.id() == id);
+        self.cx.spawn_blocking(find).await.ok()?
+    }
+
+    /// The same, encoded.
+    pub(crate) async fn description_blob(&self, peer: &PeerId, id: DescriptionId) -> Option<Vec<u8>> {
+        encode(&self.description(peer, id).await?)
+    }
+
+    /// The reports on this node's standing transfers and their withdrawals.
+    pub(crate) async fn reports_blob(&self) -> Option<Vec<u8>> {
+        let reports = self.reports().await.ok()?.into_iter().filter(|(duty, _)| duty.record.location().is_some());
+        encode(&reports.map(|(_, report)| report).collect::<Vec<_>>())
     }
 
     /// The summaries of the sendings here that may be passed on to `peer`, the newest first.
@@ -124,6 +153,15 @@ impl Receiver {
     pub(crate) fn outcome_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         encode(&self.jobs.last_on_package(package)?.outcome()?)
     }
+}
+
+/// The wishes of `mirror`, as they are passed on.
+fn told_wishes(mirror: &Mirror) -> Wishes {
+    let mut wishes = Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() };
+    if mirror.all_made().link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
+        wishes.link_list.clone_from(&mirror.all_made().link_list);
+    }
+    wishes.told(now_ms())
 }
 
 /// Whether the sender of what `mirror` holds has meant `peer` too, and the record has all that `peer` needs.

@@ -253,17 +253,9 @@ impl Receiver {
         };
         drop(answers);
         // A peer passes on neither what the sender has allowed, nor another place than it has told of.
-        let wishes = Wishes {
-            name,
-            into,
-            adopt: false,
-            overwrite: false,
-            exact: false,
-            begun_ms: Some(begun_ms),
-            age_ms: None,
-            ..told
-        };
-        job.wishes.get_or_init(|| wishes);
+        // Nor is this a standing transfer, whose description would have been checked.
+        let allowed = Wishes { link_list: told.link_list.clone(), record: Vec::new(), version: 0, ..told.lasting() };
+        job.wishes.get_or_init(|| Wishes { name, into, begun_ms: Some(begun_ms), ..allowed });
         self.fetch_or_repair(job, false).await
     }
 
@@ -307,7 +299,12 @@ impl Receiver {
                 if !is_same_sender && !receiver.accept.permits(&sender) {
                     continue;
                 }
-                if !places.insert((name, into)) || here.as_ref().is_some_and(|here| !candidate.is_newer_than(here)) {
+                // The records decide what replaces a standing transfer.
+                let is_standing = held.as_ref().is_some_and(|held| !held.wishes.record.is_empty());
+                if !places.insert((name, into))
+                    || is_standing
+                    || here.as_ref().is_some_and(|here| !candidate.is_newer_than(here))
+                {
                     sendings.outdated.insert(package);
                 } else if held.is_some() {
                     sendings.updates.push(candidate);
@@ -323,7 +320,7 @@ impl Receiver {
     }
 
     /// Compares the mirrors called `name` with the disk, which the user may have changed a moment ago.
-    async fn audit_sent(self: &Arc<Self>, name: &str) {
+    pub(crate) async fn audit_sent(self: &Arc<Self>, name: &str) {
         for local in self.sent_here().into_iter().filter(|local| local.title.name == name) {
             let Ok((root, top, _)) = self.packages.find_local(local.package()) else { continue };
             let audit = move |root: &Root| match root.mirror(&top) {

@@ -5,6 +5,7 @@ mod answers;
 mod catching_up;
 mod commit;
 mod dry_run;
+pub(super) mod duties;
 mod preparing;
 mod site;
 
@@ -17,6 +18,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     attributes::Attributes,
+    author::Author,
     piece::{PIECE_BYTES, Piece},
     sentinel::{SENTINEL, Title},
     store::StoreError,
@@ -75,9 +77,15 @@ impl Coming {
         let terms = other.receipt.attributes.as_ref().and_then(Attributes::terms);
         let is_same_command =
             terms.zip(self.attributes().terms()).is_some_and(|(one, other)| one.serial == other.serial);
-        !is_same_command
-            && other.receipt.manifest != self.receipt.manifest
-            && self.wishes().begun_ms.is_some_and(|begun_ms| begun_ms < other.begun_ms && other.begun_ms <= now_ms())
+        let wishes = self.wishes();
+        // All nodes must end with the same standing transfer, so the order of the records counts. Only its sender's push is
+        // compared by age with an ordinary transfer, which that sender could not know of.
+        let is_older = if !wishes.record.is_empty() && (self.pushed_by.is_none() || !other.wishes.record.is_empty()) {
+            wishes.version <= other.wishes.version
+        } else {
+            wishes.begun_ms.is_some_and(|begun_ms| begun_ms < other.begun_ms && other.begun_ms <= now_ms())
+        };
+        !is_same_command && other.receipt.manifest != self.receipt.manifest && is_older
     }
 
     /// Takes over `attributes`. A sending that does not tell its age counts as new.
@@ -175,6 +183,7 @@ impl Receiver {
         };
         let to = self.cx.blocking(choose).await?;
         job.earlier_sender.get_or_init(|| to.colleague(&coming));
+        self.note_replaced(&mut coming, &to);
         if is_dry_run {
             let (receiver, job) = (Arc::clone(self), Arc::clone(job));
             return self.cx.blocking(move || receiver.dry_run(&job, coming, &to)).await.map(|()| Sequel::Done);
@@ -233,12 +242,23 @@ impl Receiver {
             {
                 coming.set_attributes(attributes);
                 coming.pushed_by = Some(pusher);
+                self.note_replaced(&mut coming, &to);
             }
             self.commit(job, (coming, to), fetched, progress).await
         };
         let result = result.await;
         self.packages.remove_partial(job.package);
         result
+    }
+
+    /// Notes in an ordinary transfer which standing ones it comes after, so that the node does not fetch those again.
+    fn note_replaced(&self, coming: &mut Coming, to: &Destination) {
+        let wishes = coming.wishes();
+        if wishes.record.is_empty() && coming.attributes().was_pushed() {
+            let here = to.earlier.iter().chain(to.inner.values()).map(|mirror| mirror.wishes.version);
+            let version = here.fold(self.records.state().table.latest_version_of(coming.name()), u64::max);
+            coming.set_attributes(coming.attributes().clone().with_wishes(Wishes { version, ..wishes.clone() }));
+        }
     }
 
     /// Gets the manifest and the attributes of the job's sending. Also returns the peers that have sent a wrong manifest.
@@ -254,6 +274,9 @@ impl Receiver {
             None => self.transfers.fetch_manifest(job).await?,
         };
         let (authors, attributes) = match (&job.pushed, paused, here) {
+            _ if job.recorded.get().is_some() => job.recorded.get().map_or_else(Default::default, |recorded| {
+                (vec![Author::of_sender(recorded.sender)], recorded.description.attributes(&manifest, recorded.permits))
+            }),
             // The authors are saved with the download.
             (None, Some(paused), _) => (Vec::new(), self.resumed_attributes(job, paused).await?),
             (None, None, Some(here)) => (here.authors, here.attributes.map(Attributes::into_second_hand)),
@@ -297,7 +320,11 @@ impl Receiver {
                 let library = &to.root.library;
                 let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
                 // A sender repeats for the sake of other machines, and must not fill this disk by that.
-                let leeway = Leeway { paused_bytes, is_resumed, may_insist: job.pushed.is_none() };
+                let leeway = Leeway {
+                    paused_bytes,
+                    is_resumed,
+                    may_insist: job.pushed.is_none() && job.recorded.get().is_none(),
+                };
                 let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
                 lock(&progress).next_step((&receiver.without_hidden_copies(coming, &to), &to), leeway, &keep_going)
             })

@@ -1,5 +1,6 @@
 //! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
 
+mod latecomers;
 mod sending;
 mod verdict;
 
@@ -84,8 +85,9 @@ impl Sender {
         }
         let (missed, excused): (Vec<Absent>, _) =
             absent.into_iter().partition(|it| root.is_outbox || (is_strict && it.why != Absence::Left));
-        if peers.len() > TARGETS_MAX {
-            let text = format!("{} nodes match, but the limit is {TARGETS_MAX} at a time", peers.len());
+        // The targets that wait for each other all need their links at once.
+        if peers.len() > TARGETS_MAX && activate_when.is_some() {
+            let text = format!("{} nodes match, but --activate-when takes at most {TARGETS_MAX}", peers.len());
             return Err(LibraryError::Busy(text));
         }
         let subject = Subject::of_title(&local.title.name, &local.title.version);
@@ -159,13 +161,24 @@ impl Push {
 
     /// Offers the package to the targets that are expected to get it, and follows them until each has it or has dropped out.
     async fn round(&mut self) -> Result<(), LibraryError> {
+        loop {
+            self.wave().await?;
+            if self.targets.pending().next().is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The part of a round for as many targets as can be served at a time.
+    async fn wave(&mut self) -> Result<(), LibraryError> {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
         self.job.set_bytes(bytes * done as u64, bytes * (done + self.targets.pending().count()) as u64);
-        let offers = Offers::for_ring(self.manifest.piece_sizes(), self.targets.pending());
+        let wave = self.targets.begin_round(Instant::now());
+        let offers = Offers::for_ring(self.manifest.piece_sizes(), wave.iter().copied());
         let offers = self.offers.insert(watch::Sender::new(offers));
         self.sender.transfers.set_offers(self.manifest.id(), Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
-        let result = self.follow(&events, &mut inbox).await;
+        let result = self.follow(wave, &events, &mut inbox).await;
         drop(inbox);
         let Respondents { served, answered } = self.targets.end_round(result.is_err());
         self.send_signals();
@@ -213,7 +226,7 @@ impl Push {
             name: self.job.name.clone(),
             version: self.job.version.clone(),
             install: self.activate_when.is_some(),
-            peers: others.filter(|(_, it)| it.can_succeed()).map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect(),
+            peers: others.filter(|(_, it)| it.is_in_wave()).map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect(),
         };
         let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
         let commands = self.sender.transfers.source(peer);
@@ -240,13 +253,13 @@ impl Push {
 
     async fn follow(
         &mut self,
+        wave: Vec<PeerId>,
         events: &mpsc::Sender<(PeerId, SourceEvent)>,
         inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
     ) -> Result<(), LibraryError> {
-        self.targets.begin_round(Instant::now());
         // A sending is offered to each target as soon as that one is cleared, so that a silent one delays no other.
         let mut clearing = FuturesUnordered::new();
-        for peer in self.targets.pending().collect::<Vec<_>>() {
+        for peer in wave {
             match self.sending.clone() {
                 Some(sending) => {
                     let cleared = Arc::clone(&self.sender).clear(peer, sending);
@@ -294,7 +307,7 @@ impl Push {
         let is_keeping_up = self.offers.as_ref().is_some_and(|offers| offers.borrow().is_keeping_up());
         let Some(peers) = self.sender.cx.port.positions(!is_keeping_up).await else { return };
         let targets: Vec<PeerId> =
-            self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
+            self.targets.iter().filter(|(_, it)| it.is_in_wave()).map(|(peer, _)| *peer).collect();
         let far = Surroundings { me: self.sender.cx.me, peers, pusher: None }.exempt(&targets);
         self.change_offers(|offers| far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer)));
     }

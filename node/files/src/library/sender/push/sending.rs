@@ -8,10 +8,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    unstable::{
-        Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, TARGETS_MAX,
-        raw_names::shown,
-    },
+    unstable::{Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, raw_names::shown},
     wire::PushState,
 };
 use banyan_proto::views::{
@@ -60,14 +57,15 @@ impl Sender {
             asks_for_paths: true,
             sending: Some(Arc::clone(&sending)),
         };
-        let mut result = push.serve_all().await;
+        let result = push.serve_all().await;
+        let mut result = push.provide_for_latecomers(&push.current(), result).await;
         if result.is_ok() && !push.left_out.is_empty() {
             let count = push.left_out.len();
             let files = if count == 1 { "1 path was".to_owned() } else { format!("{count} paths were") };
             result = Err(LibraryError::LeftOut(format!("{files} left out")));
         }
         if result.is_ok() {
-            result = self.check_roster().await;
+            result = self.check_receivers().await;
         }
         if result != Err(LibraryError::Unavailable) {
             push.note_colleagues().await;
@@ -108,7 +106,7 @@ impl Push {
             Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
         };
         let rows = self.sender.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
-        rounds.set_sender(self.sender.cx.me, rows.label);
+        rounds.set_sender(self.sender.cx.me, rows.own.label);
         if self.current().parcel.is_stand_in {
             rounds.handle_stand_in();
         }
@@ -137,7 +135,8 @@ impl Push {
                 }
                 Step::Check => {
                     if sending.parcel.has_links() {
-                        let unable = self.sender.without_links(self.targets.pending().collect()).await;
+                        let unable =
+                            self.sender.unaware_of(Question::KnowsLinks, self.targets.pending().collect()).await;
                         self.targets
                             .fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
                     }
@@ -165,11 +164,6 @@ impl Push {
                 Step::End(Ending::Complete) => return Ok(()),
                 Step::End(Ending::Lacking(done, all)) => {
                     return Err(self.failure_error(format!("{done} of {all} have it")));
-                }
-                Step::End(Ending::TooMany(count)) => {
-                    return Err(LibraryError::Busy(format!(
-                        "{count} nodes match, but the limit is {TARGETS_MAX} at a time"
-                    )));
                 }
                 Step::End(Ending::Failed(error)) => return Err(error),
             };

@@ -16,9 +16,9 @@ impl Push {
         let (word, message, hint) = match result {
             Ok(()) if have == all => ("complete", count, None),
             Ok(()) | Err(LibraryError::PushFailed(_)) => ("partial", count, Some(self.targets.remedies(all > meant))),
-            Err(error @ (LibraryError::LeftOut(_) | LibraryError::ReceiversForgotten(_))) => {
-                ("partial", format!("{count}, but {error}"), Some(error.hint().to_owned()))
-            }
+            Err(
+                error @ (LibraryError::LeftOut(_) | LibraryError::ReceiversForgotten(_) | LibraryError::NotStanding(_)),
+            ) => ("partial", format!("{count}, but {error}"), Some(error.hint().to_owned())),
             Err(error) => {
                 let word = if matches!(error, LibraryError::TimedOut(_)) { "timeout" } else { "partial" };
                 (

@@ -1,0 +1,157 @@
+//! One attempt at a duty: fetches a transfer from its other receivers, or deletes a withdrawn one.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{
+    Body, Description, DescriptionId, Duty, Heading, Permits, Question, Sender, SignedRecord, Subject, Task,
+};
+use futures::{StreamExt, stream};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::inspection::withdrawn_mirror;
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Kind, Recorded},
+    packages::now_ms,
+    receiver::Receiver,
+    transfer::TICK_INTERVAL,
+};
+
+/// Maximum number of sources that one attempt asks for the description, and how many of them at a time.
+const ASKED_MAX: (usize, usize) = (16, 2);
+/// Timeout for one source to send the description.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Receiver {
+    /// The live peers that are known to have the content of `record`.
+    pub(super) fn sources_for(&self, record: &SignedRecord) -> Vec<PeerId> {
+        match &record.body {
+            Body::Standing(standing) => self.packages.swarm(standing.package).seeders.into_iter().collect(),
+            Body::Missed(missed) => {
+                let members = self.packages.members();
+                missed.holders.iter().copied().filter(|holder| members.contains(holder)).collect()
+            }
+            Body::Withdrawn(_) | Body::Receiver(_) => Vec::new(),
+        }
+    }
+
+    /// Works on `duty` until that ends, or is `unwanted`.
+    pub(super) async fn carry_out(
+        self: &Arc<Self>,
+        duty: &Duty,
+        unwanted: &CancellationToken,
+    ) -> Result<(), LibraryError> {
+        let record = &duty.record;
+        match (duty.task, &record.body) {
+            (Task::Hold, Body::Standing(standing)) => {
+                self.fetch_recorded(record, (standing.description, standing.permits), unwanted).await
+            }
+            (Task::CatchUp, Body::Missed(missed)) => {
+                self.fetch_recorded(record, (missed.description, missed.permits), unwanted).await
+            }
+            (Task::Delete, _) => self.delete_withdrawn(Arc::clone(record)).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Fetches the transfer of `record` as if its sender pushed it.
+    async fn fetch_recorded(
+        self: &Arc<Self>,
+        record: &SignedRecord,
+        (id, permits): (DescriptionId, Permits),
+        unwanted: &CancellationToken,
+    ) -> Result<(), LibraryError> {
+        let no_source = || LibraryError::NoSource("an unchanged copy".to_owned());
+        let described = unwanted.run_until_cancelled(self.fetch_description(record, id));
+        let mut description =
+            self.cx.stop.run_until_cancelled(described).await.flatten().flatten().ok_or_else(no_source)?;
+        description.wishes = description.wishes.heard(now_ms());
+        description.wishes.version = record.version;
+        description.wishes.record = if record.standing().is_some() { record.bytes().to_vec() } else { Vec::new() };
+
+        let heading =
+            Heading { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
+        let subject = Subject::Sending(heading);
+        // The download of an earlier revision may wait for sources that have all moved on.
+        if let Some(earlier) = self.jobs.on_subject(&subject).filter(|job| job.kind != Kind::Push && job.is_waiting()) {
+            earlier.withdraw();
+        }
+        let job = self.jobs.begin(Kind::Update, description.package, subject, None)?;
+        job.wishes.get_or_init(|| description.wishes.clone());
+        job.recorded.get_or_init(|| Recorded { sender: record.signer, description, permits });
+        if record.standing().is_none() {
+            // No catalog lists what was sent to some nodes only.
+            job.note_offered_by(self.sources_for(record));
+        }
+
+        let (mut fetching, mut has_lost_sources) = (pin!(self.fetch_or_repair(&job, false)), false);
+        let result = loop {
+            tokio::select! {
+                result = &mut fetching => break result,
+                () = sleep(TICK_INTERVAL) => {
+                    // Its pieces stay for the next attempt, and other duties get its turn meanwhile.
+                    has_lost_sources |= job.is_waiting() && job.pusher().is_none() && self.sources_for(record).is_empty();
+                    if has_lost_sources || unwanted.is_cancelled() {
+                        job.withdraw();
+                    }
+                }
+            }
+        };
+        let result = result.map_err(|error| if has_lost_sources { no_source() } else { error });
+        job.end(result.clone());
+        self.transfers.announce();
+        result.and_then(|()| program_failure(&job))
+    }
+
+    /// Gets the description `id` from a copy here, or from a source of `record`.
+    async fn fetch_description(self: &Arc<Self>, record: &SignedRecord, id: DescriptionId) -> Option<Description> {
+        if let Some(own) = self.description(&self.cx.me, id).await {
+            return Some(own);
+        }
+        let mut sources = self.sources_for(record);
+        fastrand::shuffle(&mut sources);
+        sources.truncate(ASKED_MAX.0);
+        let ask = |peer| timeout(TIMEOUT, self.transfers.ask::<Description>(peer, Question::Description(id)));
+        let mut answers = stream::iter(sources).map(ask).buffer_unordered(ASKED_MAX.1);
+        while let Some(answer) = answers.next().await {
+            if let Some(description) = answer.ok().flatten().filter(|description| description.id() == id) {
+                return Some(description);
+            }
+        }
+        None
+    }
+
+    async fn delete_withdrawn(self: &Arc<Self>, withdrawal: Arc<SignedRecord>) -> Result<(), LibraryError> {
+        let roots = self.packages.writable_roots()?;
+        let (searched, record) = (roots.clone(), Arc::clone(&withdrawal));
+        let found = self.cx.blocking(move || Ok(withdrawn_mirror(&searched, &record))).await?;
+        let Some((root, mirror)) = found else { return Ok(()) };
+        let Some(title) = &mirror.receipt.title else { return Ok(()) };
+        let subject = Subject::of_title(&title.name, &title.version);
+        let job = self.jobs.begin(Kind::Remove, mirror.receipt.manifest.id(), subject, None)?;
+        let delete = async {
+            let _turn = self.turn_for(&job, (&root, &mirror.site.top)).await?;
+            let (receiver, job) = (Arc::clone(self), Arc::clone(&job));
+            // Another transfer may have had its turn meanwhile.
+            let delete = move |_: &_| match withdrawn_mirror(&roots, &withdrawal) {
+                Some((root, mirror)) => receiver.remove(&root, &mirror.site.top, &job),
+                None => Ok(()),
+            };
+            root.operate(&self.cx, delete).await
+        };
+        let result = delete.await;
+        self.packages.refresh();
+        job.end(result.clone());
+        result
+    }
+}
+
+/// Fails if the program for arrivals has failed at the end of `job`.
+fn program_failure(job: &Job) -> Result<(), LibraryError> {
+    match job.outcome().and_then(|outcome| outcome.program_failure) {
+        Some(reason) => Err(LibraryError::Io(format!("its --library-on-arrival program {reason}"))),
+        None => Ok(()),
+    }
+}

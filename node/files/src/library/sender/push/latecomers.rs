@@ -1,0 +1,66 @@
+//! The end of a sending for the nodes that are offline, which fetch it from its receivers when they return.
+
+use std::sync::Arc;
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{Question, Recipient};
+use banyan_system::text::some_of;
+
+use super::{NAMED_MAX, Push};
+use crate::library::{error::LibraryError, sender::Sending};
+
+impl Push {
+    /// Provides for the nodes that lack `sending`, which has ended with `result`. Returns the result that then holds.
+    pub(super) async fn provide_for_latecomers(
+        &mut self,
+        sending: &Sending,
+        result: Result<(), LibraryError>,
+    ) -> Result<(), LibraryError> {
+        let all: Vec<PeerId> = self.targets.keys().copied().collect();
+        let holders = self.targets.those_of(&all, Recipient::is_done);
+        let is_stopped = matches!(result, Err(LibraryError::Cancelled | LibraryError::Unavailable));
+        if holders.is_empty() || is_stopped || sending.parcel.heading.is_dry_run {
+            return result;
+        }
+        let Some(declaration) = &sending.declaration else {
+            let missed_by = self.targets.those_of(&all, Recipient::is_lost);
+            if !missed_by.is_empty() {
+                self.sender.note_missed(Arc::clone(&sending.parcel), missed_by, holders).await;
+            }
+            return result;
+        };
+
+        let older = self.sender.unaware_of(Question::KnowsRecords, holders.clone()).await;
+        if older.len() == holders.len() {
+            let text = "it is not a standing transfer, because no receiver has a version that can keep one";
+            return Err(LibraryError::NotStanding(text.to_owned()));
+        }
+        // A failure is logged, and the receivers have the record anyway.
+        let _ = self.sender.records.merge(vec![sending.parcel.wishes.record.clone()]).await;
+
+        let names = |peers: &[PeerId]| -> Vec<String> {
+            let name = |peer: &PeerId| self.targets.get(peer).and_then(|it| self.label(peer, it));
+            peers.iter().map(|peer| name(peer).unwrap_or_else(|| peer.to_string())).collect()
+        };
+        let clause = |lead: &str, names: &[String]| {
+            (!names.is_empty()).then(|| format!("{lead}: {}", some_of(names, NAMED_MAX, ", ")))
+        };
+        let lead =
+            if declaration.is_implied { "this has updated the standing transfer" } else { "the transfer is standing" };
+        let clauses = [
+            Some(format!("{lead}: nodes that match will fetch it by themselves")),
+            clause("offline now", &names(&self.targets.those_of(&all, Recipient::is_lost))),
+            clause("no node is known yet as", self.targets.unknown()),
+            clause("these have the files, but their version cannot keep a standing transfer", &names(&older)),
+        ];
+        self.job.note(clauses.into_iter().flatten().chain(self.job.view().note));
+        self.targets.excuse_offline();
+        match result {
+            Err(LibraryError::PushFailed(_)) if self.targets.values().all(Recipient::is_done) => Ok(()),
+            Err(LibraryError::PushFailed(_)) => {
+                Err(self.failure_error(format!("{} of {} have it", holders.len(), self.targets.len())))
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! What a sender writes into the transfer records: a standing transfer, who has missed an ordinary one, and who has taken any.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{
+    Body, Description, KnownReceiver, Location, MissedTransfer, Names, Permits, StandingTransfer,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Order, Sender};
+use crate::library::{
+    error::LibraryError,
+    packages::{Parcel, now_s},
+};
+
+/// The record of a receiver is renewed after this time. Each renewal goes to all nodes.
+const RENEWED_AFTER_S: u64 = 24 * 3600;
+/// Maximum number of nodes that the record of a missed transfer names as lacking it, and as having it.
+const NAMED_MAX: (usize, usize) = (2048, 16);
+
+/// What the record of a standing transfer says beside its content.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Declaration {
+    /// The choices of the audience, sorted.
+    to: Vec<String>,
+    sender_label: Option<String>,
+    is_source_in_place: bool,
+    /// Whether the command did not ask for a standing transfer, but updates one.
+    pub(super) is_implied: bool,
+}
+
+impl Sender {
+    /// Makes `order` a standing transfer if it asks for that, or if one to the same location and nodes is in effect.
+    /// Otherwise a forgotten flag would leave new nodes asking for a revision that nobody has.
+    pub(super) async fn declare(&self, order: &mut Order) -> Result<(), LibraryError> {
+        let location = Location { into: order.wishes.into.clone(), name: order.listing.name.clone() };
+        let to: Vec<String> = order.to.iter().cloned().collect::<std::collections::BTreeSet<_>>().into_iter().collect();
+        let is_update = self.records.state().table.standing_for(&location, &to).is_some();
+        (order.declaration, order.wishes.version, order.wishes.record) = (None, 0, Vec::new());
+        // An offer lists its source again and again, and so has no one content.
+        if order.dry_run || order.keep_offering.is_some() || !(order.standing || is_update) {
+            return Ok(());
+        }
+        let sender_label = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own.label;
+        let roots = self.packages.roots();
+        let is_source_in_place = roots.iter().any(|root| root.path.join(location.path()) == order.listing.source);
+        order.declaration = Some(Declaration { to, sender_label, is_source_in_place, is_implied: !order.standing });
+        order.wishes.version = self.records.next_version();
+        Ok(())
+    }
+
+    /// Puts the signed record of a standing transfer into the wishes of `parcel`. Each receiver stores it with the files.
+    pub(super) fn sign(&self, parcel: &mut Parcel, declaration: &Declaration) -> Result<(), LibraryError> {
+        let Declaration { to, sender_label, is_source_in_place, .. } = declaration.clone();
+        let standing = StandingTransfer {
+            location: location_of(parcel),
+            to,
+            package: parcel.manifest.id(),
+            bytes: parcel.manifest.bytes(),
+            description: description_of(parcel).id(),
+            permits: Permits::new(parcel.terms, &parcel.wishes),
+            sender_label,
+            is_source_in_place,
+        };
+        let record = self.records.sign(parcel.wishes.version, Body::Standing(standing))?;
+        if !self.records.state().table.has_room_for(record.bytes().len()) {
+            return Err(LibraryError::Busy("the mesh has too many standing transfers; withdraw some".to_owned()));
+        }
+        parcel.wishes.record = record.bytes().to_vec();
+        Ok(())
+    }
+
+    /// Records that the nodes `missed_by` were offline while `holders` got `parcel`.
+    pub(super) async fn note_missed(
+        self: &Arc<Self>,
+        parcel: Arc<Parcel>,
+        mut missed_by: Vec<PeerId>,
+        mut holders: Vec<PeerId>,
+    ) {
+        fastrand::shuffle(&mut holders);
+        missed_by.truncate(NAMED_MAX.0);
+        holders.truncate(NAMED_MAX.1);
+        let named = holders.clone();
+        let describe = move || {
+            Ok(MissedTransfer {
+                location: location_of(&parcel).id(),
+                missed_by,
+                holders: named,
+                description: description_of(&parcel).id(),
+                // Nobody watches what happens on a node that returns weeks later.
+                permits: Permits::new(parcel.terms, &parcel.wishes).cautious(),
+            })
+        };
+        if let Ok(missed) = self.cx.blocking(describe).await {
+            // A failure is logged.
+            let _ = self.records.publish(vec![Body::Missed(missed)]).await;
+            self.records.hand_over(&holders).await;
+        }
+    }
+
+    /// Records that `receivers` have taken something, unless the mesh knows that already.
+    pub(super) async fn remember_receivers(self: &Arc<Self>, receivers: Vec<(PeerId, Names)>) {
+        let (state, noted_s) = (self.records.state(), now_s());
+        let known: BTreeMap<PeerId, &KnownReceiver> =
+            state.table.receivers(noted_s).into_iter().map(|receiver| (receiver.peer, receiver)).collect();
+        let (peers, mut news): (Vec<PeerId>, _) = (receivers.iter().map(|(peer, _)| *peer).collect(), Vec::new());
+        for (peer, names) in receivers {
+            let names = Names { has_taken: false, lacks_library: false, ..names };
+            let is_known = |it: &&KnownReceiver| {
+                it.names == names && !it.is_retired && noted_s.abs_diff(it.noted_s) < RENEWED_AFTER_S
+            };
+            if !known.get(&peer).is_some_and(is_known) {
+                news.push(Body::Receiver(KnownReceiver { peer, names, noted_s, is_retired: false }));
+            }
+        }
+        if !news.is_empty() {
+            // A failure is logged.
+            let _ = self.records.publish(news).await;
+            self.records.hand_over(&peers).await;
+        }
+    }
+}
+
+fn location_of(parcel: &Parcel) -> Location {
+    Location { into: parcel.wishes.into.clone(), name: parcel.wishes.name.clone() }
+}
+
+fn description_of(parcel: &Parcel) -> Description {
+    Description::new(parcel.manifest.id(), parcel.heading.name.clone(), &parcel.attributes, parcel.wishes.clone())
+}
