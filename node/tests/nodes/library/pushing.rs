@@ -49,6 +49,7 @@ async fn pushed_package_spreads_and_leaves_its_source_about_once() {
     let others: [TempDir; 4] = own_folders();
     package(a.path(), "set", "1", 64 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.has("set", "1", Some("complete")).await;
     let mut takers = Vec::new();
     for folder in &others {
         takers.push(taker(folder.path(), &source).await);
@@ -77,6 +78,7 @@ async fn nobody_installs_before_all_have_it() {
     let others: [TempDir; 3] = own_folders();
     package(a.path(), "set", "1", 8 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.has("set", "1", Some("complete")).await;
     let first = taker(others[0].path(), &source).await;
     let second = taker(others[1].path(), &source).await;
     // The third has another job on the title until it is told to stop.
@@ -111,6 +113,7 @@ async fn target_that_refuses_or_dies_is_named_and_holds_up_nobody() {
     }
     package(a.path(), "set", "1", 96 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.has("set", "1", Some("complete")).await;
     let good = taker(b.path(), &source).await;
     let closed = Shared::start(c.path(), Some(&source)).await;
     let mortal = Mortal::accepting(d.path(), &source).await;
@@ -141,6 +144,7 @@ async fn cancelled_push_leaves_nothing_at_its_targets() {
     let others: [TempDir; 2] = own_folders();
     package(a.path(), "set", "1", 128 << 20);
     let source = Shared::start(a.path(), None).await;
+    source.has("set", "1", Some("complete")).await;
     let first = taker(others[0].path(), &source).await;
     let second = taker(others[1].path(), &source).await;
     knows_sharers(&source, 2).await;
@@ -162,6 +166,7 @@ async fn push_names_the_nodes_that_were_meant_and_got_nothing() {
     package(a.path(), "app", "1", 1000);
     package(b.path(), "own-1", "1", 10);
     let source = Shared::start(a.path(), None).await;
+    source.has("app", "1", Some("complete")).await;
     let labelled = async |folder: &Path, label: &str| {
         Shared::builder(folder, Some(&source)).await.label(label.parse().expect("a label")).library_accept(Accept::All)
     };
