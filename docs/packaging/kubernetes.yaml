@@ -102,6 +102,8 @@ spec:
             # Every node that has the key may send files. List peer ids to allow only some.
             - name: BANYAN_LIBRARY_ACCEPT
               value: all
+            - name: BANYAN_TAG
+              value: role=gpu
             - name: BANYAN_SOCKET
               value: /run/banyan/banyan.sock
             - name: BANYAN_LABEL

@@ -4,7 +4,7 @@
 #
 #   tests/netns/scale_up.sh [path to banyan]
 #
-# NEW (10) is the number of new nodes, HOLDERS (1) that of the nodes which have the files, MB (50) their size, MBIT (20) the
+# NEW (10) is the number of new nodes, HOLDERS (1) that of the nodes which have the files, MB (125) their size, MBIT (50) the
 # speed of the links, and TRANSFERS (1000) the number of small transfers.
 # Needs root, iproute2 and jq. Exits 77 where it may not make namespaces.
 set -euo pipefail
@@ -13,9 +13,9 @@ needs jq
 isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
-holders=${HOLDERS:-1} transfers=${TRANSFERS:-1000} mbit=${MBIT:-20}
+holders=${HOLDERS:-1} transfers=${TRANSFERS:-1000} mbit=${MBIT:-50}
 last=$((1 + holders + ${NEW:-10}))
-bytes=$((${MB:-50} * 1000000))
+bytes=$((${MB:-125} * 1000000))
 at() { BANYAN_SOCKET=$work/$1.sock inside "$1" "$banyan" "${@:2}"; }
 now_ms() { date +%s%3N; }
 received() { ip -j -s link show "port$1" | jq '.[0].stats64.tx.bytes'; }
@@ -24,7 +24,7 @@ admin() {
     at 1 run --label admin >>"$work/run1.log" 2>&1 &
     at 1 wait "peers=$1" --timeout 60 || fail "the sender does not know the others"
 }
-all_have() { at 2 transfers --format json | jq -e "[.data.transfers[] | select(.have == $((last - 1)))] | length == $1"; }
+all_have() { at 2 transfers --format json | jq -e "[.data.transfers[] | select(.have == $((last - 1)))] | length == $1" >/dev/null; }
 # The bytes a second that the last host receives, once its streams have been closed as idle.
 idle() {
     local before

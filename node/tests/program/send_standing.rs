@@ -90,34 +90,77 @@ fn a_node_that_cannot_comply_says_why_and_recovers() {
     let mut cluster = Cluster::of(&["admin", "gpu1"]);
     cluster.write_model(1);
     cluster.run("admin", SEND, 0);
-    fs::create_dir_all(cluster.model("gpu2")).expect("it is made");
-    fs::write(cluster.model("gpu2").join("thesis"), "mine").expect("it is written");
-    cluster.start("gpu2");
+    let program = cluster.path("arrived");
+    fs::write(&program, "#!/bin/sh\ntest -e \"$0.works\"\n").expect("it is written");
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it is set");
+    let program = program.to_str().expect("it is text");
+    cluster.start_with("gpu2", &["--tag", "role=gpu", "--library-accept", "all", "--library-on-arrival", program]);
     cluster.start_with("gpu3", &["--tag", "role=gpu"]);
     let lists = |node, kind: &str, words: &str| {
         cluster.problems(node).iter().any(|(listed, text)| listed == kind && text.contains(words))
     };
-    until("gpu2 lists its problem", || lists("gpu2", "transfer_failed", "little in common"));
+    until("gpu2 lists its problem", || lists("gpu2", "transfer_failed", "--library-on-arrival"));
     until("gpu3 lists its problem", || lists("gpu3", "transfer_refused", "--library-accept"));
-    assert_eq!(cluster.states("admin"), states(&[("gpu1", "has"), ("gpu2", "failed"), ("gpu3", "refused")]));
-    assert!(cluster.run("gpu2", "wait transfer=model --timeout 0.1", 6).contains("little in common"));
+    let expected = states(&[("gpu1", "has"), ("gpu2", "failed"), ("gpu3", "refused")]);
+    until("the sender lists both", || cluster.states("admin") == expected);
+    until("wait says why", || cluster.run("gpu2", "wait transfer=model --timeout 0.1", 6).contains("on-arrival"));
     assert!(!cluster.model("gpu3").exists());
     conforms(&cluster.run("gpu1", "transfers model --format json", 0), "banyan.transfers/v1");
 
-    fs::rename(cluster.model("gpu2"), cluster.path("thesis")).expect("it is moved");
+    fs::write(cluster.path("arrived.works"), "").expect("it is written");
     cluster.run("gpu2", WAIT, 0);
     assert!(cluster.has("gpu2", 1) && cluster.problems("gpu2").is_empty());
 }
 
 #[test]
-fn a_transfer_that_has_reached_no_node_whole_does_not_take_effect() {
-    let cluster = Cluster::of(&["admin", "gpu1"]);
+fn a_revision_with_dead_links_leaves_the_earlier_one_in_effect() {
+    let mut cluster = Cluster::of(&["admin", "gpu1"]);
     cluster.write_model(1);
+    cluster.run("admin", SEND, 0);
+    cluster.write_model(2);
     fs::write(cluster.path("tokenizer"), "words").expect("it is written");
     symlink("../tokenizer", cluster.path("model/tokenizer")).expect("it is made");
     assert!(cluster.run("admin", SEND, 9).contains("--copy-unsafe-links"));
-    assert!(cluster.run("gpu1", "wait transfer=model --timeout 0.1", 6).contains("no standing transfer"));
+    cluster.start("gpu2");
+    cluster.run("gpu2", WAIT, 0);
+    assert!(cluster.has("gpu1", 1) && cluster.has("gpu2", 1));
     cluster.run("admin", &format!("{SEND} --copy-unsafe-links"), 0);
+    assert!(cluster.has("gpu1", 2) && cluster.has("gpu2", 2));
+}
+
+#[test]
+fn damaged_copies_repair_each_other_and_a_node_keeps_its_own_files() {
+    let mut cluster = Cluster::of(&["admin", "gpu1", "gpu2"]);
+    cluster.write_model(1);
+    cluster.run("admin", SEND, 0);
+    for node in ["admin", "gpu1", "gpu2"] {
+        cluster.stop(node);
+    }
+    let script = fs::read(cluster.model("gpu1").join("serve")).expect("it is there");
+    fs::write(cluster.model("gpu1").join("serve"), "edited").expect("it is written");
+    fs::remove_file(cluster.model("gpu2").join("blobs/weights")).expect("it is there");
+    fs::create_dir_all(cluster.model("gpu3")).expect("it is made");
+    fs::write(cluster.model("gpu3").join("thesis"), "mine").expect("it is written");
+
+    cluster.start("gpu1");
+    let says = |words| cluster.run("gpu1", "wait transfer=model --timeout 0.1", 6).contains(words);
+    until("gpu1 names the file", || says("changed serve, and no node"));
+    cluster.start("gpu3");
+    cluster.start("gpu2");
+    for node in ["gpu1", "gpu2", "gpu3"] {
+        cluster.run(node, WAIT, 0);
+        assert!(cluster.has(node, 1), "{node}");
+    }
+    assert!(holds(&cluster.model("gpu1"), "edited") && holds(&cluster.model("gpu3"), "mine"));
+    let said = cluster.run("gpu1", "send gpu1.library/hub/model --into hub --to tag:role=gpu", 2);
+    assert!(said.contains("undoes changes"), "{said}");
+
+    // The last copy is repaired by hand.
+    cluster.stop("gpu2");
+    cluster.stop("gpu3");
+    fs::write(cluster.model("gpu1").join("serve"), "edited").expect("it is written");
+    until("gpu1 waits", || cluster.run("gpu1", "wait transfer=model --timeout 0.1", 6).contains("no node"));
+    fs::write(cluster.model("gpu1").join("serve"), script).expect("it is written");
     cluster.run("gpu1", WAIT, 0);
 }
 
@@ -212,7 +255,7 @@ impl Trial {
                 self.cluster.write_model(self.revision);
                 let victim = (event == 0).then(|| if self.rng.bool() { admin } else { gpu });
                 // A node that has been killed counts as alive for a while, and the sender would wait for it.
-                self.command(admin, &format!("{SEND} --adopt --timeout 3"), Told::Revision(self.revision), victim);
+                self.command(admin, &format!("{SEND} --timeout 3"), Told::Revision(self.revision), victim);
             }
             3 => {
                 let deletes = self.rng.bool();

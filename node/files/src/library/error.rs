@@ -93,6 +93,10 @@ pub enum LibraryError {
     #[error("{0}")]
     #[doc(hidden)]
     NotStanding(String),
+    /// The source of a transfer is this node's copy of the standing transfer that it would replace.
+    #[error("{0} is kept by a standing transfer, which undoes changes to its files")]
+    #[doc(hidden)]
+    KeptByTransfer(String),
     /// The node has stopped.
     #[error("the library has stopped")]
     Unavailable,
@@ -104,7 +108,7 @@ impl LibraryError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::NotFound(_) | Self::NoTarget(_) | Self::NoTransfer(_) => "not_found",
-            Self::BadSource(_) => "invalid_argument",
+            Self::BadSource(_) | Self::KeptByTransfer(_) => "invalid_argument",
             Self::NoLinks | Self::Removal(_) => "conflict",
             Self::TimedOut(_) => "timeout",
             Self::Ambiguous { .. } => "ambiguous",
@@ -154,6 +158,7 @@ impl LibraryError {
             }
             Self::NoTransfer(_) => "`banyan transfers` lists them, and `banyan send --standing` makes one",
             Self::NotStanding(_) => "upgrade a receiver, and send it again",
+            Self::KeptByTransfer(_) => "prepare the new revision in another folder, and send that",
             Self::Unavailable => "start the node again with `banyan run`",
         }
     }

@@ -371,7 +371,9 @@ async fn send_one(
     };
     let serial = fastrand::u32(..);
     let begin = async |listing: Listing, can_copy_links| {
-        warn("symbolic links are sent as copies of their targets", &listing.copied_links);
+        if !args.copy_unsafe_links {
+            warn("symbolic links are sent as copies of their targets", &listing.copied_links);
+        }
         warn("these links lead out of the folder; --copy-unsafe-links sends their targets", &listing.stray_links);
         let (to, mut wishes) = (args.to.clone(), wishes.clone());
         if args.delete_excluded {

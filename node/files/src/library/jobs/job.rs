@@ -288,6 +288,11 @@ impl Job {
         lock(&self.status).ended.is_some()
     }
 
+    /// Whether the job is fetching pieces.
+    pub(crate) fn is_downloading(&self) -> bool {
+        lock(&self.status).phase == Phase::Fetching
+    }
+
     /// Whether the job waits for a peer.
     pub(crate) fn is_waiting(&self) -> bool {
         lock(&self.status).state == State::Waiting

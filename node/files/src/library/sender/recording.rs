@@ -1,6 +1,10 @@
 //! What a sender writes into the transfer records: a standing transfer, who has missed an ordinary one, and who has taken any.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 use banyan_gossip::PeerId;
 use banyan_library::unstable::{
@@ -11,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Order, Sender};
 use crate::library::{
     error::LibraryError,
-    packages::{Parcel, now_s},
+    packages::{Content, Parcel, now_s},
 };
 
 /// The record of a receiver is renewed after this time. Each renewal goes to all nodes.
@@ -35,7 +39,7 @@ impl Sender {
     /// Otherwise a forgotten flag would leave new nodes asking for a revision that nobody has.
     pub(super) async fn declare(&self, order: &mut Order) -> Result<(), LibraryError> {
         let location = Location { into: order.wishes.into.clone(), name: order.listing.name.clone() };
-        let to: Vec<String> = order.to.iter().cloned().collect::<std::collections::BTreeSet<_>>().into_iter().collect();
+        let to: Vec<String> = order.to.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
         let is_update = self.records.state().table.standing_for(&location, &to).is_some();
         (order.declaration, order.wishes.version, order.wishes.record) = (None, 0, Vec::new());
         // An offer lists its source again and again, and so has no one content.
@@ -45,8 +49,28 @@ impl Sender {
         let sender_label = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own.label;
         let roots = self.packages.roots();
         let is_source_in_place = roots.iter().any(|root| root.path.join(location.path()) == order.listing.source);
+        self.check_source(&order.listing.source, &location)?;
+        // A node that comes later may have a folder of that name, and nobody is there to confirm it. Its files are kept.
+        order.wishes.adopt |= !order.wishes.overwrite && !order.wishes.exact;
         order.declaration = Some(Declaration { to, sender_label, is_source_in_place, is_implied: !order.standing });
         order.wishes.version = self.records.next_version();
+        Ok(())
+    }
+
+    /// Fails if `source` is this node's copy of the standing transfer at `location`. The node undoes changes there, so the
+    /// command would send the old content again, and report success.
+    fn check_source(&self, source: &Path, location: &Location) -> Result<(), LibraryError> {
+        let current = self.records.state().table.current();
+        for root in self.packages.roots() {
+            let top = source.strip_prefix(&root.path).ok().and_then(Path::to_str);
+            if let Some(Content::Sent(mirror, _)) = top.and_then(|top| Some(root.packages().get(top)?.content.clone()))
+                && current.iter().any(|it| {
+                    it.bytes() == mirror.wishes.record && it.location().is_some_and(|at| at.name == location.name)
+                })
+            {
+                return Err(LibraryError::KeptByTransfer(source.display().to_string()));
+            }
+        }
         Ok(())
     }
 

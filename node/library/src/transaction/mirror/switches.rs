@@ -18,6 +18,7 @@ use crate::{
     link_paths::{Hop, resolves},
     path::PART_BYTES_MAX,
     store::{Store, parent, path_of},
+    transaction::Listing,
 };
 
 impl<S: Store> Planner<'_, S> {
@@ -120,6 +121,14 @@ impl Update {
         self.steps.switches.iter().filter_map(|path| self.tree.wanted.get(path)?.file).collect()
     }
 
+    /// The links that [`Self::check_links`] has found.
+    #[must_use]
+    pub fn dead_links(&self) -> Listing {
+        let mut listing = Listing::default();
+        listing.extend(self.steps.dead_links.iter().map(|path| self.mirror.site.shown(path)));
+        listing
+    }
+
     /// Finds the links that resolve at the sender and will not here. The update treats them as not having arrived.
     /// `root` is the absolute path of the store, and `on_disk` looks at an absolute path.
     pub fn check_links(&mut self, root: &str, on_disk: &dyn Fn(&str) -> Hop) {
@@ -147,9 +156,5 @@ impl Update {
         let sent = links.filter(|path| self.tree.wanted.contains_key(*path));
         let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut look)).map(str::to_owned).collect();
         self.steps.dead_links = dead;
-        if !self.steps.dead_links.is_empty() {
-            // No later comparison with the disk would show that, so the mirror must not pass for a standing transfer.
-            (self.mirror.wishes.record, self.mirror.wishes.version) = (Vec::new(), 0);
-        }
     }
 }

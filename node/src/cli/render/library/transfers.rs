@@ -71,8 +71,9 @@ fn sender(transfer: &TransferView) -> String {
 fn state(transfer: &TransferView, node: &HolderView) -> String {
     let text = match (&*node.state, &node.reason, node.bytes.zip(transfer.bytes)) {
         ("has", ..) => "has it".to_owned(),
-        ("replaced", ..) => "has a later transfer in its place".to_owned(),
-        ("deleted", ..) => "has none of its files".to_owned(),
+        ("replaced", ..) => "has another transfer in its place".to_owned(),
+        ("deleted", None, _) => "has no copy".to_owned(),
+        ("deleted", Some(remark), _) => format!("done; {remark}"),
         (state, Some(reason), _) => format!("{state}: {reason}"),
         (state, None, Some((bytes, all))) => format!("{state}: {} of {}", amount(bytes), amount(all)),
         (state, None, None) => state.to_owned(),

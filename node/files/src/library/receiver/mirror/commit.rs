@@ -44,6 +44,13 @@ pub(super) fn plan(
     match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
         Ok(Ok(mut update)) => {
             update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
+            // A revision that no node can hold must not take the place of the one in effect.
+            if !coming.wishes().record.is_empty()
+                && let Some(text) =
+                    update.dead_links().after("these links would lead nowhere; send it with --copy-unsafe-links:")
+            {
+                return Err(LibraryError::BadPackage(text));
+            }
             to.check_parts(coming, update.overlaps())?;
             match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| coming.is_older_than(part)) {
                 Some(newer) => Err(superseded(&to.root, newer)),

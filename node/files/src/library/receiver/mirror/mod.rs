@@ -206,10 +206,11 @@ impl Receiver {
         let mut fetched = self.open_for_mirror(job, &mut coming, &to, unfetched).await?;
         if !fetched.download.have().is_full()
             && coming.pushed_by.is_none()
+            && coming.wishes().record.is_empty()
             && to.earlier.is_some()
             && self.transfers.holders(job).is_empty()
         {
-            // A repair does not wait for a source to appear.
+            // A repair does not wait for a source to appear. That of a standing transfer does, and so serves its intact files.
             drop(fetched.download);
             self.abandon(&to.root, fetched.work).await?;
             return Err(LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version)));

@@ -260,6 +260,13 @@ pub(super) fn held_for(roots: &[Arc<Root>], name: &str, into: Option<&str>) -> O
     })
 }
 
+/// Whether anything called `name` is in the folder `into`. Blocks.
+pub(super) fn occupies(roots: &[Arc<Root>], into: Option<&str>, name: &str) -> bool {
+    let Ok((roots, above)) = resolve(roots, into.unwrap_or_default()) else { return false };
+    is_name(name)
+        && roots.iter().any(|root| matches!(root.library.store().metadata(&path_of(&above, name)), Ok(Some(_))))
+}
+
 /// The node that has sent what `mirror` holds.
 pub(super) fn sender_of(mirror: &Mirror) -> Option<Sender> {
     Sender::of_package(mirror.receipt.title.as_ref()?, &mirror.receipt.manifest, &mirror.receipt.authors)

@@ -19,6 +19,10 @@ impl Push {
         let all: Vec<PeerId> = self.targets.keys().copied().collect();
         let holders = self.targets.those_of(&all, Recipient::is_done);
         let is_stopped = matches!(result, Err(LibraryError::Cancelled | LibraryError::Unavailable));
+        if is_stopped && sending.declaration.is_some() {
+            let clause = "if any node has got all files, the transfer is standing, and the others fetch it: see `banyan transfers`";
+            self.job.note([clause.to_owned()]);
+        }
         if holders.is_empty() || is_stopped || sending.parcel.heading.is_dry_run {
             return result;
         }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     bitfield::PieceSet,
     catalog::Holding,
@@ -377,11 +377,18 @@ impl Push {
         let (done, all) = (self.targets.values().filter(|target| target.is_done()).count(), self.targets.len());
         let pushed = (has_succeeded && !lacking.is_empty())
             .then(|| format!("pushed {name} {version} to {done} of {}{lacking}", all + self.excused.len()));
-        let remarks = self.targets.iter().filter_map(|(peer, target)| {
+        let mut remarks: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (peer, target) in self.targets.iter() {
             let said = [target.remark.as_deref(), if target.is_done() { target.caveat } else { None }];
             let said: Vec<&str> = said.into_iter().flatten().filter(|text| !text.is_empty()).collect();
-            let name = target.label.clone().unwrap_or_else(|| peer.to_string());
-            (!said.is_empty()).then(|| format!("{name}: {}", said.join(", and ")))
+            if !said.is_empty() {
+                let name = target.label.clone().unwrap_or_else(|| peer.to_string());
+                remarks.entry(said.join(", and ")).or_default().push(name);
+            }
+        }
+        let remarks = remarks.into_iter().map(|(said, mut names)| {
+            sort::ascending(&mut names);
+            format!("{}: {said}", some_of(&names, NAMED_MAX, ", "))
         });
         let clauses: Vec<String> = pushed.into_iter().chain(remarks).chain(self.job.view().note).collect();
         if !clauses.is_empty() {

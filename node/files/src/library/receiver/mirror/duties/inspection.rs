@@ -1,6 +1,9 @@
 //! Compares duties with the mirrors that are here.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use banyan_library::{
     manifest::PackageId,
@@ -9,8 +12,11 @@ use banyan_library::{
 
 use crate::library::{
     error::LibraryError,
-    packages::{Content, Root},
-    receiver::{Receiver, mirror::site::held_for},
+    packages::{Content, Local, Root},
+    receiver::{
+        Receiver,
+        mirror::site::{held_for, occupies},
+    },
 };
 
 /// What the disk says of a duty.
@@ -20,8 +26,10 @@ pub(super) enum Found {
     Settled(DutyState, Option<String>),
     /// The transfer is not in place as it was sent.
     Lacking {
-        /// Whether its files are here all the same, so that the job may need no peer.
-        has_package: bool,
+        /// Whether its manifest is here, so that a job can begin without a peer.
+        is_known: bool,
+        /// The files that differ, if an earlier job has put it in place.
+        damage: Option<String>,
     },
     /// Files of a withdrawn transfer are still here.
     Withdrawn,
@@ -32,6 +40,8 @@ impl Receiver {
     pub(super) fn inspect(&self, duties: Vec<Duty>) -> Vec<(Duty, Found)> {
         let roots = self.packages.writable_roots();
         let owed: BTreeSet<(String, PackageId)> = roots.iter().flatten().flat_map(|root| self.owed_in(root)).collect();
+        let sent: BTreeMap<PackageId, Local> =
+            self.sent_here().into_iter().map(|local| (local.package(), local)).collect();
         let inspect = |Duty { record, task }: &Duty| match (task, record.standing(), &roots) {
             (Task::Outranked, ..) => Found::Settled(DutyState::Replaced, None),
             (Task::Hold, Some(standing), _) if standing.is_source_in_place && record.signer == self.cx.me => {
@@ -39,52 +49,65 @@ impl Receiver {
             }
             (Task::Delete, ..) if !self.packages.has_folders() => Found::Settled(DutyState::Done, None),
             (_, _, Err(error)) if *task != Task::Refuse || !self.packages.has_folders() => unusable(error),
-            (Task::Hold, Some(standing), Ok(roots)) => self.inspect_standing(roots, record, standing, &owed),
-            (Task::Delete, _, Ok(roots)) => match withdrawn_mirror(roots, record) {
-                Some(_) => Found::Withdrawn,
-                None => Found::Settled(DutyState::Done, None),
-            },
-            (Task::CatchUp, ..) => Found::Lacking { has_package: false },
+            (Task::Hold, Some(standing), Ok(roots)) => {
+                inspect_standing(roots, (record, standing), sent.get(&standing.package), &owed)
+            }
+            (Task::Delete, _, Ok(roots)) => inspect_withdrawal(roots, record),
+            (Task::CatchUp, ..) => Found::Lacking { is_known: false, damage: None },
             _ => Found::Settled(DutyState::Refused, Some("--library-accept does not allow its sender".to_owned())),
         };
         duties.into_iter().map(|duty| (duty.clone(), inspect(&duty))).collect()
     }
+}
 
-    fn inspect_standing(
-        &self,
-        roots: &[Arc<Root>],
-        record: &SignedRecord,
-        StandingTransfer { location, package, .. }: &StandingTransfer,
-        owed: &BTreeSet<(String, PackageId)>,
-    ) -> Found {
-        let lacking = Found::Lacking { has_package: self.packages.held(*package).is_some() };
-        let held = held_for(roots, &location.name, location.into.as_deref()).or_else(|| {
-            // A name that this disk cannot store has been changed.
-            let (root, top, _) = self.packages.find_local(*package).ok()?;
-            let mirror = root.mirror(&top).filter(|mirror| mirror.wishes.record == record.bytes())?;
-            Some((root, mirror))
-        });
-        let Some((root, mirror)) = held else { return lacking };
-        let local = root.packages().get(&mirror.site.top).cloned();
-        if mirror.wishes.record != record.bytes() {
-            if mirror.wishes.version < record.version || mirror.receipt.manifest.id() == *package {
-                return lacking;
-            }
-            return match local.and_then(|local| local.damage()) {
-                Some(damage) => Found::Settled(
-                    DutyState::Failed,
-                    Some(format!("a later transfer in its place is incomplete: {damage}")),
-                ),
-                None => Found::Settled(DutyState::Replaced, None),
-            };
-        }
-        match local.filter(|local| matches!(&local.content, Content::Sent(seen, _) if Arc::ptr_eq(seen, &mirror))) {
-            // The folder has not been scanned yet.
-            None => Found::Settled(DutyState::Working, None),
-            Some(local) if local.damage().is_some() || owed.contains(&(mirror.site.top.clone(), *package)) => lacking,
-            Some(_) => Found::Settled(DutyState::Done, None),
-        }
+/// `copy` is a copy of the transfer's package, in whichever place.
+fn inspect_standing(
+    roots: &[Arc<Root>],
+    (record, StandingTransfer { location, package, .. }): (&SignedRecord, &StandingTransfer),
+    copy: Option<&Local>,
+    owed: &BTreeSet<(String, PackageId)>,
+) -> Found {
+    let lacking = |damage| Found::Lacking { is_known: copy.is_some(), damage };
+    let held = held_for(roots, &location.name, location.into.as_deref()).or_else(|| {
+        // A name that this disk cannot store has been changed.
+        let Content::Sent(mirror, _) = &copy?.content else { return None };
+        let found = roots.iter().find_map(|root| Some((Arc::clone(root), root.mirror(&mirror.site.top)?)));
+        found.filter(|(_, mirror)| mirror.wishes.record == record.bytes())
+    });
+    let Some((root, mirror)) = held else { return lacking(None) };
+    let local = root.packages().get(&mirror.site.top).cloned();
+    let damage = local.as_ref().and_then(Local::damage);
+    if mirror.wishes.record != record.bytes() {
+        return match damage {
+            _ if mirror.wishes.version < record.version || mirror.receipt.manifest.id() == *package => lacking(None),
+            Some(damage) => Found::Settled(
+                DutyState::Failed,
+                Some(format!("a later transfer in its place is incomplete: {damage}")),
+            ),
+            None => Found::Settled(DutyState::Replaced, None),
+        };
     }
+    if !local.is_some_and(|local| matches!(&local.content, Content::Sent(scanned, _) if Arc::ptr_eq(scanned, &mirror)))
+    {
+        // The folder has not been scanned yet.
+        return Found::Settled(DutyState::Working, None);
+    }
+    if damage.is_some() || owed.contains(&(mirror.site.top.clone(), *package)) {
+        return lacking(damage);
+    }
+    Found::Settled(DutyState::Done, None)
+}
+
+fn inspect_withdrawal(roots: &[Arc<Root>], withdrawal: &SignedRecord) -> Found {
+    if withdrawn_mirror(roots, withdrawal).is_some() {
+        return Found::Withdrawn;
+    }
+    let Some(location) = withdrawal.location() else { return Found::Settled(DutyState::Done, None) };
+    if held_for(roots, &location.name, location.into.as_deref()).is_some() {
+        return Found::Settled(DutyState::Replaced, None);
+    }
+    let has_others = occupies(roots, location.into.as_deref(), &location.name);
+    Found::Settled(DutyState::Done, has_others.then(|| "its own files in that place are kept".to_owned()))
 }
 
 fn unusable(error: &LibraryError) -> Found {

@@ -37,8 +37,12 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum and maximum delay before the same duty is worked on again. It also paces the repair of a file that a program
 /// keeps changing, which makes a backup copy each time.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
-/// Maximum number of duties that are worked on at a time, so that a large transfer does not hold up all small ones.
-const RUNNING_MAX: usize = 4;
+/// Maximum delay before the peers are asked again for a standing transfer.
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of duties that are worked on at a time. It is above 1, so that a large transfer holds up no small one.
+const WORKING_MAX: usize = 4;
+/// The same including those that wait for a source: half of the jobs that may run.
+const RUNNING_MAX: usize = 32;
 /// Capacity of the queue of requests for reports.
 pub(crate) const REQUESTS_MAX: usize = 64;
 
@@ -64,8 +68,16 @@ struct Attempts {
     due: Instant,
     /// The error of the last attempt.
     failure: Option<LibraryError>,
-    /// Set while an attempt runs: stops it, and tells where it works. A missed transfer may be anywhere.
-    running: Option<(CancellationToken, Option<Location>)>,
+    running: Option<Running>,
+}
+
+/// An attempt that has not ended.
+struct Running {
+    duty: Duty,
+    /// Stops it.
+    unwanted: CancellationToken,
+    /// Whether its job waited for a source at the last look.
+    is_waiting: bool,
 }
 
 impl Receiver {
@@ -97,8 +109,12 @@ impl Receiver {
                     }
                 }
             }
+            while let Ok((version, result)) = endings.try_recv() {
+                keeper.on_ended(version, result);
+            }
             asked.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             seen = Some(self.packages.inventory());
+            let began = Instant::now();
             let reports = keeper.look().await;
             is_at_rest = reports.iter().all(|(_, report)| !is_open(report.state));
             keeper.list_problems(&reports);
@@ -106,6 +122,8 @@ impl Receiver {
                 // The caller may have given up.
                 let _ = request.send(reports.clone());
             }
+            // A look costs time for every duty, and each of many small transfers would cause one.
+            sleep((began.elapsed() * 4).min(LOOK_INTERVAL)).await;
         }
     }
 }
@@ -155,8 +173,8 @@ impl Keeper {
         let wanted: BTreeSet<u64> = wanted.map(|duty| duty.record.version).collect();
         self.attempts.retain(|version, attempts| match &attempts.running {
             _ if wanted.contains(version) => true,
-            Some((unwanted, _)) => {
-                unwanted.cancel();
+            Some(running) => {
+                running.unwanted.cancel();
                 true
             }
             None => false,
@@ -174,37 +192,47 @@ impl Keeper {
     fn pursue(&mut self, duty: Duty, found: Found) -> Report {
         let version = duty.record.version;
         let report = |state| Report::new(version, state);
-        let no_source = || report(DutyState::Waiting).because("no node that is online has an unchanged copy");
-        let attempts = self.attempts.get(&version);
-        let is_running = attempts.is_some_and(|attempts| attempts.running.is_some());
-        let last = match attempts.and_then(|attempts| attempts.failure.as_ref()) {
-            Some(LibraryError::NoSource(_)) => no_source(),
-            Some(error) => report(DutyState::Failed).because(error.to_string()),
-            None => report(DutyState::Working),
-        };
-        let sources = self.receiver.sources_for(&duty.record);
+        let no_source = report(DutyState::Waiting).because(match &found {
+            Found::Lacking { damage: Some(damage), .. } => {
+                format!("{damage}, and no node that is online has the original")
+            }
+            _ => "no node that is online has an unchanged copy".to_owned(),
+        });
         // The job may also be the sender's push, or one that has resumed after a restart.
-        if duty.task == Task::Hold
-            && let Some(job) = duty.record.standing().and_then(|it| self.receiver.jobs.receiving(it.package))
-        {
-            return match job.view() {
-                _ if job.is_waiting() && sources.is_empty() => no_source(),
-                view if view.bytes > 0 => Report { bytes: view.bytes, ..report(DutyState::Working) },
-                _ => last,
+        let job = duty.record.standing().filter(|_| duty.task == Task::Hold);
+        let job = job.and_then(|standing| self.receiver.jobs.receiving(standing.package));
+        let is_waiting = job.as_ref().is_some_and(|job| job.is_waiting());
+        let (mut last, mut is_running) = (report(DutyState::Working), false);
+        if let Some(attempts) = self.attempts.get_mut(&version) {
+            match &attempts.failure {
+                Some(LibraryError::NoSource(_)) => last = no_source.clone(),
+                Some(error) => last = report(DutyState::Failed).because(error.to_string()),
+                None => {}
+            }
+            if let Some(running) = &mut attempts.running {
+                (running.is_waiting, is_running) = (is_waiting, true);
+            }
+        }
+        if let Some(job) = job {
+            return match job.view().bytes {
+                _ if is_waiting && self.receiver.packages.swarm(job.package).seeders.is_empty() => no_source,
+                // A retry has yet to get further than the attempt before it.
+                _ if last.state == DutyState::Failed && !job.is_downloading() => last,
+                bytes => Report { bytes, ..report(DutyState::Working) },
             };
         }
         match found {
             _ if is_running => last,
             Found::Settled(state, reason) => {
                 // Until then, the backoff remembers how often the files had to be repaired.
-                if attempts.is_some_and(|attempts| attempts.due + RETRY.1 < Instant::now()) {
+                if self.attempts.get(&version).is_some_and(|attempts| attempts.due + RETRY.1 < Instant::now()) {
                     self.attempts.remove(&version);
                 } else if let Some(attempts) = self.attempts.get_mut(&version) {
                     attempts.failure = None;
                 }
                 Report { reason, ..report(state) }
             }
-            Found::Lacking { has_package: false } if sources.is_empty() => no_source(),
+            Found::Lacking { is_known: false, .. } if self.receiver.sources_for(&duty.record).is_empty() => no_source,
             Found::Lacking { .. } | Found::Withdrawn => {
                 self.start(duty);
                 last
@@ -212,19 +240,23 @@ impl Keeper {
         }
     }
 
-    /// Starts an attempt at `duty`, unless it is not due, or another one works in the same folder.
-    fn start(&mut self, duty: Duty) {
-        let (version, location) = (duty.record.version, duty.record.location().cloned());
-        let running: Vec<&Option<Location>> =
-            self.attempts.values().filter_map(|attempts| Some(&attempts.running.as_ref()?.1)).collect();
-        // Jobs on one name exclude each other, in whichever folder.
-        let collides = |other: &&Option<Location>| {
-            other
-                .as_ref()
-                .zip(location.as_ref())
-                .is_none_or(|(other, own)| other.overlaps(own) || other.name == own.name)
+    /// Whether another attempt can run now, at `location`. That of a missed transfer is unknown.
+    fn has_room_at(&self, location: Option<&Location>) -> bool {
+        let running: Vec<&Running> = self.attempts.values().filter_map(|attempts| attempts.running.as_ref()).collect();
+        let collides = |other: &&Running| match other.duty.record.location().zip(location) {
+            // Jobs on one name exclude each other, in whichever folder.
+            Some((theirs, own)) => theirs.name == own.name || (theirs.overlaps(own) && !other.is_waiting),
+            None => !other.is_waiting,
         };
-        if running.len() >= RUNNING_MAX || running.iter().any(collides) {
+        running.len() < RUNNING_MAX
+            && running.iter().filter(|running| !running.is_waiting).count() < WORKING_MAX
+            && !running.iter().any(collides)
+    }
+
+    /// Starts an attempt at `duty`, unless it is not due or has to wait for others.
+    fn start(&mut self, duty: Duty) {
+        let version = duty.record.version;
+        if !self.has_room_at(duty.record.location()) {
             return;
         }
         let first = || Attempts { backoff: Backoff::new(RETRY), due: Instant::now(), failure: None, running: None };
@@ -233,7 +265,7 @@ impl Keeper {
             return;
         }
         let (receiver, ended, unwanted) = (Arc::clone(&self.receiver), self.ended.clone(), CancellationToken::new());
-        attempts.running = Some((unwanted.clone(), location));
+        attempts.running = Some(Running { duty: duty.clone(), unwanted: unwanted.clone(), is_waiting: false });
         let has_tried_long = attempts.backoff.wait() >= RETRY.1;
         self.receiver.cx.spawn(async move {
             let result = receiver.carry_out(&duty, &unwanted).await;
@@ -249,13 +281,20 @@ impl Keeper {
 
     fn on_ended(&mut self, version: u64, result: Result<(), LibraryError>) {
         let Some(attempts) = self.attempts.get_mut(&version) else { return };
-        attempts.running = None;
-        attempts.due = Instant::now() + attempts.backoff.wait();
-        // Another job on the same name is no failure, and will end.
-        if !matches!(result, Err(LibraryError::Busy(_))) {
-            attempts.backoff.fail();
-            attempts.failure = result.err();
-        }
+        let task = attempts.running.take().map(|running| running.duty.task);
+        let delay = match result {
+            // Another job on the same name is no failure, and will end.
+            Err(LibraryError::Busy(_)) => {
+                attempts.due = Instant::now() + RETRY.0;
+                return;
+            }
+            Err(LibraryError::NoSource(_)) if task == Some(Task::Hold) => {
+                attempts.backoff.wait().min(SEARCH_INTERVAL_MAX)
+            }
+            _ => attempts.backoff.wait(),
+        };
+        attempts.backoff.fail();
+        (attempts.due, attempts.failure) = (Instant::now() + delay, result.err());
     }
 
     fn list_problems(&self, reports: &[(Duty, Report)]) {

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_library::unstable::{
-    Body, Description, DescriptionId, Duty, Heading, Permits, Question, Sender, SignedRecord, Subject, Task,
+    Body, Description, DescriptionId, Duty, Heading, Permits, Question, Sender, SignedRecord, Subject, Swarm, Task,
 };
 use futures::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
@@ -14,7 +14,7 @@ use super::inspection::withdrawn_mirror;
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Kind, Recorded},
-    packages::now_ms,
+    packages::{Content, now_ms},
     receiver::Receiver,
     transfer::TICK_INTERVAL,
 };
@@ -25,16 +25,22 @@ const ASKED_MAX: (usize, usize) = (16, 2);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Receiver {
-    /// The live peers that are known to have the content of `record`.
+    /// The live peers that are known to have the content of `record`, in random order. Those that have only a part come last.
     pub(super) fn sources_for(&self, record: &SignedRecord) -> Vec<PeerId> {
-        match &record.body {
-            Body::Standing(standing) => self.packages.swarm(standing.package).seeders.into_iter().collect(),
+        let (mut whole, mut partial): (Vec<PeerId>, Vec<PeerId>) = match &record.body {
+            Body::Standing(standing) => {
+                let Swarm { seeders, fetchers } = self.packages.swarm(standing.package);
+                (seeders.into_iter().collect(), fetchers.into_iter().collect())
+            }
             Body::Missed(missed) => {
                 let members = self.packages.members();
-                missed.holders.iter().copied().filter(|holder| members.contains(holder)).collect()
+                (missed.holders.iter().copied().filter(|holder| members.contains(holder)).collect(), Vec::new())
             }
-            Body::Withdrawn(_) | Body::Receiver(_) => Vec::new(),
-        }
+            Body::Withdrawn(_) | Body::Receiver(_) => return Vec::new(),
+        };
+        fastrand::shuffle(&mut whole);
+        fastrand::shuffle(&mut partial);
+        [whole, partial].concat()
     }
 
     /// Works on `duty` until that ends, or is `unwanted`.
@@ -86,21 +92,30 @@ impl Receiver {
             job.note_offered_by(self.sources_for(record));
         }
 
-        let (mut fetching, mut has_lost_sources) = (pin!(self.fetch_or_repair(&job, false)), false);
+        let last_scan = || match self.packages.find_local(job.package).ok()?.2.content {
+            Content::Sent(_, audit) => Some(audit),
+            _ => None,
+        };
+        let (mut fetching, first_scan, mut given_up) = (pin!(self.fetch_or_repair(&job, false)), last_scan(), None);
         let result = loop {
             tokio::select! {
                 result = &mut fetching => break result,
-                () = sleep(TICK_INTERVAL) => {
-                    // Its pieces stay for the next attempt, and other duties get its turn meanwhile.
-                    has_lost_sources |= job.is_waiting() && job.pusher().is_none() && self.sources_for(record).is_empty();
-                    if has_lost_sources || unwanted.is_cancelled() {
-                        job.withdraw();
-                    }
+                () = sleep(TICK_INTERVAL) => {}
+            }
+            if job.is_waiting() && job.pusher().is_none() {
+                if record.standing().is_none() && self.sources_for(record).is_empty() {
+                    given_up = Some(no_source());
+                } else if last_scan().map(|audit| Arc::as_ptr(&audit)) != first_scan.as_ref().map(Arc::as_ptr) {
+                    // The user may have put the missing files back. The next attempt looks again.
+                    given_up = Some(LibraryError::Busy(format!("{} has changed here", job.name)));
                 }
             }
+            if given_up.is_some() || unwanted.is_cancelled() {
+                job.withdraw();
+            }
         };
-        let result = result.map_err(|error| if has_lost_sources { no_source() } else { error });
         job.end(result.clone());
+        let result = result.map_err(|error| given_up.unwrap_or(error));
         self.transfers.announce();
         result.and_then(|()| program_failure(&job))
     }
@@ -111,7 +126,6 @@ impl Receiver {
             return Some(own);
         }
         let mut sources = self.sources_for(record);
-        fastrand::shuffle(&mut sources);
         sources.truncate(ASKED_MAX.0);
         let ask = |peer| timeout(TIMEOUT, self.transfers.ask::<Description>(peer, Question::Description(id)));
         let mut answers = stream::iter(sources).map(ask).buffer_unordered(ASKED_MAX.1);
