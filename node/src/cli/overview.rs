@@ -7,7 +7,7 @@ use clap::Command;
 /// The headings, each with its commands in order.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Getting started", &["run", "demo"]),
-    ("Files", &["send", "library", "open"]),
+    ("Files", &["send", "transfers", "library", "open"]),
     ("Live streams", &["publish", "subscribe", "share", "tracks", "tree"]),
     ("Messaging", &["put", "listen", "ask", "answer", "event", "topics", "clients"]),
     (
