@@ -25,9 +25,9 @@ pub use crate::{
 pub mod history {
     pub use crate::relay::{
         history::{
-            Digest, DigestError, Fetch, Follow, Followed, FollowerReport, HistoryMessage, Holdings, Keep, Lending,
-            Losses, NamedFollowers, Position, PositionError, Promise, REGISTERED_MAX, Reached, Register, Replay,
-            Taking,
+            Digest, DigestError, Fault, Fetch, Follow, Followed, FollowerReport, HistoryMessage, Holdings, Keep,
+            Lending, Losses, NamedFollowers, Position, PositionError, Promise, REGISTERED_MAX, Reached, Register,
+            Replay, Resume, Step, Taking,
         },
         memory::history_share,
     };

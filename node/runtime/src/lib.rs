@@ -18,7 +18,7 @@ pub mod logfile;
 pub mod meters;
 pub mod publisher;
 pub mod resumable;
-pub mod retrying;
+mod retrying;
 mod seeds;
 #[doc(hidden)]
 pub mod service;

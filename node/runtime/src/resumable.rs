@@ -97,6 +97,13 @@ impl ResumablePublisher {
         self.begun.is_some()
     }
 
+    /// Forgets the publication, so that the next connection begins a new one.
+    pub(crate) fn begin_again(&mut self) {
+        self.replay = Replay::new(self.keep);
+        self.begun = None;
+        self.publisher = None;
+    }
+
     /// Publishes an object, as [`Publisher::send`] does. Returns the object's id. Cancel-safe.
     ///
     /// # Errors

@@ -1,21 +1,16 @@
-//! A publisher that goes on by itself on the next node. `banyan publish --reconnect` retries by the same rules.
+//! A publisher that goes on by itself on the next node, by the rules of [`Resume`].
 
-use std::time::Duration;
+use std::time::Instant;
 
-use banyan_proto::{relay::Mark, views::delivery::Delivery};
-use bytes::Bytes;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
+use banyan_proto::{
+    relay::Mark,
+    unstable::history::{Fault, Resume, Step},
+    views::delivery::Delivery,
 };
+use bytes::Bytes;
+use tokio::{sync::watch, time::sleep};
 
 use super::{handle::node::Node, resumable::ResumablePublisher, types::NodeError};
-
-/// The pause between attempts to reach a node.
-pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a resumption is repeated while the track seems to have another publisher. That may be the killed node itself,
-/// if the new one has another identity.
-const CONFLICT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A [`ResumablePublisher`] that connects by itself: when its node has shut down, it waits for the next one and tries again.
 ///
@@ -41,8 +36,9 @@ impl RetryingPublisher {
     ///
     /// # Errors
     /// [`NodeError::Shutdown`] once the node has shut down and the channel has no sender. [`NodeError::Conflict`] if another
-    /// node publishes the track: at once at the beginning, and after 30 s of retries later on. Otherwise as
-    /// [`ResumablePublisher::connect`] and [`ResumablePublisher::send`].
+    /// node publishes the track: without a retry at the beginning, and after 30 s of retries later on.
+    /// [`NodeError::NotResumable`] or [`NodeError::AlreadyPublished`] if the next node cannot continue the publication: objects
+    /// may be missing, and the next call begins a new one. Otherwise as [`ResumablePublisher::connect`] and [`ResumablePublisher::send`].
     pub async fn send(&mut self, payload: Bytes) -> Result<u64, NodeError> {
         self.send_marked(payload, Mark::Plain).await
     }
@@ -74,7 +70,7 @@ impl RetryingPublisher {
     }
 
     async fn connect(&mut self) -> Result<(), NodeError> {
-        let mut conflict = Conflict::default();
+        let mut resume = Resume::new().begun(self.publisher.has_begun());
         loop {
             if self.needs_next_node && self.nodes.changed().await.is_err() {
                 return Err(NodeError::Shutdown);
@@ -82,26 +78,29 @@ impl RetryingPublisher {
             let node = self.nodes.borrow_and_update().clone();
             let connected = self.publisher.connect(&node).await;
             self.needs_next_node = matches!(connected, Ok(()) | Err(NodeError::Shutdown));
-            match connected {
-                Err(NodeError::Shutdown) => {}
-                Err(NodeError::Conflict { .. }) if self.publisher.has_begun() && conflict.may_retry() => {
-                    sleep(RETRY_PAUSE).await
+            let Err(error) = connected else { return Ok(()) };
+            match resume.on_fault(Instant::now(), Fault::from(&error)) {
+                Step::WaitForNode => {}
+                step @ (Step::WaitForTrack | Step::StandBy) => sleep(step.pause()).await,
+                // The ids begin again, so the program is told before it sends the next object.
+                Step::BeginAgain => {
+                    self.publisher.begin_again();
+                    return Err(error);
                 }
-                connected => return connected,
+                Step::GiveUp => return Err(error),
             }
         }
     }
 }
 
-/// The time for which a resumption has been refused because the track has another publisher.
-#[derive(Debug, Default)]
-pub struct Conflict {
-    since: Option<Instant>,
-}
-
-impl Conflict {
-    /// Notes a refusal, and returns whether to try again.
-    pub fn may_retry(&mut self) -> bool {
-        self.since.get_or_insert_with(Instant::now).elapsed() < CONFLICT_PATIENCE
+impl From<&NodeError> for Fault {
+    fn from(error: &NodeError) -> Self {
+        match error {
+            NodeError::Shutdown => Self::Away,
+            NodeError::Conflict { .. } => Self::Conflict,
+            NodeError::AlreadyPublished(_) | NodeError::NotResumable(_) => Self::AlreadyPublished,
+            NodeError::TakenOver(_) => Self::TakenOver,
+            _ => Self::Invalid,
+        }
     }
 }

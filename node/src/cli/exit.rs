@@ -6,6 +6,7 @@ use std::{
 };
 
 use banyan_api::{http::HttpError, logs, socket::SocketError};
+use banyan_proto::unstable::history::Fault;
 use banyan_system::text::{is_unprintable, printable_json};
 
 use crate::{
@@ -75,6 +76,11 @@ impl Failure {
 
     pub(crate) fn internal(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(Exit::Internal, message, hint)
+    }
+
+    /// What the failure means to a publisher that may try again.
+    pub(crate) fn fault(&self) -> Fault {
+        Fault::of_code(&self.view.code)
     }
 
     /// Prints the failure on standard error, and returns its exit code. As text, the message and the hint get one line each.

@@ -4,8 +4,8 @@ use std::{fmt::Write as _, time::Duration};
 
 use banyan_api::records::{Notice, NoticeKind, Record, RecordReader};
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Digest;
-use banyan_runtime::{ending::sleep_until_deadline, logfile::Overlap, retrying::RETRY_PAUSE};
+use banyan_proto::unstable::history::{Digest, Step};
+use banyan_runtime::{ending::sleep_until_deadline, logfile::Overlap};
 use banyan_system::platform::Signal;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -201,7 +201,7 @@ impl Follower<'_> {
                 ended => return ended,
             }
             tokio::select! {
-                () = sleep(RETRY_PAUSE) => {}
+                () = sleep(Step::WaitForNode.pause()) => {}
                 () = self.notices.say_when_due() => {}
                 () = self.output.failed() => return Ok(()),
             }

@@ -3,15 +3,14 @@
 //! The command cuts its source into objects itself, and holds the recent ones. A restarted node gets them again, with their
 //! ids, and continues the same epoch. Members drop the objects that they already have.
 
-use std::{fmt::Write as _, io, time::Duration};
+use std::{fmt::Write as _, io};
 
 use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Replay;
-use banyan_runtime::retrying::{Conflict, RETRY_PAUSE};
+use banyan_proto::unstable::history::{Replay, Resume, Step};
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::body::Frame;
 use tokio::{
@@ -28,9 +27,6 @@ use crate::{Keep, relay::Mark, views::delivery::Delivered};
 
 /// Objects are gathered into writes of this size, in bytes.
 const WRITE_BYTES: usize = 64 * 1024;
-
-/// The interval at which a standby looks whether its track is free.
-const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The chunks of a request body.
 pub(super) type BodySender = mpsc::Sender<io::Result<Frame<Bytes>>>;
@@ -93,7 +89,7 @@ impl Standby {
         while let Ok(known) = client.known_tracks().await
             && known.tracks.iter().any(|known| known.track == track.as_str() && known.state == "live")
         {
-            sleep(STANDBY_INTERVAL).await;
+            sleep(Step::StandBy.pause()).await;
         }
     }
 }
@@ -115,8 +111,8 @@ pub(super) fn publish(
             ends,
             begun: None,
             absence: Absence::default(),
-            conflict: Conflict::default(),
-            standby: if is_standby { Some(Standby::default()) } else { None },
+            resume: Resume::new().standby(is_standby),
+            standby: Standby::default(),
         }
         .run()
     })
@@ -188,14 +184,18 @@ struct Publishing {
     /// The epoch and the start of the publication, once a node has accepted it.
     begun: Option<(u64, Instant)>,
     absence: Absence,
-    conflict: Conflict,
-    standby: Option<Standby>,
+    resume: Resume,
+    standby: Standby,
 }
 
 impl Publishing {
     async fn run(mut self) -> Outcome<Delivered> {
         loop {
             let failure = match self.publish_on_node().await {
+                Ok(_) if self.resume.has_broken_off() => {
+                    let message = "a publication was interrupted on the way, and objects may be missing";
+                    return Err(Failure::new(Exit::Partial, message, "with --follow FILE, they stay in the file"));
+                }
                 Ok(mut delivered) => {
                     delivered.published.bytes = self.input.bytes;
                     return Ok(delivered);
@@ -205,15 +205,21 @@ impl Publishing {
             if let Some(Err(error)) = self.input.ended {
                 return Err(cannot_cut(error));
             }
-            if !self.may_retry(&failure) {
-                return Err(self.give_up(failure).await);
-            }
-            match &mut self.standby {
-                Some(standby) if failure.exit == Exit::Conflict => standby.begin(&failure),
-                _ => self.absence.begin(&failure),
+            let is_ending = self.ends.interrupted.is_cancelled() || self.ends.stopped.is_cancelled();
+            let step =
+                if is_ending { Step::GiveUp } else { self.resume.on_fault(std::time::Instant::now(), failure.fault()) };
+            match step {
+                Step::WaitForNode | Step::WaitForTrack => self.absence.begin(&failure),
+                Step::StandBy => self.standby.begin(&failure),
+                Step::BeginAgain => {
+                    eprintln!("warning: the node cannot continue the publication, so a new one begins");
+                    self.begun = None;
+                    self.input.replay.begin_again();
+                }
+                Step::GiveUp => return Err(self.give_up(failure).await),
             }
             // The source is read on meanwhile, so that its writer does not have to wait.
-            let retry_at = Instant::now() + if failure.exit == Exit::Conflict { STANDBY_INTERVAL } else { RETRY_PAUSE };
+            let retry_at = Instant::now() + step.pause();
             loop {
                 tokio::select! {
                     biased;
@@ -243,22 +249,6 @@ impl Publishing {
         failure
     }
 
-    fn may_retry(&mut self, failure: &Failure) -> bool {
-        if self.ends.interrupted.is_cancelled() || self.ends.stopped.is_cancelled() {
-            return false;
-        }
-        if self.standby.is_some()
-            && self.begun.is_none()
-            && matches!(&*failure.view.code, "conflict" | "already_published")
-        {
-            return true;
-        }
-        if failure.view.code == "conflict" && self.begun.is_some() {
-            return self.conflict.may_retry();
-        }
-        failure.exit == Exit::Unreachable
-    }
-
     /// Begins or resumes the publication, and sends objects until the source ends or the node fails.
     async fn publish_on_node(&mut self) -> Outcome<Delivered> {
         let (body, frames) = mpsc::channel(1);
@@ -269,11 +259,9 @@ impl Publishing {
             never = send_replay(&self.input.replay, &body) => match never {},
         };
         self.begun.get_or_insert((epoch, Instant::now()));
-        self.conflict = Conflict::default();
+        self.resume.on_accepted();
         self.absence.end();
-        if let Some(standby) = &mut self.standby {
-            standby.end();
-        }
+        self.standby.end();
         tokio::select! {
             answer = client.read_late_answer(stream) => answer,
             never = self.send_objects(body) => match never {},

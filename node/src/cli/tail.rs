@@ -14,10 +14,8 @@ use std::{
 
 use banyan_api::subscribe::PAUSED;
 use banyan_gossip::TrackName;
-use banyan_runtime::{
-    logfile::{DiskFile, DiskFolder, Folder, History, Publication, Tail},
-    retrying::{Conflict, RETRY_PAUSE},
-};
+use banyan_proto::unstable::history::{Resume, Step};
+use banyan_runtime::logfile::{DiskFile, DiskFolder, Folder, History, Publication, Tail};
 use banyan_system::{
     lock, now_ms,
     platform::{files::make_private_dir, folders},
@@ -50,7 +48,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// After a read of this many bytes the next one follows at once.
 const BUSY_BYTES: usize = 64 * 1024;
-/// The pause after the log or the position has failed, and between two tries at a track or a position that another has.
+/// The pause after the log or the position has failed, and between two tries at a position that another has.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// After a signal, the followers have this long to report that they have the last line. A report takes up to 2 s.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -88,7 +86,7 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
         troubles: troubles.clone(),
         stop: stop.clone(),
         absence: Absence::default(),
-        conflict: Conflict::default(),
+        resume: Resume::new().stored(true).standby(args.standby).begun(lock(&tail).publication().is_some()),
         standby: Standby::default(),
     };
     let running = log.run();
@@ -218,7 +216,7 @@ struct Log<'a> {
     troubles: Troubles,
     stop: Stopping,
     absence: Absence,
-    conflict: Conflict,
+    resume: Resume,
     standby: Standby,
 }
 
@@ -226,10 +224,10 @@ impl Log<'_> {
     async fn run(&mut self) -> Outcome {
         while !self.stop.asked.is_cancelled() {
             let Err(failure) = self.publish_on_node().await else { continue };
-            let is_resumed = lock(&self.tail).publication().is_some();
-            match (failure.view.code.as_str(), failure.exit) {
-                (_, Exit::Unreachable | Exit::Timeout) => self.absence.begin(&failure),
-                ("taken_over", _) => {
+            let step = self.resume.on_fault(Instant::now(), failure.fault());
+            match step {
+                Step::WaitForNode => self.absence.begin(&failure),
+                Step::BeginAgain => {
                     let text = format!(
                         "the publication of {} has forked: its machine was restored from a snapshot, or the track \
                          had another publisher. The log continues as a new publication, and lines may be duplicated",
@@ -239,19 +237,14 @@ impl Log<'_> {
                     let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
                     self.with_tail(move |tail| tail.give_up(taken.unwrap_or(u64::MAX))).await?;
                 }
-                // The other publisher may be this one before it was killed, of which the node has not heard yet.
-                ("conflict" | "already_published", _)
-                    if self.args.standby || is_resumed && self.conflict.may_retry() =>
-                {
-                    if self.args.standby {
-                        self.standby.begin(&failure);
-                        self.stop.asked.run_until_cancelled(Standby::wait(self.client, &self.args.track)).await;
-                    }
-                    self.stop.asked.run_until_cancelled(sleep(FAILURE_PAUSE)).await;
+                Step::WaitForTrack => {}
+                Step::StandBy => {
+                    self.standby.begin(&failure);
+                    self.stop.asked.run_until_cancelled(Standby::wait(self.client, &self.args.track)).await;
                 }
-                _ => return Err(failure),
+                Step::GiveUp => return Err(failure),
             }
-            self.stop.asked.run_until_cancelled(sleep(RETRY_PAUSE)).await;
+            self.stop.asked.run_until_cancelled(sleep(step.pause())).await;
         }
         Ok(())
     }
@@ -293,7 +286,7 @@ impl Log<'_> {
                 self.troubles.mishap(&self.args.track, text);
             }
         }
-        self.conflict = Conflict::default();
+        self.resume.on_accepted();
         self.absence.end();
         self.standby.end();
         let reader = Reader {

@@ -111,7 +111,8 @@ use user_events::UserEvents;
 pub(crate) enum Request {
     Publish(TrackName, Publishing, oneshot::Sender<Result<Publisher, NodeError>>),
     /// Asks whether a track may be published now. There are two conditions: this node's previous publication has reached
-    /// its subscribers, and no query to a peer that may already publish the track is pending.
+    /// its subscribers, and no peer seems to publish the track. The news that a peer's publication has ended may come later
+    /// than the next publisher, so a request waits for it before it is refused.
     MayPublish(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
     Follow(TrackName, FollowFrom, oneshot::Sender<Result<Follower, NodeError>>),
@@ -532,7 +533,8 @@ impl Core {
         match request {
             Request::Publish(track, publishing, reply) => drop(reply.send(self.publish(track, publishing))),
             Request::MayPublish(track, reply) => {
-                let has_rivals = self.mesh.checks_rivals(Instant::now(), &track);
+                let has_rivals =
+                    self.mesh.checks_rivals(Instant::now(), &track) || self.mesh.other_origin(&track).is_some();
                 let _ = reply.send(self.may_republish(&track) && !has_rivals);
             }
             Request::Subscribe(track, from, reply) => drop(reply.send(self.subscribe(track, from))),

@@ -324,8 +324,8 @@ impl Node {
     /// answer a query.
     ///
     /// # Errors
-    /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],
-    /// [`NodeError::Shutdown`].
+    /// [`NodeError::AlreadyPublished`], [`NodeError::TooManyTracks`], [`NodeError::Shutdown`]. [`NodeError::Conflict`] if
+    /// another node still publishes the track after 2 s.
     pub async fn publish(&self, track: TrackName, options: PublishOptions) -> Result<Publisher, NodeError> {
         self.publish_as(track, Publishing { terms: options.terms(), ..Publishing::default() }).await
     }

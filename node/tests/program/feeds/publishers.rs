@@ -29,6 +29,19 @@ fn a_publisher_that_moves_to_an_older_node_is_followed_although_its_first_node_i
 }
 
 #[test]
+fn jobs_that_take_turns_on_a_track_are_never_refused() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let nodes = three_nodes(folder.path());
+    let _follower = Running::subscribe(&nodes[2], "--follow --from oldest");
+    // So many turns that the nodes must delay the updates of their rows.
+    for turn in 0..80 {
+        let flags = if turn % 4 < 2 { "--mode reliable --keep 10m" } else { "--mode reliable --keep 10m --reconnect" };
+        publish(&nodes[turn as usize % 2], flags, turn..turn + 1);
+    }
+    assert!(got_up_to(&nodes[2], 80).into_iter().eq(0..80));
+}
+
+#[test]
 fn an_origin_keeps_its_publication_when_another_node_takes_over() {
     let folder = tempfile::tempdir().expect("a folder");
     let first = Process::start(folder.path(), "first", &[]);

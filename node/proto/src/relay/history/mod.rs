@@ -1,13 +1,14 @@
 //! The history of a track: the objects that its members keep for subscribers that come back.
 //!
 //! Every member of a tree stores the track in a ring, so every member is a replica. A publication with a [`Keep`] only makes
-//! those rings longer. Five parts build on that:
+//! those rings longer. Six parts build on that:
 //!
 //! | part | job |
 //! |---|---|
 //! | [`Follow`] | reads a track from a [`Position`] on, through all publications, and waits where this node lacks objects |
 //! | [`Replica`](crate::mesh::unstable::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], decides when a hole is a gap, and hands the history over when the node stops |
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
+//! | [`Resume`] | decides what such a publisher does when a request fails |
 //! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
 //! | [`NamedFollowers`] | lets an origin know how far its followers have come, also while they are away, and detect a fork by their [`Digest`]s |
 
@@ -20,6 +21,7 @@ mod losses;
 mod named;
 mod register;
 mod replay;
+mod resume;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +42,7 @@ pub use self::{
     named::{FollowerReport, NamedFollowers, Reached},
     register::{REGISTERED_MAX, Register},
     replay::Replay,
+    resume::{Fault, Resume, Step},
 };
 
 /// How much of a publication its members keep at least: they never hold less than without it. The node's memory budget for

@@ -120,6 +120,20 @@ impl Replay {
         self.first += 1;
     }
 
+    /// Forgets the sent objects, and numbers the others from 0, for a new publication. That begins with the newest header.
+    pub fn begin_again(&mut self) {
+        let Some(at) = self.sent.back().map(|object| object.at) else { return };
+        while !self.sent.is_empty() {
+            self.forget_front();
+        }
+        self.first = 0;
+        let (_, header) = std::mem::take(&mut self.header);
+        for payload in header.into_iter().rev() {
+            self.unsent_bytes += payload.len();
+            self.unsent.push_front(Object { at, payload, mark: Mark::Header });
+        }
+    }
+
     /// The id after the last object that was sent.
     #[must_use]
     pub fn sent_end(&self) -> u64 {

@@ -259,6 +259,21 @@ fn a_replay_has_the_header_and_the_newest_objects_with_their_ids() {
 }
 
 #[test]
+fn a_replay_that_begins_again_has_its_header_and_what_no_node_has_had() {
+    let (now, mut replay) = (Instant::now(), Replay::new(None));
+    for (payload, mark) in [("head", Mark::Header), ("sent", Mark::Start)] {
+        replay.push(now, payload.into(), mark);
+        replay.mark_sent(now);
+    }
+    replay.push(now, "unsent".into(), Mark::Plain);
+    replay.begin_again();
+    assert_eq!((replay.stretches(), replay.unsent_len()), (vec![(0, 0)], 2));
+    replay.mark_sent(now);
+    replay.mark_sent(now);
+    assert!(replay.sent().eq([(0, &"head".into(), Mark::Header), (1, &"unsent".into(), Mark::Plain)]));
+}
+
+#[test]
 fn an_object_counts_as_missing_once() {
     for seed in fresh_seeds(1) {
         let mut rng = fastrand::Rng::with_seed(seed);

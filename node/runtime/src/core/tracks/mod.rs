@@ -51,7 +51,7 @@ use crate::{
 /// Time allowed for gossip to tell every node who subscribes to a track.
 const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 
-/// Maximum time for which an ended publication may delay the next publication of the track.
+/// Maximum time for which an ended publication, here or at a peer, may delay the next publication of the track.
 pub(crate) const REPUBLISH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long an ended track is still served to late subscribers.
