@@ -111,6 +111,8 @@ pub mod api;
 #[cfg(feature = "net")]
 #[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod cli;
+#[cfg(feature = "net")]
+mod client;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
 #[cfg(feature = "embed")]

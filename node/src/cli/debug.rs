@@ -15,11 +15,11 @@ use super::{
     args::{Format, NodeSelector, Show},
     client::Client,
     doctor,
+    events::Events,
     exit::{Failure, Outcome},
     library::percent_encode,
     render::amount,
     show::{document, print},
-    sse::Events,
 };
 use crate::{
     Since,

@@ -6,29 +6,10 @@ use std::{
 };
 
 use banyan_api::{http::HttpError, logs, socket::SocketError};
-use banyan_proto::unstable::history::Fault;
 use banyan_system::text::{is_unprintable, printable_json};
 
-use crate::{
-    BuildError,
-    views::{ErrorView, View},
-};
-
-/// The process's exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exit {
-    Ok = 0,
-    Internal = 1,
-    Usage = 2,
-    NotFound = 3,
-    Unreachable = 4,
-    Denied = 5,
-    Timeout = 6,
-    Conflict = 7,
-    Integrity = 8,
-    Partial = 9,
-    Degraded = 10,
-}
+pub(crate) use crate::client::{Exit, Failure, Outcome};
+use crate::{BuildError, views::View};
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -36,53 +17,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why a command failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) exit: Exit,
-    pub(crate) view: ErrorView,
-}
-
-/// The result of a command.
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
-
 impl Failure {
-    pub(crate) fn new(exit: Exit, message: impl Into<String>, hint: impl Into<String>) -> Self {
-        let code = match exit {
-            Exit::Ok => "ok",
-            Exit::Internal => "internal",
-            Exit::Usage => "usage",
-            Exit::NotFound => "not_found",
-            Exit::Unreachable => "unreachable",
-            Exit::Denied => "denied",
-            Exit::Timeout => "timeout",
-            Exit::Conflict => "conflict",
-            Exit::Integrity => "integrity",
-            Exit::Partial => "partial",
-            Exit::Degraded => "degraded",
-        };
-        let view = ErrorView {
-            code: code.to_owned(),
-            message: message.into(),
-            hint: Some(hint.into()),
-            details: Default::default(),
-        };
-        Self { exit, view }
-    }
-
-    pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::new(Exit::Usage, message, hint)
-    }
-
-    pub(crate) fn internal(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::new(Exit::Internal, message, hint)
-    }
-
-    /// What the failure means to a publisher that may try again.
-    pub(crate) fn fault(&self) -> Fault {
-        Fault::of_code(&self.view.code)
-    }
-
     /// Prints the failure on standard error, and returns its exit code. As text, the message and the hint get one line each.
     pub(crate) fn print(self, json: bool) -> Exit {
         let exit = self.exit;
@@ -102,27 +37,6 @@ impl Failure {
 pub(crate) fn one_line(text: &str) -> String {
     let words = text.split(char::is_whitespace).filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join(" ").replace(is_unprintable, "?")
-}
-
-/// Maps the node's error response to an exit code.
-impl From<ErrorView> for Failure {
-    fn from(view: ErrorView) -> Self {
-        let exit = match view.code.as_str() {
-            "invalid_name" | "invalid_argument" | "object_too_large" | "ambiguous" | "bad_root" | "unplayable" => {
-                Exit::Usage
-            }
-            "unknown_track" | "unknown_peer" | "not_found" | "no_source" | "changed" | "no_library" => Exit::NotFound,
-            "shutting_down" | "too_many_connections" | "unavailable" | "not_joined" => Exit::Unreachable,
-            "already_published" | "conflict" | "taken_over" | "too_many_tracks" | "too_many_events" | "busy"
-            | "not_installed" | "not_owned" | "not_configurable" => Exit::Conflict,
-            "forbidden" => Exit::Denied,
-            "timeout" => Exit::Timeout,
-            "truncated" | "bad_package" => Exit::Integrity,
-            "partial" | "disk_full" | "cancelled" | "push_failed" | "pusher_gone" => Exit::Partial,
-            _ => Exit::Internal,
-        };
-        Self { exit, view }
-    }
 }
 
 impl From<HttpError> for Failure {
@@ -228,30 +142,6 @@ fn io_exit(error: &io::Error) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn answered(code: &str) -> u8 {
-        let view = ErrorView { code: code.to_owned(), message: String::new(), hint: None, details: Default::default() };
-        Failure::from(view).exit as u8
-    }
-
-    #[test]
-    fn answers_of_the_node_have_their_exit_codes() {
-        let codes = [
-            ("invalid_name", 2),
-            ("unknown_track", 3),
-            ("shutting_down", 4),
-            ("already_published", 7),
-            ("truncated", 8),
-            ("not_found", 3),
-            ("not_installed", 7),
-            ("bad_package", 8),
-            ("disk_full", 9),
-            ("from the future", 1),
-        ];
-        for (code, exit) in codes {
-            assert_eq!(answered(code), exit, "{code}");
-        }
-    }
 
     #[test]
     fn failed_starts_have_their_exit_codes() {

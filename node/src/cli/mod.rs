@@ -1,4 +1,4 @@
-//! The command line. Except for `run`, `demo` and `bench fanout`, it is a thin client of the [local API](banyan_api).
+//! The command line. Except for `run`, `demo` and `bench fanout`, it parses arguments, calls the [client], and prints.
 
 mod args;
 mod bench;
@@ -6,7 +6,6 @@ mod cameras;
 #[cfg(feature = "video")]
 mod cast;
 mod clicked;
-mod client;
 mod collect;
 mod command;
 mod config;
@@ -15,7 +14,6 @@ mod debug;
 mod demo;
 mod dismiss;
 mod doctor;
-mod ending;
 mod exit;
 mod follow;
 mod habits;
@@ -29,7 +27,6 @@ mod open;
 mod output;
 mod overview;
 mod peers;
-mod pipe;
 mod play;
 mod position;
 mod program;
@@ -42,9 +39,6 @@ mod run;
 #[cfg(feature = "video")]
 mod share;
 mod show;
-mod signals;
-mod source;
-mod sse;
 mod subscribe;
 mod tail;
 mod top;
@@ -70,6 +64,7 @@ use self::{
     config::Flags,
     exit::{Exit, Failure, Outcome},
 };
+use crate::client::{self, ending, events, pipe, signals, source};
 
 /// Runs the program and returns its exit code.
 #[must_use]

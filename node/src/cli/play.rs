@@ -1,17 +1,10 @@
 //! `banyan publish --play`, `--loop` and `--service`.
 
-use std::{
-    fs::File,
-    path::{Path, PathBuf},
-};
-
-use banyan_media::unstable::PlaybackError;
-use banyan_video::ingest::{film, input::Input};
 use clap::Args;
 
 use super::{
     exit::{Failure, Outcome},
-    source::{Source, cannot_read},
+    source::{Film, Source},
 };
 
 #[derive(Debug, Args)]
@@ -27,19 +20,7 @@ pub(crate) struct Play {
     service: Option<u16>,
 }
 
-/// A media file to publish in real time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Film {
-    path: PathBuf,
-    repeats: bool,
-}
-
 impl Play {
-    /// Whether a file is played in real time.
-    pub(super) const fn is_film(&self) -> bool {
-        self.play
-    }
-
     /// Applies these flags to `source`.
     pub(super) fn apply(&self, source: Source) -> Outcome<Source> {
         match (source, self.service) {
@@ -51,17 +32,4 @@ impl Play {
             (source, None) => Ok(source),
         }
     }
-}
-
-impl Film {
-    /// Begins to play. A file that cannot be played fails here, before anything is published.
-    pub(super) fn open(&self, say: fn(&str)) -> Outcome<Input> {
-        let file = File::open(&self.path).map_err(|error| cannot_read(&self.path.display().to_string(), &error))?;
-        film::play(file, self.repeats, say).map_err(|error| unplayable(&self.path, &error))
-    }
-}
-
-fn unplayable(path: &Path, error: &PlaybackError) -> Failure {
-    let hint = "let a program convert it: banyan publish TRACK -- ffmpeg -re -i FILE -c:v libx264 -c:a aac -f mpegts -";
-    Failure::usage(format!("cannot play {}: {error}", path.display()), hint)
 }

@@ -3,36 +3,34 @@
 use std::{
     ffi::OsString,
     io::{self, IsTerminal},
-    ops::ControlFlow,
     path::PathBuf,
-    time::Duration,
+    sync::{Arc, Mutex},
 };
 
-use banyan_api::{cutter::Cutter, framing::Framing, logs, query};
+use banyan_api::{framing::Framing, logs, query};
 use banyan_gossip::TrackName;
-use banyan_video::ingest::restart::{FailedRun, News, Restart, is_permanent, keep_running};
-use bytes::Bytes;
+use banyan_system::lock;
 use clap::{Args, builder::ArgPredicate};
-use tokio::{
-    sync::{mpsc, oneshot},
-    time::{Instant, sleep, timeout},
-};
 
 use super::{
     args::NodeSelector,
-    client::{Client, Publication},
-    exit::{Exit, Failure, Outcome},
+    client::{
+        Client,
+        reconnect::{News, Tell},
+        runs::{Plan, run_until_ended},
+    },
+    exit::{Failure, Outcome},
     play::Play,
     receivers::Receivers,
-    reconnect, render,
-    signals::Signals,
+    reconnect::{Absence, Standby},
+    render,
     source::Source,
     tail, uplink,
 };
 use crate::{
     Keep,
     relay::{Integrity, Mode, memory::RINGS_BYTES_MAX},
-    views::{Published, delivery::Delivered},
+    views::Published,
 };
 
 #[derive(Debug, Args)]
@@ -99,15 +97,6 @@ impl Publish {
     const fn reconnects(&self) -> bool {
         self.reconnect || self.standby || self.follow
     }
-
-    const fn is_feed(&self) -> bool {
-        self.reconnects() || self.keep.is_some()
-    }
-
-    /// Whether the track has no end of its own, so that a stop leaves nothing unfinished. Any other may be a file.
-    fn is_endless(&self) -> bool {
-        (self.is_feed() || self.mode == Mode::Live) && !self.delivery.are_counted()
-    }
 }
 
 const PUBLISH_EXAMPLES: &str = "EXAMPLES:
@@ -121,48 +110,6 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish models/new --mode reliable < model.bin
   banyan publish images/new disk.img --receivers 20
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
-
-/// The hint for a publication that has not ended normally.
-const INCOMPLETE: &str = "subscribers that received a part are notified that it is incomplete; publish it again";
-
-/// The minimum run time for a restartable source to count as live. If a live source fails, the request ends with a trailer,
-/// and the node decides whether to pause or interrupt the track. An earlier failure aborts the request.
-const LIVE_DURATION_MIN: Duration = Duration::from_secs(3);
-
-/// After a signal, a source that is silent for so long has nothing more in its pipe. One that goes on for longer is cut off.
-const DRAIN_SILENCE: Duration = Duration::from_millis(100);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A feed's last line counts without its newline only if the source ends within this time of it, and no signal follows within
-/// as much. Otherwise the source was stopped in the middle of the line.
-const LAST_LINE_PATIENCE: Duration = Duration::from_secs(1);
-
-/// Why reading from the source stopped.
-enum Stop {
-    /// The source has ended.
-    Ended,
-    /// Reading the source failed.
-    Failed(io::Error),
-    /// The source has ended in the middle of a line.
-    EndedWithinLine,
-    /// A signal came, and everything that the source had written was read.
-    Paused,
-    /// A signal came, and the source may have had more.
-    Interrupted,
-    /// The node has rejected the request before the end of its body.
-    Refused,
-}
-
-/// The runs of the command's source.
-struct Runs<'a> {
-    client: &'a Client,
-    args: &'a Publish,
-    source: &'a Source,
-    /// Unless this is set, a failure after the first data is final.
-    may_resume: bool,
-    signals: Signals,
-    /// Whether any run has produced data.
-    has_run: bool,
-}
 
 /// Publishes a source until it ends. A signal pauses an endless track; otherwise, and after a read error, subscribers are told
 /// that the track is incomplete. A failed program or camera is restarted, and each run is a new publication.
@@ -194,10 +141,21 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     }
     source.check_exists()?;
     args.delivery.wait(&client, track).await?;
-    // A second run would begin from the start, and receivers would append it to the first.
-    let may_resume = !(args.delivery.are_counted() && source.is_program());
+    let plan = Plan {
+        target: request_target(&args),
+        mode: args.mode,
+        keep: args.keep,
+        framing: args.framing,
+        object_bytes: args.object_size,
+        receivers: args.delivery.receivers,
+        reconnects: args.reconnects(),
+        is_standby: args.standby,
+        is_strict: args.strict,
+        tell: print_news(),
+        say: |text| eprintln!("{text}"),
+    };
     tokio::select! {
-        delivered = run_until_ended(&client, &args, &source, may_resume) => {
+        delivered = run_until_ended(&client, &plan, &source) => {
             let Some(delivered) = delivered? else { return Ok(()) };
             print_summary(&delivered.published);
             if args.reconnects() && args.mode == Mode::Live {
@@ -223,224 +181,24 @@ fn request_target(args: &Publish) -> String {
     path
 }
 
-/// Begins one publication of the data from `chunks`.
-fn begin(client: &Client, args: &Publish, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
-    let path = request_target(args);
-    if args.reconnects() {
-        let cutter = Cutter::new(args.framing, args.object_size).for_feed();
-        return reconnect::publish(
-            client.clone(),
-            path + "&framing=length&reconnect=true",
-            (cutter, args.keep),
-            args.standby,
-            chunks,
-        );
-    }
-    let object_size = args.object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
-    let is_show = args.play.is_film() && args.is_endless() && !args.is_feed();
-    client.deliver(&format!("{path}&framing={}{object_size}{}", args.framing, args.delivery.query()), chunks, is_show)
-}
-
-/// Publishes a source, restarting it after each failure if it is restartable. Unless `may_resume` is set, a failure
-/// after the first data is final. Returns `None` if it was stopped in order, and no node has answered.
-async fn run_until_ended(
-    client: &Client,
-    args: &Publish,
-    source: &Source,
-    may_resume: bool,
-) -> Outcome<Option<Delivered>> {
-    let signals = if args.reconnects() { Signals::listen_for_end()? } else { Signals::listen()? };
-    keep_running(Runs { client, args, source, may_resume, signals, has_run: false }, source.backoff()).await
-}
-
-impl Restart for Runs<'_> {
-    type Output = Outcome<Option<Delivered>>;
-
-    async fn run_once(&mut self) -> ControlFlow<Self::Output, FailedRun> {
-        let failed = match run(self.client, self.args, self.source, self.may_resume, &mut self.signals).await {
-            Ok(Err(failed)) => failed,
-            Ok(Ok(delivered)) => return ControlFlow::Break(Ok(delivered)),
-            Err(failure) => return ControlFlow::Break(Err(failure)),
-        };
-        self.has_run |= failed.had_begun;
-        if !self.has_run && is_permanent(&failed.error) {
-            return ControlFlow::Break(Err(cannot_read(&failed.error)));
-        }
-        ControlFlow::Continue(failed)
-    }
-
-    async fn rest(&mut self, failed: FailedRun, news: News, pause: Duration) -> ControlFlow<Self::Output> {
-        if failed.had_begun || news != News::Repeated {
-            let text = format!("{}; it is started again in {} ms\n", failed.error, pause.as_millis());
-            eprint!("{}", logs::error_text(&text));
-        }
-        tokio::select! {
-            () = sleep(pause) => ControlFlow::Continue(()),
-            () = self.signals.next() => ControlFlow::Break(stopped_between_runs(self.args)),
-        }
-    }
-}
-
-/// An error that ends the command before anything was published.
-fn cannot_read(error: &io::Error) -> Failure {
-    let (exit, hint) = match error.kind() {
-        io::ErrorKind::PermissionDenied => (Exit::Denied, "write them before the host: USER:PASSWORD@HOST"),
-        io::ErrorKind::NotFound => (Exit::NotFound, "see the camera's manual for the path"),
-        _ => {
-            let hint = "choose H.264 in the camera, or let a program convert it: \
-                banyan publish TRACK -- ffmpeg -i URL -c:v libx264 -f mpegts -";
-            (Exit::Usage, hint)
-        }
-    };
-    Failure::new(exit, error.to_string(), hint)
-}
-
-/// Publishes one run of a source. The inner error means that the source should be restarted.
-async fn run(
-    client: &Client,
-    args: &Publish,
-    source: &Source,
-    may_resume: bool,
-    signals: &mut Signals,
-) -> Outcome<Result<Option<Delivered>, FailedRun>> {
-    let is_restartable = source.is_restartable();
-    let (mut input, mut failed) = source.open(|text| eprintln!("{text}")).await?;
-    let mut first = None;
-    if is_restartable {
-        // Do not start the publication until the source produces data.
-        first = tokio::select! {
-            chunk = input.recv() => chunk,
-            () = signals.next() => return stopped_between_runs(args).map(Ok),
-        };
-        if first.is_none()
-            && let Ok(error) = failed.try_recv()
-        {
-            return Ok(Err(FailedRun { error, had_begun: false }));
-        }
-    }
-    let (begun, (chunks, queue)) = (Instant::now(), mpsc::channel(1));
-    let mut publication = begin(client, args, queue);
-    let has_lines = args.framing == Framing::Lines && args.is_feed() && args.is_endless();
-    let mut pump = Pump { input, failed, first, chunks, has_lines, is_within_line: false };
-    let stop = tokio::select! {
-        answer = publication.answer() => return answer.map(|delivered| Ok(Some(delivered))),
-        stop = pump.run(signals, args.is_endless() && args.framing != Framing::Bytes) => stop,
-    };
-    let may_come_back = is_restartable && may_resume && begun.elapsed() >= LIVE_DURATION_MIN;
-    // Only the node knows whether the bytes are live video, which pauses too.
-    let may_be_video = args.mode == Mode::Live && args.framing == Framing::Bytes && args.is_endless();
-    match stop {
-        // An aborted request would drop the objects that wait for the node.
-        Stop::Failed(_) if may_come_back || args.reconnects() => publication.fail(),
-        Stop::Interrupted if may_be_video => publication.fail(),
-        Stop::Failed(_) | Stop::Interrupted => publication.interrupt(),
-        Stop::Paused => publication.pause(),
-        Stop::EndedWithinLine => {
-            eprintln!("warning: the source ended in the middle of a line, which is skipped");
-            publication.pause();
-        }
-        Stop::Ended | Stop::Refused => {}
-    }
-    if matches!(stop, Stop::Paused | Stop::Interrupted) {
-        publication.stop();
-    }
-    drop(pump);
-    let answer = loop {
-        tokio::select! {
-            answer = publication.answer() => break answer,
-            () = signals.next() => {
-                // A service manager signals all processes of a pipe, so the source may end just before the signal comes.
-                if !matches!(stop, Stop::Ended) || !args.is_feed() || !args.is_endless() || publication.is_stopped() {
-                    return Err(interrupted());
-                }
-                publication.stop();
+fn print_news() -> Tell {
+    let waits = Mutex::new((Absence::default(), Standby::default()));
+    Arc::new(move |news| {
+        let (absence, standby) = &mut *lock(&waits);
+        match news {
+            News::NodeAway(failure) => absence.begin(failure),
+            News::StandingBy(failure) => standby.begin(failure),
+            News::Accepted => {
+                absence.end();
+                standby.end();
             }
-        }
-    };
-    match (stop, answer) {
-        (Stop::Paused | Stop::Ended, Err(failure)) if failure.exit == Exit::Unreachable && publication.is_stopped() => {
-            let message = "the node is away, and may not have passed on the last objects";
-            if args.strict {
-                return Err(Failure::new(Exit::Partial, message, "stop the command before its node"));
+            News::Restarting(error, pause) => {
+                let text = format!("{error}; it is started again in {} ms\n", pause.as_millis());
+                eprint!("{}", logs::error_text(&text));
             }
-            eprintln!("{message}");
-            Ok(Ok(None))
+            News::Warning(text) => eprintln!("warning: {text}"),
         }
-        (Stop::Ended | Stop::EndedWithinLine | Stop::Paused | Stop::Refused, answer) => Ok(Ok(Some(answer?))),
-        (Stop::Interrupted, Ok(delivered)) if delivered.paused => Ok(Ok(Some(delivered))),
-        (Stop::Interrupted, Err(failure)) if failure.exit == Exit::Partial => Err(failure),
-        (Stop::Interrupted, _) => Err(interrupted()),
-        (Stop::Failed(error), _) if !may_resume => Err(Failure::new(Exit::Partial, error.to_string(), INCOMPLETE)),
-        (Stop::Failed(error), _) if is_restartable => Ok(Err(FailedRun { error, had_begun: true })),
-        (Stop::Failed(error), _) => Err(Failure::internal(format!("cannot read the source: {error}"), INCOMPLETE)),
-    }
-}
-
-/// Passes the chunks of a source to a publication.
-struct Pump {
-    input: mpsc::Receiver<Bytes>,
-    failed: oneshot::Receiver<io::Error>,
-    /// A chunk that was taken from `input` before the publication began.
-    first: Option<Bytes>,
-    chunks: mpsc::Sender<Bytes>,
-    /// Whether the source is a feed of lines, and whether its last chunk has ended within one.
-    has_lines: bool,
-    is_within_line: bool,
-}
-
-impl Pump {
-    /// Runs until the source ends or a signal comes. If it `may_pause`, what the source has written by then is still passed on.
-    async fn run(&mut self, signals: &mut Signals, may_pause: bool) -> Stop {
-        tokio::select! {
-            stop = self.pass_on(Duration::MAX) => {
-                let is_last_line_open = matches!(stop, Stop::Ended) && self.is_within_line;
-                if is_last_line_open && timeout(LAST_LINE_PATIENCE, signals.next()).await.is_ok() {
-                    return Stop::Paused;
-                }
-                return stop;
-            }
-            () = signals.next() => {}
-        }
-        if !may_pause {
-            return Stop::Interrupted;
-        }
-        match timeout(DRAIN_TIMEOUT, self.pass_on(DRAIN_SILENCE)).await {
-            // A program may have got the signal too.
-            Ok(Stop::Ended | Stop::EndedWithinLine | Stop::Paused | Stop::Failed(_)) => Stop::Paused,
-            Ok(Stop::Interrupted | Stop::Refused) | Err(_) => Stop::Interrupted,
-        }
-    }
-
-    /// Passes chunks on until the source ends, or has been silent for `silence`. Cancel-safe.
-    async fn pass_on(&mut self, silence: Duration) -> Stop {
-        loop {
-            let Ok(room) = self.chunks.reserve().await else { return Stop::Refused };
-            let since = Instant::now();
-            let chunk = match self.first.take() {
-                Some(chunk) => chunk,
-                None => match timeout(silence, self.input.recv()).await {
-                    Ok(Some(chunk)) => chunk,
-                    Ok(None) => {
-                        return match self.failed.try_recv() {
-                            Ok(error) => Stop::Failed(error),
-                            Err(_) if self.is_within_line && since.elapsed() > LAST_LINE_PATIENCE => {
-                                Stop::EndedWithinLine
-                            }
-                            Err(_) => Stop::Ended,
-                        };
-                    }
-                    Err(_) => return Stop::Paused,
-                },
-            };
-            self.is_within_line = self.has_lines && !chunk.ends_with(b"\n");
-            room.send(chunk);
-        }
-    }
-}
-
-/// The outcome of a signal while nothing is being published.
-fn stopped_between_runs(args: &Publish) -> Outcome<Option<Delivered>> {
-    if args.is_endless() { Ok(None) } else { Err(interrupted()) }
+    })
 }
 
 fn print_summary(published: &Published) {
@@ -456,8 +214,4 @@ pub(crate) const fn mode_name(mode: Mode) -> &'static str {
         Mode::Live => "live",
         Mode::Reliable => "reliable",
     }
-}
-
-fn interrupted() -> Failure {
-    Failure::new(Exit::Partial, "interrupted before everything was published", INCOMPLETE)
 }

@@ -30,23 +30,13 @@ pub(crate) struct Receivers {
     /// Start when this many nodes have a subscriber. At the end, wait for them to finish, list them, and exit with code
     /// 9 if any is incomplete. The default mode becomes reliable
     #[arg(long, value_name = "N", value_parser = query::parse_receivers)]
-    receivers: Option<usize>,
+    pub(super) receivers: Option<usize>,
     /// Exit with code 6 if the receivers do not appear within this time: 10s, 2m [default: no limit]
     #[arg(long, value_name = "TIME", requires = "receivers", value_parser = query::parse_timeout)]
     timeout: Option<Duration>,
 }
 
 impl Receivers {
-    /// Whether `--receivers` is given, so that the exit code 0 promises that each has exactly what was published.
-    pub(super) const fn are_counted(&self) -> bool {
-        self.receivers.is_some()
-    }
-
-    /// The `receivers` parameter to append to the publish request's query. Empty without `--receivers`.
-    pub(super) fn query(&self) -> String {
-        self.receivers.map_or_else(String::new, |wanted| format!("&receivers={wanted}"))
-    }
-
     /// Waits until enough receivers have subscribed, printing their number meanwhile. Runs before the source is opened.
     pub(super) async fn wait(&self, client: &Client, track: &TrackName) -> Outcome {
         let Some(wanted) = self.receivers else { return Ok(()) };

@@ -13,7 +13,7 @@ use super::{
     client::Client,
     exit::{Exit, Failure, Outcome},
     render::{self, Labels, clock::Clock, graph, style::Style, why::Context},
-    sse, uplink,
+    uplink,
     watch::{Read, read, read_with},
 };
 use crate::{
@@ -172,7 +172,8 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
 
 pub(crate) async fn events(args: Events) -> Outcome {
     let client = client(&args.show)?;
-    let mut events = sse::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
+    let mut events =
+        super::events::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
     let style = Style::of_stdout();
     let mut text = if args.show.format == Format::Table { Some(context(&client).await?) } else { None };
     while let Some(event) = events.next().await? {

@@ -17,7 +17,7 @@ use super::{
     args::NodeSelector,
     client::{Client, Progress},
     collect,
-    ending::{subscription_outcome, warn_of_late_start},
+    ending::{late_start, subscription_outcome},
     exit::{Failure, Outcome},
     follow,
     notices::Notices,
@@ -212,7 +212,10 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
     let _ = written.send(());
     stream.closed().await;
     let trailers = trailers.unwrap_or_default();
-    warn_of_late_start(&trailers);
+    let skipped = late_start(&trailers);
+    if skipped > 0 {
+        eprintln!("warning: the track began before this subscription, which lacks its first {skipped} objects");
+    }
     subscription_outcome(&trailers)
 }
 

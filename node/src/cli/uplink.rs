@@ -7,12 +7,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     client::Client,
+    events::Events,
     exit::{Outcome, one_line},
     library::percent_encode,
     reconnect::Absence,
     render::{bit_rate, events::sentence, sites::narrow, style::Style, table::table},
     show::{labels, sites},
-    sse::Events,
 };
 use crate::{
     Since,

@@ -2,7 +2,6 @@
 
 mod args;
 mod bar;
-mod dialogue;
 mod lists;
 mod send;
 mod targets;
@@ -14,6 +13,7 @@ use banyan_library::unstable::Sender;
 use hyper::Method;
 
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Root, Start};
+pub(super) use super::client::percent_encode;
 use super::{
     client::Client,
     exit::{Failure, Outcome},
@@ -154,26 +154,4 @@ async fn is_installed(client: &Client, selector: &str) -> Outcome<bool> {
 
 async fn find_package(client: &Client, selector: &str) -> Outcome<PackageView> {
     client.view(&format!("/v1/library/packages/{}", percent_encode(selector))).await
-}
-
-/// Percent-encodes `text` as one segment of a URL path.
-pub(super) fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    text.bytes().map(encode).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_become_segments_of_paths() {
-        assert_eq!(percent_encode("two words@1.0/é"), "two%20words%401.0%2F%C3%A9");
-    }
 }

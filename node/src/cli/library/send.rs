@@ -20,14 +20,13 @@ use clap::Args;
 use hyper::Method;
 
 use super::{
-    dialogue,
     lists::{Exclusions, Lists, too_many_rules},
     targets, wait,
 };
 use crate::{
     cli::{
         args::{Format, Show},
-        client::Client,
+        client::{Client, dialogue},
         exit::{Exit, Failure, Outcome, one_line},
         render::library::deliveries,
         show::{client, print, print_view},

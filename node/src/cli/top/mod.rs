@@ -24,12 +24,12 @@ use tokio::{
 use super::{
     args::NodeSelector,
     client::Client,
+    events::Events,
     exit::{Exit, Failure, Outcome},
     lag::lag,
     render::{style::Style, views::problems},
     show::sites,
     signals::Signals,
-    sse::Events,
 };
 use crate::views::{lag::Lag, standing::StatusReport};
 use app::{App, Flow, Input, Snapshot};

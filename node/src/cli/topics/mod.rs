@@ -16,11 +16,9 @@ use banyan_system::text::is_unprintable;
 use banyan_topics::PAYLOAD_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
-use http_body_util::BodyExt;
-use serde::de::DeserializeOwned;
 
 use super::{
-    client::{Client, Streamed},
+    client::Lines,
     exit::{Failure, Outcome},
     pipe,
     render::{self, amount, table::pairs},
@@ -28,13 +26,10 @@ use super::{
     watch::{Read, read},
 };
 use crate::views::{
-    Envelope, View,
+    View,
     peers::PeerName,
     topics::{Payload, TopicsView},
 };
-
-/// The maximum length of a JSON line, in bytes. JSON escapes a control character as six bytes.
-const LINE_BYTES_MAX: usize = 8 * banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   banyan topics
@@ -80,50 +75,6 @@ pub(super) async fn status(args: Read) -> Outcome {
         pairs(style, &rows)
     };
     read(&args, "/v1/status/topics", table, |view| items(TopicsView::SCHEMA, std::slice::from_ref(view))).await
-}
-
-/// A reader for a streaming response of JSON lines.
-struct Lines {
-    client: Client,
-    streamed: Streamed,
-    buffer: BytesMut,
-    /// The length of the buffer's prefix that is known to contain no newline.
-    searched: usize,
-}
-
-impl Lines {
-    fn new(client: Client, streamed: Streamed) -> Self {
-        Self { client, streamed, buffer: BytesMut::new(), searched: 0 }
-    }
-
-    /// The next line, if it is already buffered. Lines of an unknown schema are skipped.
-    fn try_next<T: View + DeserializeOwned>(&mut self) -> Option<T> {
-        while let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
-            let line = self.buffer.split_to(std::mem::take(&mut self.searched) + at + 1);
-            if let Some(envelope) =
-                serde_json::from_slice::<Envelope<T>>(&line).ok().filter(|line| line.schema == T::SCHEMA)
-            {
-                return Some(envelope.data);
-            }
-        }
-        self.searched = self.buffer.len();
-        None
-    }
-
-    /// Waits for the next line. Cancel-safe. Reaching the end of the body counts as a lost connection, because a normal end
-    /// is announced by the stream's last line.
-    async fn next<T: View + DeserializeOwned>(&mut self) -> Outcome<T> {
-        loop {
-            if let Some(line) = self.try_next() {
-                return Ok(line);
-            }
-            match self.streamed.body.frame().await.filter(|_| self.buffer.len() <= LINE_BYTES_MAX) {
-                Some(Ok(frame)) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
-                Some(Err(error)) => return Err(self.client.connection_lost(&error)),
-                None => return Err(self.client.connection_lost(&io::Error::other("its answer has ended"))),
-            }
-        }
-    }
 }
 
 /// A payload from the command line; `-` is all of standard input.

@@ -2,7 +2,7 @@
 
 use banyan_system::platform::{self, Signal};
 
-use super::exit::{Failure, Outcome};
+use super::{Failure, Outcome};
 
 /// Ctrl-C and similar signals. While this value exists, they no longer end the process.
 #[derive(Debug)]

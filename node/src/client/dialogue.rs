@@ -9,17 +9,12 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{
-    cli::{
-        client::{Client, Streamed},
-        exit::{Exit, Failure, Outcome},
-    },
-    views::library::JobView,
-};
+use super::{Client, Exit, Failure, Outcome, Streamed};
+use crate::views::library::JobView;
 
 /// Hands `order` to the node, and waits until it has read the files. Returns the job, and the task that goes on reading
 /// for the node.
-pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, AbortOnDropHandle<Option<()>>)> {
+pub(crate) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, AbortOnDropHandle<Option<()>>)> {
     let is_strict = order.standing || order.wishes.exact || order.listing.depends_on_neighbours();
     let bytes = if is_strict { encode(&Strict { strict: &order }) } else { encode(&order) };
     let bytes = bytes.ok_or_else(|| Failure::usage("its path is not UTF-8", "rename the folder that it is in"))?;
@@ -36,7 +31,7 @@ pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, Ab
 }
 
 /// Lets the node forget the nodes that `choices` select, and that are off. Returns their names.
-pub(super) async fn retire(client: &Client, choices: Vec<String>) -> Outcome<Vec<String>> {
+pub(crate) async fn retire(client: &Client, choices: Vec<String>) -> Outcome<Vec<String>> {
     let (request, body) = mpsc::channel(1);
     request.try_send(frame(&[&encode(&Retire { retire: choices }).unwrap_or_default()])).expect("the channel is new");
     drop(request);

@@ -2,13 +2,8 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
-use banyan_api::{
-    publish::{EPOCH_HEADER, REPEATS_HEADER, SHOW_HEADER, STOPPED_TRAILER},
-    receivers::{PREFER, PREFER_RECEIVERS},
-    records, socket,
-    subscribe::{DIGEST_HEADER, END_TRAILER, INTERRUPTED, PAUSED},
-};
-use banyan_proto::unstable::history::{Digest, Position};
+use banyan_api::{records, socket, subscribe::DIGEST_HEADER};
+use banyan_proto::unstable::history::Digest;
 use banyan_system::platform::local;
 use bytes::Bytes;
 use futures::stream;
@@ -23,13 +18,12 @@ use hyper_util::rt::TokioIo;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    task::{JoinHandle, yield_now},
     time::{Instant, sleep_until, timeout},
 };
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::task::AbortOnDropHandle;
 
-use super::exit::{Exit, Failure, Outcome};
-use crate::views::{Envelope, ErrorView, Published, Status, View, delivery::Delivered};
+use super::{Exit, Failure, Outcome};
+use crate::views::{Envelope, ErrorView, Status, View};
 
 /// The maximum size of a JSON response, in bytes: enough to list 4,096 peers with rows of the maximum size.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -44,7 +38,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum size of a connection's read buffer, in bytes.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
-type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
+pub(super) type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A client of one node. Each request has a connection of its own.
 #[derive(Debug, Clone)]
@@ -56,7 +50,7 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Streamed {
     pub(crate) body: Incoming,
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
     connection: AbortOnDropHandle<()>,
 }
 
@@ -95,88 +89,6 @@ impl Progress {
         self.next_at = Instant::now() + PROGRESS_INTERVAL;
         let objects = self.written.borrow_and_update().saturating_sub(self.before);
         Frame::data(format!("{objects}\n").into())
-    }
-}
-
-/// A publication that is under way.
-#[derive(Debug)]
-pub(crate) struct Publication<T = Published> {
-    /// Used as a signal: the token is cancelled as soon as the node has accepted the publication.
-    pub(crate) accepted: CancellationToken,
-    ends: Ends,
-    answer: JoinHandle<Outcome<T>>,
-}
-
-/// The signals that say how the body of a [`Publication`] ends after its last chunk.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Ends {
-    pub(crate) interrupted: CancellationToken,
-    pub(crate) failed: CancellationToken,
-    pub(crate) paused: CancellationToken,
-    /// Whether the command ends, so that no further node is waited for.
-    pub(crate) stopped: CancellationToken,
-}
-
-impl Ends {
-    /// The last frame of a body that is neither complete nor aborted.
-    pub(crate) fn trailer(&self) -> Option<Frame<Bytes>> {
-        if self.paused.is_cancelled() {
-            Some(end_trailer(PAUSED))
-        } else if self.failed.is_cancelled() && self.stopped.is_cancelled() {
-            let trailers = [(END_TRAILER, INTERRUPTED), (STOPPED_TRAILER, "true")];
-            Some(Frame::trailers(
-                trailers.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect(),
-            ))
-        } else if self.failed.is_cancelled() {
-            Some(end_trailer(INTERRUPTED))
-        } else {
-            None
-        }
-    }
-}
-
-impl<T> Publication<T> {
-    /// A publication that `run` carries out by itself.
-    pub(crate) fn spawn<F>(run: impl FnOnce(Ends) -> F) -> Self
-    where
-        F: Future<Output = Outcome<T>> + Send + 'static,
-        T: Send + 'static,
-    {
-        let ends = Ends::default();
-        Self { accepted: CancellationToken::new(), answer: banyan_system::spawn(run(ends.clone())), ends }
-    }
-
-    /// Makes the request abort after the last chunk, so that the node does not end the track normally. Call this method
-    /// before dropping the sender of the chunks.
-    pub(crate) fn interrupt(&self) {
-        self.ends.interrupted.cancel();
-    }
-
-    /// Makes the request end with a trailer that reports a failed source. The node then treats live video or audio as
-    /// paused, not as lost. Call this method before dropping the sender of the chunks.
-    pub(crate) fn fail(&self) {
-        self.ends.failed.cancel();
-    }
-
-    /// Makes the request end with a trailer that reports an orderly stop. Call this method before dropping the sender of the chunks.
-    pub(crate) fn pause(&self) {
-        self.ends.paused.cancel();
-    }
-
-    /// Says that the command ends, even if the node is away.
-    pub(crate) fn stop(&self) {
-        self.ends.stopped.cancel();
-    }
-
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.ends.stopped.is_cancelled()
-    }
-
-    /// Waits for the node's response, which arrives when the chunks have ended or the node rejects them. Cancel-safe.
-    pub(crate) async fn answer(&mut self) -> Outcome<T> {
-        (&mut self.answer).await.unwrap_or_else(|error| {
-            Err(Failure::internal(format!("the publication failed: {error}"), "this is a bug; please report it"))
-        })
     }
 }
 
@@ -341,31 +253,13 @@ impl Client {
         self.open_stream(request).await
     }
 
-    async fn open_stream(&self, request: Request<RequestBody>) -> Outcome<Streamed> {
+    pub(super) async fn open_stream(&self, request: Request<RequestBody>) -> Outcome<Streamed> {
         let (response, connection) = self.request(request).await?;
         if !response.status().is_success() {
             return Err(self.read_error(response).await);
         }
         let (head, body) = response.into_parts();
         Ok(Streamed { body, headers: head.headers, connection })
-    }
-
-    /// Begins or resumes a publication with `reconnect`. Returns its epoch once the node has accepted it.
-    pub(crate) async fn publish_resumable(
-        &self,
-        path: &str,
-        repeats: Option<Position>,
-        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
-    ) -> Outcome<(u64, Streamed)> {
-        let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
-        let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
-        request.headers_mut().insert(header::TRAILER, HeaderValue::from_static("banyan-end, banyan-stopped"));
-        if let Some(position) = repeats {
-            request.headers_mut().insert(REPEATS_HEADER, position.to_string().parse().expect("a position is ASCII"));
-        }
-        let stream = self.open_stream(request).await?;
-        let epoch = stream.headers.get(EPOCH_HEADER).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
-        Ok((epoch.ok_or_else(|| self.not_understood())?, stream))
     }
 
     /// Reads a body that is the view `T`, or an error that came too late for the response's status.
@@ -385,62 +279,16 @@ impl Client {
         }
     }
 
-    /// Publishes the data from `chunks`. Nothing is read before the node has accepted.
-    pub(crate) fn publish(&self, path: String, chunks: mpsc::Receiver<Bytes>) -> Publication {
-        self.publish_with(&path, chunks, HeaderMap::new())
-    }
-
-    /// Like `publish`, but asks the node to list the receivers in its response. A node may omit the list.
-    /// With `is_show`, the node's stop ends the publication in order.
-    pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>, is_show: bool) -> Publication<Delivered> {
-        let mut headers = HeaderMap::new();
-        headers.insert(PREFER, HeaderValue::from_static(PREFER_RECEIVERS));
-        if is_show {
-            headers.insert(SHOW_HEADER, HeaderValue::from_static("true"));
-        }
-        self.publish_with(path, chunks, headers)
-    }
-
-    fn publish_with<T>(&self, path: &str, chunks: mpsc::Receiver<Bytes>, headers: HeaderMap) -> Publication<T>
-    where
-        T: View + DeserializeOwned + Send + 'static,
-    {
-        let (accepted, ends) = (CancellationToken::new(), Ends::default());
-        let frames = stream::unfold(((accepted.clone(), ends.clone()), chunks), |(tokens, mut chunks)| async move {
-            let (accepted, ends) = &tokens;
-            accepted.cancelled().await;
-            let frame = match chunks.recv().await {
-                Some(chunk) => Ok(Frame::data(chunk)),
-                None if ends.interrupted.is_cancelled() => {
-                    // Yield, so that the earlier chunks are written before the request is aborted.
-                    yield_now().await;
-                    Err(io::ErrorKind::Interrupted.into())
-                }
-                None => Ok(ends.trailer()?),
-            };
-            Some((frame, (tokens, chunks)))
-        });
-        let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
-        request.headers_mut().extend(headers);
-        request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
-        request.headers_mut().insert(header::TRAILER, HeaderValue::from_static("banyan-end, banyan-stopped"));
-        let gate = accepted.clone();
-        hyper::ext::on_informational(&mut request, move |_| gate.cancel());
-        let client = self.clone();
-        let answer = banyan_system::spawn(async move {
-            let (response, _connection) = client.request(request).await?;
-            client.read_view(response).await
-        });
-        Publication { accepted, ends, answer }
-    }
-
     /// The error for a lost connection to the node.
     pub(crate) fn connection_lost(&self, error: &dyn std::error::Error) -> Failure {
         let message = format!("the node on {} went away: {error}", self.socket.display());
         Failure::new(Exit::Unreachable, message, "start it again with `banyan run`")
     }
 
-    async fn request(&self, request: Request<RequestBody>) -> Outcome<(Response<Incoming>, AbortOnDropHandle<()>)> {
+    pub(super) async fn request(
+        &self,
+        request: Request<RequestBody>,
+    ) -> Outcome<(Response<Incoming>, AbortOnDropHandle<()>)> {
         let stream = local::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
         let mut http = http1::Builder::new();
         http.max_buf_size(READ_BYTES_MAX);
@@ -454,7 +302,7 @@ impl Client {
         Ok((response, connection))
     }
 
-    async fn read_view<T: View + DeserializeOwned>(&self, response: Response<Incoming>) -> Outcome<T> {
+    pub(super) async fn read_view<T: View + DeserializeOwned>(&self, response: Response<Incoming>) -> Outcome<T> {
         if !response.status().is_success() {
             return Err(self.read_error(response).await);
         }
@@ -511,11 +359,6 @@ impl Client {
     }
 }
 
-/// The last frame of a published body, which says how its source has ended.
-pub(crate) fn end_trailer(end: &'static str) -> Frame<Bytes> {
-    Frame::trailers(HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end))]))
-}
-
 fn full(body: Bytes) -> RequestBody {
     Full::new(body).map_err(|never| match never {}).boxed_unsync()
 }
@@ -524,7 +367,7 @@ fn empty() -> RequestBody {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-fn request(method: Method, path: &str, body: RequestBody) -> Request<RequestBody> {
+pub(super) fn request(method: Method, path: &str, body: RequestBody) -> Request<RequestBody> {
     Request::builder()
         .method(method)
         .uri(path)
@@ -532,4 +375,26 @@ fn request(method: Method, path: &str, body: RequestBody) -> Request<RequestBody
         .header(header::TE, "trailers")
         .body(body)
         .expect("names and arguments are checked, so that paths need no escapes")
+}
+
+/// Percent-encodes `text` as one segment of a URL path.
+pub(crate) fn percent_encode(text: &str) -> String {
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    text.bytes().map(encode).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_become_segments_of_paths() {
+        assert_eq!(percent_encode("two words@1.0/é"), "two%20words%401.0%2F%C3%A9");
+    }
 }

@@ -3,10 +3,10 @@
 use banyan_api::subscribe::{BROKEN_TRAILER, END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 use hyper::{HeaderMap, header::HeaderName};
 
-use super::exit::{Exit, Failure, Outcome};
+use super::{Exit, Failure, Outcome};
 
 /// How many objects were missing, as the trailers say.
-pub(super) fn missing_objects(trailers: &HeaderMap) -> u64 {
+pub(crate) fn missing_objects(trailers: &HeaderMap) -> u64 {
     count(trailers, MISSING_TRAILER)
 }
 
@@ -14,16 +14,13 @@ fn count(trailers: &HeaderMap, name: HeaderName) -> u64 {
     trailers.get(name).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
 }
 
-/// Warns if the subscription missed the start of the track. Prints nothing if objects are missing, which is an error.
-pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
-    let skipped = count(trailers, SKIPPED_TRAILER);
-    if skipped > 0 && missing_objects(trailers) == 0 {
-        eprintln!("warning: the track began before this subscription, which lacks its first {skipped} objects");
-    }
+/// How many objects the subscription has missed at the start of the track, unless that counts as an error.
+pub(crate) fn late_start(trailers: &HeaderMap) -> u64 {
+    if missing_objects(trailers) == 0 { count(trailers, SKIPPED_TRAILER) } else { 0 }
 }
 
 /// The outcome of a subscription according to its trailers.
-pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
+pub(crate) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
     let missing = missing_objects(trailers);
     let end = trailers.get(END_TRAILER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let broken = count(trailers, BROKEN_TRAILER);
@@ -65,7 +62,7 @@ pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
 }
 
 /// The failure for an expired `--timeout`.
-pub(super) fn nothing_came() -> Failure {
+pub(crate) fn nothing_came() -> Failure {
     Failure::new(Exit::Timeout, "no object arrived in time", "is the track being published? see `banyan tracks`")
 }
 

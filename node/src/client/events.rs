@@ -3,10 +3,7 @@
 use bytes::{Buf, BytesMut};
 use http_body_util::BodyExt;
 
-use super::{
-    client::{Client, Streamed},
-    exit::{Failure, Outcome},
-};
+use super::{Client, Failure, Outcome, Streamed};
 use crate::{
     Since,
     views::{Envelope, EventView},

@@ -1,24 +1,28 @@
 //! The sources of `banyan publish`: standard input, a file, MPEG-TS over UDP, a camera, or a program's output.
 
-use std::{ffi::OsString, fs::File, io, net::SocketAddr, path::PathBuf};
+use std::{
+    ffi::OsString,
+    fs::File,
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
+use banyan_media::unstable::PlaybackError;
 use banyan_video::{
     ingest::{
+        film,
         input::{self, Input},
         restart::RestartPauses,
     },
     rtsp::RtspAddress,
 };
 
-use super::{
-    exit::{Exit, Failure, Outcome},
-    pipe,
-    play::Film,
-};
+use super::{Exit, Failure, Outcome, pipe};
 
 /// Where a track comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     Stdin,
     File(PathBuf),
     Udp(SocketAddr),
@@ -31,7 +35,7 @@ pub(super) enum Source {
 
 impl Source {
     /// The source that the arguments name.
-    pub(super) fn new(source: Option<&OsString>, program: &[OsString]) -> Outcome<Self> {
+    pub(crate) fn new(source: Option<&OsString>, program: &[OsString]) -> Outcome<Self> {
         if !program.is_empty() {
             return Ok(Self::Program(program.to_vec()));
         }
@@ -62,7 +66,7 @@ impl Source {
     }
 
     /// Whether the source is restarted after a failure. If so, the publication does not start until the source produces data.
-    pub(super) fn is_restartable(&self) -> bool {
+    pub(crate) fn is_restartable(&self) -> bool {
         match self {
             Self::Stdin | Self::File(_) | Self::Udp(_) | Self::Play(_) => false,
             Self::Service(source, _) => source.is_restartable(),
@@ -72,7 +76,7 @@ impl Source {
     }
 
     /// Whether the source is a program's output.
-    pub(super) fn is_program(&self) -> bool {
+    pub(crate) fn is_program(&self) -> bool {
         match self {
             Self::Service(source, _) => source.is_program(),
             source => matches!(source, Self::Program(_)),
@@ -80,7 +84,7 @@ impl Source {
     }
 
     /// Fails if the source is a file that does not exist. The file is not opened, since a named pipe would wait.
-    pub(super) fn check_exists(&self) -> Outcome {
+    pub(crate) fn check_exists(&self) -> Outcome {
         match self {
             Self::File(path) => {
                 path.metadata().map(drop).map_err(|error| cannot_read(&path.display().to_string(), &error))
@@ -90,12 +94,12 @@ impl Source {
         }
     }
 
-    pub(super) fn backoff(&self) -> RestartPauses {
+    pub(crate) fn backoff(&self) -> RestartPauses {
         if matches!(self, Self::Program(_)) { RestartPauses::of_program() } else { RestartPauses::of_camera() }
     }
 
     /// Starts reading. Notices for the user are passed to `say`.
-    pub(super) async fn open(&self, say: fn(&str)) -> Outcome<Input> {
+    pub(crate) async fn open(&self, say: fn(&str)) -> Outcome<Input> {
         Ok(input::with_playback_warnings(self.read(say).await?, say))
     }
 
@@ -117,6 +121,26 @@ impl Source {
     }
 }
 
+/// A media file to publish in real time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Film {
+    pub(crate) path: PathBuf,
+    pub(crate) repeats: bool,
+}
+
+impl Film {
+    /// Begins to play. A file that cannot be played fails here, before anything is published.
+    fn open(&self, say: fn(&str)) -> Outcome<Input> {
+        let file = File::open(&self.path).map_err(|error| cannot_read(&self.path.display().to_string(), &error))?;
+        film::play(file, self.repeats, say).map_err(|error| unplayable(&self.path, &error))
+    }
+}
+
+fn unplayable(path: &Path, error: &PlaybackError) -> Failure {
+    let hint = "let a program convert it: banyan publish TRACK -- ffmpeg -re -i FILE -c:v libx264 -c:a aac -f mpegts -";
+    Failure::usage(format!("cannot play {}: {error}", path.display()), hint)
+}
+
 fn program(words: &[OsString]) -> Outcome<Input> {
     let (name, arguments) = words.split_first().expect("clap gives none instead of an empty list");
     input::program(name, arguments).map_err(|error| {
@@ -125,7 +149,7 @@ fn program(words: &[OsString]) -> Outcome<Input> {
     })
 }
 
-pub(super) fn cannot_read(what: &str, error: &io::Error) -> Failure {
+fn cannot_read(what: &str, error: &io::Error) -> Failure {
     let exit = match error.kind() {
         io::ErrorKind::NotFound => Exit::NotFound,
         io::ErrorKind::PermissionDenied => Exit::Denied,

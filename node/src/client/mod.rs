@@ -1,0 +1,31 @@
+//! The client of a node's [local API](banyan_api), on which the commands are built. It parses no arguments, and prints no messages.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`connection`], [`failure`] | requests on the node's socket, and why they fail |
+//! | [`events`], [`lines`], [`ending`] | read streaming responses |
+//! | [`publication`] | one request that publishes a track |
+//! | [`reconnect`] | continues a publication on the next node |
+//! | [`runs`], [`source`] | publish a file, a camera or a program until it ends, and restart it if it fails |
+//! | [`dialogue`] | hands a transfer to the node, and reads files for it |
+//! | [`pipe`], [`signals`] | the process's standard input and output, and the requests to end it |
+
+mod connection;
+pub(crate) mod dialogue;
+pub(crate) mod ending;
+pub(crate) mod events;
+mod failure;
+mod lines;
+pub(crate) mod pipe;
+mod publication;
+pub(crate) mod reconnect;
+pub(crate) mod runs;
+pub(crate) mod signals;
+pub(crate) mod source;
+
+pub(crate) use self::{
+    connection::{Client, Progress, Streamed, percent_encode},
+    failure::{Exit, Failure, Outcome},
+    lines::Lines,
+    publication::{BodySender, Publication, end_trailer},
+};
