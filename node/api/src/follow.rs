@@ -6,35 +6,53 @@
 //! A chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written.
 //! A named follower has come only that far. Its node also reports a digest of what it was given, so that a fork is detected.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
-use axum::{
-    body::Body,
-    http::{Uri, header},
-    response::{IntoResponse, Response},
-};
+use axum::{body::Body, http::Uri, response::Response};
 use banyan_gossip::{Label, TrackName};
-use banyan_proto::unstable::history::Digest;
-use banyan_runtime::{Followed, Follower, Node, WrittenPosition, delivery::ledger::Written};
+use banyan_proto::unstable::{
+    Rope,
+    history::{Digest, Position},
+};
+use banyan_runtime::{Followed, Follower, Node, Taken, WrittenPosition, delivery::ledger::Written};
 use banyan_system::lock;
-use bytes::{BufMut, Bytes, BytesMut};
-use futures::{StreamExt, stream};
+use bytes::{BufMut, Bytes};
+use futures::{Stream, StreamExt, stream};
 use http_body_util::BodyExt;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    batch::Batch,
     error::ApiError,
     framing,
     pace::Pace,
     query,
     records::{MEDIA_TYPE, Notice, NoticeKind},
-    subscribe::{BATCH_BYTES, written_objects},
+    streaming::{self, Heartbeat},
+    subscribe::written_objects,
     unwritten::Unwritten,
 };
+
+/// The format in which a follower gets objects and notices.
+pub(super) trait Format: Send + 'static {
+    fn put_object(&mut self, batch: &mut Batch, id: u64, payload: Rope);
+    /// `position` is the follower's position after the notice.
+    fn put_notice(&mut self, batch: &mut Batch, kind: NoticeKind, position: Position);
+}
+
+struct Records;
+
+impl Format for Records {
+    fn put_object(&mut self, batch: &mut Batch, id: u64, payload: Rope) {
+        batch.bytes.put_slice(&framing::head(id, payload.bytes()));
+        batch.put_payload(payload, b"");
+    }
+
+    fn put_notice(&mut self, batch: &mut Batch, kind: NoticeKind, position: Position) {
+        Notice { kind, position: Some(position.to_string()) }.encode(&mut batch.bytes);
+    }
+}
 
 /// Whether a follower has a name. That leaves a trace in the mesh, so reading alone gives no right to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +62,7 @@ pub(super) enum Naming {
     Named(Option<Digest>),
 }
 
-/// Follows a track.
+/// Follows a track, as records.
 pub(super) async fn follow(
     node: &Node,
     track: TrackName,
@@ -52,7 +70,22 @@ pub(super) async fn follow(
     request: Body,
     pace: Pace,
     naming: Naming,
+    heartbeat: Option<Heartbeat>,
 ) -> Result<Response, ApiError> {
+    let chunks = chunks(node, track, uri, request, pace, naming, Records).await?;
+    Ok(streaming::response(MEDIA_TYPE, heartbeat, streaming::body(chunks)))
+}
+
+/// Follows a track, in any `format`.
+pub(super) async fn chunks<F: Format>(
+    node: &Node,
+    track: TrackName,
+    uri: &Uri,
+    request: Body,
+    pace: Pace,
+    naming: Naming,
+    mut format: F,
+) -> Result<impl Stream<Item = Bytes> + use<F>, ApiError> {
     let is_named = naming != Naming::Nameless;
     let (from, mut name) = query::follow(uri, is_named)?;
     if is_named && name.is_none() {
@@ -73,14 +106,12 @@ pub(super) async fn follow(
     let gone = CancellationToken::new();
     let (confirm, confirmations) = mpsc::channel(1);
     banyan_system::spawn(read_confirmations(request, follower.written(), progress.clone(), confirm, gone.clone()));
-    let mut start = BytesMut::new();
-    write_notice(&mut start, NoticeKind::Start, &follower);
-    let feed = Feed { follower, pace, progress, digest, confirmations, gone: gone.clone(), is_at_end: false };
-    let batches = stream::unfold(feed, async |mut feed| Some((feed.next_batch().await?, feed)));
-    let body =
-        stream::iter([start.freeze()]).chain(batches).take_until(gone.cancelled_owned()).map(Ok::<_, Infallible>);
-    let headers = [(header::CONTENT_TYPE, MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")];
-    Ok((headers, Body::from_stream(body)).into_response())
+    let mut batch = Batch::default();
+    format.put_notice(&mut batch, NoticeKind::Start, follower.position());
+    let feed =
+        Feed { format, batch, follower, pace, progress, digest, confirmations, gone: gone.clone(), is_at_end: false };
+    let chunks = stream::unfold(feed, async |mut feed| Some((feed.next_chunk().await?, feed)));
+    Ok(chunks.take_until(gone.cancelled_owned()))
 }
 
 /// Passes on each chunk of `request` as a confirmation. Cancels `gone` if the body breaks off.
@@ -136,7 +167,9 @@ impl Progress {
     }
 }
 
-struct Feed {
+struct Feed<F> {
+    format: F,
+    batch: Batch,
     follower: Follower,
     pace: Pace,
     progress: Option<Arc<Progress>>,
@@ -149,9 +182,19 @@ struct Feed {
     is_at_end: bool,
 }
 
-impl Feed {
-    /// The records that are available, at least one; `None` if the node shuts down or the client is gone.
-    async fn next_batch(&mut self) -> Option<Bytes> {
+impl<F: Format> Feed<F> {
+    /// The next bytes; `None` if the node shuts down or the client is gone.
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(chunk) = self.batch.next() {
+                return Some(chunk);
+            }
+            self.fill_batch().await?;
+        }
+    }
+
+    /// Takes the items that are available, at least one.
+    async fn fill_batch(&mut self) -> Option<()> {
         if self.is_at_end {
             if self.confirmations.recv().await.is_none() && self.gone.is_cancelled() {
                 return None;
@@ -159,62 +202,62 @@ impl Feed {
             self.follower.confirm();
         }
         self.pace.wait(self.follower.max_delay()).await;
-        let mut batch = BytesMut::new();
-        let mut followed = self.follower.next().await.ok()?;
-        loop {
-            self.is_at_end = matches!(followed, Followed::Complete | Followed::BrokenOff);
-            let mut object = None;
-            if let Followed::Object { id, payload } = &followed {
-                object = Some(*id);
-                self.pace.count();
-                if self.progress.is_some() {
-                    self.digest.add(self.follower.position().epoch(), *id, payload);
-                }
-            }
-            if let Some(progress) = &self.progress {
-                progress.change(|unwritten| unwritten.give(object, self.follower.position()));
-            }
-            write(&mut batch, followed, &self.follower);
-            if self.is_at_end || batch.len() >= BATCH_BYTES || !self.pace.has_room() {
-                break;
-            }
-            match self.follower.next_ready() {
-                Ok(Some(next)) => followed = next,
-                Ok(None) | Err(_) => break,
-            }
+        let first = self.follower.take_next().await.ok()?;
+        self.put(first);
+        while !self.is_at_end
+            && !self.batch.is_full()
+            && self.pace.has_room()
+            && let Ok(Some(next)) = self.follower.take_ready()
+        {
+            self.put(next);
         }
         if let Some(progress) = &self.progress {
             progress.position.set_digest(self.digest);
         }
-        Some(batch.freeze())
+        Some(())
     }
-}
 
-fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
-    #[deny(clippy::wildcard_enum_match_arm)]
-    let kind = match followed {
-        Followed::Object { id, payload } => {
-            batch.put_slice(&framing::head(id, payload.len()));
-            return batch.put_slice(&payload);
+    fn put(&mut self, taken: Taken<Followed>) {
+        let position = self.follower.position();
+        self.is_at_end = matches!(taken, Taken::Other(Followed::Complete | Followed::BrokenOff));
+        let object = match taken {
+            Taken::Object(id, payload) => {
+                self.pace.count();
+                if self.progress.is_some() {
+                    self.digest.add_pieces(position.epoch(), id, payload.pieces());
+                }
+                self.format.put_object(&mut self.batch, id, payload);
+                Some(id)
+            }
+            Taken::Other(followed) => {
+                self.put_notices(&followed, position);
+                None
+            }
+        };
+        if let Some(progress) = &self.progress {
+            progress.change(|unwritten| unwritten.give(object, position));
         }
-        Followed::Publication { epoch } => {
-            write_notice(batch, NoticeKind::Publication, follower);
-            let Some(earlier) = follower.repeats(epoch) else { return };
-            NoticeKind::Repeats { epoch: earlier.epoch(), from: earlier.id().unwrap_or(0) }
-        }
-        Followed::Gap { from, to } => NoticeKind::Gap { from, to },
-        Followed::Complete => NoticeKind::Complete,
-        Followed::BrokenOff => NoticeKind::BrokenOff,
-        Followed::Forgotten => NoticeKind::Forgotten,
-        Followed::PassedOver => NoticeKind::PassedOver,
-        Followed::Placed => NoticeKind::Start,
-        Followed::OriginLost(true) => NoticeKind::OriginLost,
-        Followed::OriginLost(_) => NoticeKind::OriginBack,
-        _ => return,
-    };
-    write_notice(batch, kind, follower);
-}
+    }
 
-fn write_notice(batch: &mut BytesMut, kind: NoticeKind, follower: &Follower) {
-    Notice { kind, position: Some(follower.position().to_string()) }.encode(batch);
+    fn put_notices(&mut self, followed: &Followed, position: Position) {
+        #[deny(clippy::wildcard_enum_match_arm)]
+        let kind = match *followed {
+            Followed::Publication { epoch } => {
+                self.format.put_notice(&mut self.batch, NoticeKind::Publication, position);
+                let Some(earlier) = self.follower.repeats(epoch) else { return };
+                NoticeKind::Repeats { epoch: earlier.epoch(), from: earlier.id().unwrap_or(0) }
+            }
+            Followed::Gap { from, to } => NoticeKind::Gap { from, to },
+            Followed::Complete => NoticeKind::Complete,
+            Followed::BrokenOff => NoticeKind::BrokenOff,
+            Followed::Forgotten => NoticeKind::Forgotten,
+            Followed::PassedOver => NoticeKind::PassedOver,
+            Followed::Placed => NoticeKind::Start,
+            Followed::OriginLost(true) => NoticeKind::OriginLost,
+            Followed::OriginLost(_) => NoticeKind::OriginBack,
+            Followed::Object { .. } => return debug_assert!(false, "an object is taken as a rope"),
+            _ => return,
+        };
+        self.format.put_notice(&mut self.batch, kind, position);
+    }
 }

@@ -255,8 +255,9 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
     };
     let headers = response.headers_mut();
     let policy = if site.is_some() { "cross-origin" } else { "same-origin" };
-    if has_pass {
-        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("banyan-left-out"));
+    if site.is_some() {
+        let exposed = if has_pass { "banyan-left-out" } else { "banyan-heartbeat, banyan-upload" };
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(exposed));
     }
     headers.extend(site.map(|site| (header::ACCESS_CONTROL_ALLOW_ORIGIN, site)));
     for (name, value) in [

@@ -29,6 +29,7 @@
 //! | `GET /v1/openapi.json` | all of this as an OpenAPI document |
 //! | `GET /v1/config` | the settings, and where each comes from |
 //! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=&keep=&reconnect=` | the body becomes the track |
+//! | `POST /v1/tracks/{track}/publish?parts=true`, then `?upload=&offset=&end=` | the same through a proxy, with the body in parts |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
 //! | `GET /v1/tracks/{track}/follow?from=&position=`, or `POST` with `name=` | the objects of all publications, with notices between them; with `GET` also as server-sent events |
 //! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
@@ -48,6 +49,7 @@
 //! | `POST /v1/library/make` | turns a subfolder of a shared folder into a package: `{"path":…}` |
 //! | `GET /v1/library/transfers`, `/v1/library/transfers/{name}` | the standing transfers, and which nodes have each |
 //! | `POST /v1/library/withdraw` | ends a standing transfer: `{"name":…,"delete":…}` |
+//! | `POST /v1/library/send` | starts the transfer of a file or folder: `{"path":…,"to":[…]}` |
 //! | `POST /v1/send` | the dialogue of `banyan send` with its node |
 //! | `POST /v1/open` | the URL of the library's page, for a local user: `{"uid":…}` |
 //! | `POST /v1/share` | the URL of the page for sharing a screen, for a local user: `{"uid":…}` |
@@ -64,6 +66,7 @@
 #![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
 mod access;
+mod batch;
 mod body;
 mod bookmark;
 pub mod clients;
@@ -77,6 +80,7 @@ pub mod framing;
 mod health;
 pub mod http;
 mod insight;
+mod json_string;
 mod keys;
 pub mod library;
 mod listen;
@@ -104,12 +108,14 @@ pub mod share;
 pub mod sites;
 pub mod socket;
 mod sse;
+mod streaming;
 pub mod subscribe;
 pub mod tokens;
 mod topics;
 mod track_path;
 pub mod troubles;
 mod unwritten;
+mod uploads;
 pub mod wait;
 
 use axum::{
@@ -129,6 +135,7 @@ use self::{
     control::Controls,
     error::ApiError,
     pace::{Outlet, Pace},
+    streaming::Heartbeat,
     track_path::Action,
 };
 
@@ -143,6 +150,7 @@ struct Shared {
     controls: Controls,
     pages: open::Pages,
     playlists: live::Playlists,
+    uploads: uploads::Uploads,
 }
 
 fn router(shared: Shared) -> Router {
@@ -167,6 +175,7 @@ fn router(shared: Shared) -> Router {
         .merge(topics::routes())
         .merge(questions::routes())
         .route("/v1/send", post(send::send).fallback(async || not_allowed("POST")))
+        .route("/v1/library/send", post(send::request::send).fallback(async || not_allowed("POST")))
         .route("/v1/library", any(library::answer))
         .route("/v1/library/{*rest}", any(library::answer))
         .fallback(async |uri: Uri| ApiError::unknown_route(uri.path()))
@@ -210,6 +219,7 @@ async fn track(
 ) -> Result<Response, ApiError> {
     let (track, action) = track_path::parse(uri.path())?;
     let pace = Pace::new(outlet.map(|outlet| outlet.0));
+    let heartbeat = Heartbeat::NOTICE.if_preferred(&headers);
     match (action, method) {
         (Action::Tree, Method::GET | Method::HEAD) => {
             query::expect_none(&uri)?;
@@ -236,6 +246,7 @@ async fn track(
             let form = subscribe::Form {
                 aborts_on_loss: cut::is_needed(version, &headers),
                 has_records: header_contains(&headers, header::ACCEPT, records::MEDIA_TYPE),
+                heartbeat,
             };
             subscribe::subscribe(&shared.node, track, &uri, form, body, pace).await
         }
@@ -243,14 +254,14 @@ async fn track(
             sse::follow(&shared.node, track, &uri, &headers, pace).await
         }
         (Action::Follow, Method::GET) => {
-            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Nameless).await
+            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Nameless, heartbeat).await
         }
         (Action::Follow, Method::POST) => {
             let digest = query::header(&headers, &subscribe::DIGEST_HEADER)?;
-            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Named(digest)).await
+            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Named(digest), heartbeat).await
         }
         (Action::Publish, Method::PUT | Method::POST) => {
-            Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
+            Ok(publish::publish(&shared, track, &uri, &headers, body).await)
         }
         (Action::Problem, Method::POST) => troubles::raise(&shared.node, &track, &uri, shared.stopping),
         (Action::Pause, Method::POST) => troubles::pause(&shared.node, &track, &uri).await,

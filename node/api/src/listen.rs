@@ -113,7 +113,7 @@ pub(super) async fn listen(
     if has_events {
         return Ok(sse::response(stream::iter([opening]).chain(until_stopped(&shared, batches))));
     }
-    Ok(json_lines_response(&shared, batches))
+    Ok(json_lines_response(&shared, &headers, batches))
 }
 
 fn parse_filter(text: &str) -> Result<Filter, ApiError> {
@@ -130,7 +130,7 @@ async fn lost_writers(shared: &Shared, filters: &[Filter], time: Duration) -> Re
     let lost = shared.node.hub().with(|topics, now| topics.lost_writers(now, filters, time));
     let mut line = Vec::new();
     write_json_line(Heard::Synced { unreached: Labels::default().names(&shared.node, &lost).await }, &mut line);
-    json_lines_response(shared, stream::iter([line]))
+    json_lines_response(shared, &HeaderMap::new(), stream::iter([line]))
 }
 
 /// What a listener that has come back needs until it is synced.

@@ -13,16 +13,14 @@
 //! the publication open, and the client continues it on the next node with `resume`. With `stored` the client's own end
 //! leaves it open too, unless the body is complete. If such a publication forks or is taken over, the error tells the client from
 //! which object on it must publish again.
+//!
+//! With `parts`, the body comes as an [upload](super::uploads), and the response says in lines what happens.
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use axum::{
-    Json,
     body::Body,
-    http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
+    http::{HeaderMap, HeaderName, Uri},
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
@@ -32,6 +30,7 @@ use banyan_proto::{
     views::{
         Published, View,
         delivery::{Delivered, Delivery},
+        uploads::Accepted,
     },
 };
 use banyan_runtime::{
@@ -41,15 +40,19 @@ use banyan_runtime::{
 };
 use banyan_system::logging;
 use banyan_video::ingest::cutting::{Cut, Inlet};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http_body_util::BodyExt;
 
 use super::{
+    Shared,
     cutter::Cutter,
     error::ApiError,
-    query,
+    json_view, query,
     receivers::Report,
+    streaming::{self, Heartbeat},
     subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
+    topics::{JSON_LINES, write_json_line},
+    uploads::UPLOAD_HEADER,
 };
 
 /// The response header with the epoch of a publication that its client may resume.
@@ -66,21 +69,100 @@ pub const STOPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-stopped"
 
 /// How long the body of a rejected request is drained, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval at which a client with a store gets a space before its answer. While its body is not read, only a write shows
+/// A client with a store always gets spaces before its answer. While its body is not read, only a write shows
 /// that the client has gone.
-const HEARTBEAT: Duration = Duration::from_millis(500);
+const STORED_HEARTBEAT: Heartbeat = Heartbeat::SPACE.every(Duration::from_millis(500));
 /// A stream shorter than this does not count as live.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
 
-/// Publishes a request body.
-pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &HeaderMap, body: Body) -> Response {
-    let arguments = match parse_arguments(uri, headers) {
-        Ok(arguments) => arguments,
-        Err(error) => return refuse(body, error).into_response(),
+/// A publication that the node has accepted.
+struct Begun {
+    epoch: u64,
+    /// Publishes the rest of the body. Dropping it interrupts the publication.
+    rest: BoxFuture<'static, Result<Delivered, ApiError>>,
+}
+
+/// Publishes a request body, or adds it to an upload.
+pub(super) async fn publish(shared: &Shared, track: TrackName, uri: &Uri, headers: &HeaderMap, body: Body) -> Response {
+    let arguments = match query::part(uri) {
+        Ok(Some(part)) => return shared.uploads.add(track, part, body).await.map(json_view).into_response(),
+        Ok(None) => parse_arguments(uri, headers),
+        Err(error) => Err(error),
     };
-    let report = Report::new(&arguments, headers);
-    let mut source = Source::new(&arguments, body);
-    let publisher = match begin(node, &track, &arguments, report, &mut source).await {
+    match arguments {
+        Ok(arguments) if arguments.in_parts => {
+            publish_parts(shared, track, arguments, headers, body).await.into_response()
+        }
+        Ok(arguments) => publish_body(&shared.node, track, &arguments, headers, body).await.into_response(),
+        Err(error) => refuse(body, error).into_response(),
+    }
+}
+
+async fn publish_body(
+    node: &Node,
+    track: TrackName,
+    arguments: &query::Publish,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let Begun { epoch, rest } = accept(node, track, arguments, headers, body).await?;
+    let answer = rest.map(|delivered| delivered.map(json_view).into_response());
+    if !arguments.reconnect {
+        return Ok(answer.await);
+    }
+    let is_stored = arguments.keep.is_some_and(|keep| keep.is_stored());
+    let heartbeat = if is_stored { Some(STORED_HEARTBEAT) } else { Heartbeat::SPACE.if_preferred(headers) };
+    Ok(([(EPOCH_HEADER, epoch)], streaming::late_document(heartbeat, answer)).into_response())
+}
+
+/// Opens an upload, and publishes it for as long as the client reads the response.
+async fn publish_parts(
+    shared: &Shared,
+    track: TrackName,
+    arguments: query::Publish,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let has_body =
+        || ApiError::bad_argument("with parts=true the request has no body", "send it with upload=ID&offset=0");
+    super::body::collect(body, 0, has_body).await?;
+    let (registration, body) = shared.uploads.open(&track)?;
+    let id = [(UPLOAD_HEADER, registration.id().to_owned())];
+    let (node, headers) = (shared.node.clone(), headers.clone());
+    let lines = async move {
+        let name = track.to_string();
+        let Begun { epoch, rest } = match accept(&node, track, &arguments, &headers, body).await {
+            Ok(begun) => begun,
+            Err(error) => return stream::iter([line(error.view)]).boxed(),
+        };
+        let last = async move {
+            let delivered = rest.await;
+            drop(registration);
+            delivered.map_or_else(|error| line(error.view), line)
+        };
+        stream::iter([line(Accepted { track: name, epoch })]).chain(last.into_stream()).boxed()
+    };
+    let body = streaming::body(lines.flatten_stream());
+    Ok((id, streaming::response(JSON_LINES, Some(Heartbeat::EMPTY_LINE), body)).into_response())
+}
+
+fn line(view: impl View) -> Vec<u8> {
+    let mut line = Vec::new();
+    write_json_line(view, &mut line);
+    line
+}
+
+/// Reads the replay at the start of `body`, if there is one, and begins or resumes the publication.
+async fn accept(
+    node: &Node,
+    track: TrackName,
+    arguments: &query::Publish,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Begun, ApiError> {
+    let report = Report::new(arguments, headers);
+    let mut source = Source::new(arguments, body);
+    let publisher = match begin(node, &track, arguments, report, &mut source).await {
         // Interrupt the track even if this task is dropped because the client disconnected during a blocked send.
         Ok(publisher) => publisher.interrupt_on_drop(),
         Err(mut error) => {
@@ -89,7 +171,7 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
             {
                 error = error.with_objects(first_to_repeat(node, &track, resume.epoch, resume.end()).await);
             }
-            return refuse(source.body, error).into_response();
+            return Err(refuse(source.body, error));
         }
     };
     let epoch = publisher.epoch();
@@ -98,34 +180,11 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
     let is_show = source.live && headers.get(SHOW_HEADER).is_some_and(|value| value == "true");
     let show = if is_show { Some(node.video().add_show()) } else { None };
     let node = node.clone();
-    let delivered = async move {
+    let rest = async move {
         let delivered = deliver((&node, &track), publisher, report, &mut source, published, show).await;
         delivered.map_err(|error| refuse(source.body, error))
     };
-    if !arguments.reconnect {
-        return match delivered.await {
-            Ok(delivered) => Json(delivered.enveloped()).into_response(),
-            Err(error) => error.into_response(),
-        };
-    }
-    let answer = Box::pin(async move {
-        let answer = match delivered.await {
-            Ok(delivered) => serde_json::to_vec(&delivered.enveloped()),
-            Err(error) => serde_json::to_vec(&error.view.enveloped()),
-        };
-        answer.expect("views have text keys")
-    });
-    let is_stored = arguments.keep.is_some_and(|keep| keep.is_stored());
-    let answer = stream::unfold(Some(answer), move |answer| async move {
-        let mut answer = answer?;
-        tokio::select! {
-            answer = &mut answer => Some((answer, None)),
-            () = tokio::time::sleep(HEARTBEAT), if is_stored => Some((b" ".to_vec(), Some(answer))),
-        }
-    });
-    let answer = answer.map(Ok::<_, Infallible>);
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json")), (EPOCH_HEADER, epoch.into())];
-    (headers, Body::from_stream(answer)).into_response()
+    Ok(Begun { epoch, rest: rest.boxed() })
 }
 
 fn parse_arguments(uri: &Uri, headers: &HeaderMap) -> Result<query::Publish, ApiError> {

@@ -6,7 +6,7 @@ use axum::{
     Extension,
     body::Body,
     extract::State,
-    http::{Method, StatusCode, Uri},
+    http::{HeaderMap, Method, StatusCode, Uri},
     response::Response,
 };
 use banyan_proto::views::topics::{Batch, BatchRequest, NewMessage, Written};
@@ -23,7 +23,7 @@ use super::{
     access::Right,
     body,
     error::ApiError,
-    json_view, query,
+    json_view, query, streaming,
     topics::{Ids, Labels, arguments, invalid, name_in, parse_duration, parse_flag},
 };
 
@@ -35,8 +35,8 @@ const BATCH_MESSAGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 8 * banyan_topics::PAYLOAD_BYTES_MAX;
 
 /// The messages of one request.
-struct Writing<'a> {
-    node: &'a Node,
+struct Writing {
+    node: Node,
     right: Right,
     /// The number of other nodes that must confirm each message, and the time that they have.
     wait: usize,
@@ -52,12 +52,13 @@ pub(super) async fn write(
     Extension(right): Extension<Right>,
     method: Method,
     uri: Uri,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let topic = name_in(&uri, "/v1/topics/")?;
     let removes = method == Method::DELETE;
     let mut retain = removes;
-    let mut writing = Writing::new(&shared.node, right);
+    let mut writing = Writing::new(shared.node, right);
     for (key, value) in arguments(&uri)? {
         match &*key {
             "retain" if !removes => retain = parse_flag(&key, &value)?,
@@ -65,9 +66,12 @@ pub(super) async fn write(
         }
     }
     let payload = if removes { Bytes::new() } else { body::payload(body).await? };
-    writing.put(topic, payload, retain).await?;
-    writing.confirm().await?;
-    Ok(json_view(writing.written.remove(0)))
+    let answer = async move {
+        writing.put(topic, payload, retain).await?;
+        writing.confirm().await?;
+        Ok::<_, ApiError>(json_view(writing.written.remove(0)))
+    };
+    Ok(streaming::patiently(&headers, answer).await)
 }
 
 /// `POST /v1/topics`. The answer begins only after the whole body, so the client need not read while it writes. The first
@@ -76,9 +80,10 @@ pub(super) async fn write_batch(
     State(shared): State<Shared>,
     Extension(right): Extension<Right>,
     uri: Uri,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let mut writing = Writing::new(&shared.node, right);
+    let mut writing = Writing::new(shared.node, right);
     for (key, value) in arguments(&uri)? {
         writing.set(&key, &value, "wait and timeout")?;
     }
@@ -87,11 +92,14 @@ pub(super) async fn write_batch(
     if messages.len() > BATCH_MESSAGES_MAX {
         return Err(too_large());
     }
-    if let Err(mut error) = writing.put_all(messages).await {
-        error.view.details.insert("written".to_owned(), writing.written.len().to_string());
-        return Err(error);
-    }
-    Ok(json_view(Batch { written: writing.written }))
+    let answer = async move {
+        if let Err(mut error) = writing.put_all(messages).await {
+            error.view.details.insert("written".to_owned(), writing.written.len().to_string());
+            return Err(error);
+        }
+        Ok(json_view(Batch { written: writing.written }))
+    };
+    Ok(streaming::patiently(&headers, answer).await)
 }
 
 fn too_large() -> ApiError {
@@ -99,8 +107,8 @@ fn too_large() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "nothing is written; send several batches")
 }
 
-impl<'a> Writing<'a> {
-    fn new(node: &'a Node, right: Right) -> Self {
+impl Writing {
+    fn new(node: Node, right: Right) -> Self {
         Self {
             node,
             right,
@@ -162,7 +170,7 @@ impl<'a> Writing<'a> {
                 let Ok(Some(peer)) = timeout_at(deadline, receipts.next()).await else {
                     return Err(unconfirmed(written, self.wait));
                 };
-                written.receipts.push(labels.name(self.node, peer).await);
+                written.receipts.push(labels.name(&self.node, peer).await);
             }
         }
         Ok(())

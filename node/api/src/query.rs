@@ -15,7 +15,11 @@ use banyan_proto::{
 use banyan_runtime::{FollowFrom, From, Since};
 use banyan_system::text;
 
-use super::{error::ApiError, framing::Framing};
+use super::{
+    error::ApiError,
+    framing::Framing,
+    uploads::{ENDS, Part},
+};
 
 /// The maximum `timeout` that a client may request: one year.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86400);
@@ -43,6 +47,8 @@ pub(super) struct Publish {
     /// Whether the client continues the publication on the next node.
     pub(super) reconnect: bool,
     pub(super) resume: Option<Resume>,
+    /// Whether the body comes in [parts](super::uploads).
+    pub(super) in_parts: bool,
 }
 
 /// The publication that a request continues.
@@ -119,6 +125,10 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
                 let wrong = |_| invalid_value(format!("stored is no {}", quoted(&value)), "stored=true");
                 is_stored = value.parse().map_err(wrong)?;
             }
+            "parts" => {
+                let wrong = |_| invalid_value(format!("parts is no {}", quoted(&value)), "parts=true");
+                publish.in_parts = value.parse().map_err(wrong)?;
+            }
             "resume" => {
                 let wrong =
                     |_| invalid_value(format!("{} is not an epoch", quoted(&value)), "the banyan-epoch of the answer");
@@ -130,7 +140,7 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             }
             "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
             _ => {
-                let known = "framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, stored, resume, replay and age";
+                let known = "framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, stored, parts, resume, replay and age";
                 return Err(unknown_parameter(&key, known));
             }
         }
@@ -150,6 +160,27 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
         check_reconnect(&publish)?;
     }
     Ok(publish)
+}
+
+/// Parses the arguments of a request to the route `publish` that only carries a part of a body. `None` for any other request.
+pub(super) fn part(uri: &Uri) -> Result<Option<Part>, ApiError> {
+    let pairs = pairs(uri)?;
+    let Some((_, upload)) = pairs.iter().find(|(key, _)| key == "upload") else { return Ok(None) };
+    let (mut offset, mut end) = (None, None);
+    for (key, value) in &pairs {
+        match key.as_str() {
+            "upload" => {}
+            "offset" => offset = value.parse().ok(),
+            "end" => {
+                let wrong =
+                    || invalid_value(format!("{} is not an end", quoted(value)), "end=complete, paused or interrupted");
+                end = Some(ENDS.into_iter().find(|end| end == value).ok_or_else(wrong)?);
+            }
+            _ => return Err(unknown_parameter(key, "upload, offset and end")),
+        }
+    }
+    let offset = offset.ok_or_else(|| invalid_value("a part needs its offset in bytes".to_owned(), "offset=0"))?;
+    Ok(Some(Part { upload: upload.clone(), offset, end }))
 }
 
 fn check_reconnect(publish: &Publish) -> Result<(), ApiError> {

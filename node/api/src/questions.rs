@@ -6,7 +6,7 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::State,
-    http::Uri,
+    http::{HeaderMap, Uri},
     response::Response,
     routing::{get, post},
 };
@@ -42,6 +42,7 @@ async fn ask(
     State(shared): State<Shared>,
     Extension(right): Extension<Right>,
     uri: Uri,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
     let (name, mut options) = (name_in(&uri, "/v1/questions/")?, AskOptions::default());
@@ -75,13 +76,14 @@ async fn ask(
         write_json_line(view, &mut bytes);
         Some((bytes, answers))
     });
-    Ok(json_lines_response(&shared, views))
+    Ok(json_lines_response(&shared, &headers, views))
 }
 
 async fn stream_questions(
     State(shared): State<Shared>,
     Extension(right): Extension<Right>,
     uri: Uri,
+    headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
     let name = name_in(&uri, "/v1/questions/")?;
@@ -99,7 +101,7 @@ async fn stream_questions(
         write_json_line(view, &mut bytes);
         Some((bytes, responder))
     });
-    Ok(json_lines_response(&shared, views))
+    Ok(json_lines_response(&shared, &headers, views))
 }
 
 async fn reply(

@@ -14,6 +14,9 @@ pub const MEDIA_TYPE: &str = "application/vnd.banyan.records";
 /// The id that marks a notice. No object has it.
 const NOTICE_ID: u64 = u64::MAX;
 
+/// The notice that only shows that the stream is alive.
+pub(super) const HEARTBEAT: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x16{\"notice\":\"heartbeat\"}";
+
 /// Something that a subscriber must know besides the objects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
@@ -194,6 +197,17 @@ mod tests {
             }
             assert_eq!(read, written, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn a_heartbeat_is_one_whole_notice() {
+        let mut reader = RecordReader::default();
+        reader.push(HEARTBEAT.repeat(2).into());
+        for _ in 0..2 {
+            let unknown = Notice { kind: NoticeKind::Unknown, position: None };
+            assert_eq!(reader.next_record(), Ok(Some(Record::Notice(unknown))));
+        }
+        assert!(reader.chunk.is_empty());
     }
 
     #[test]

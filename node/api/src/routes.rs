@@ -9,6 +9,7 @@ use banyan_proto::views::{
     library::{RootRequest, ShareRequest, StartRequest},
     open::OpenRequest,
     schemas::schema_of,
+    sending::SendRequest,
     topics::BatchRequest,
     transfers::WithdrawRequest,
 };
@@ -191,6 +192,18 @@ pub(crate) const ROUTES: &[Route] = &[
         ("resume", "the epoch to continue after the node's restart"),
         ("replay", "with resume, the objects at the beginning of the body that were sent before: FIRST_ID:COUNT"),
         ("age", "with resume, the time since the publication began"),
+        (
+            "parts",
+            "true: for proxies. This request has no body. Its response has the header banyan-upload, and consists of \
+             JSON lines: banyan.accepted/v1, then the result or an error. Further requests send the body in parts",
+        ),
+        (
+            "upload",
+            "the value of banyan-upload: the body, of at most 1 MiB, is a part of that upload, and the response is \
+             banyan.upload/v1. Only offset and end go with it",
+        ),
+        ("offset", "with upload, the number of bytes before this part"),
+        ("end", "with upload, marks the last part: complete, paused or interrupted"),
     ])
     .body(Body::Bytes)
     .needs(Right::Use),
@@ -397,6 +410,8 @@ pub(crate) const ROUTES: &[Route] = &[
         .needs(Right::Administer),
     post("/v1/library/withdraw", "Ends a standing transfer", View("banyan.transfers/v1"))
         .body(Json(schema_of::<WithdrawRequest>)),
+    post("/v1/library/send", "Sends a file or folder that the node can read to other nodes", View("banyan.job/v1"))
+        .body(Json(schema_of::<SendRequest>)),
     post("/v1/send", "Sends a file or folder. Only for `banyan send` of the same version", Answer::Bytes)
         .body(Body::Bytes),
     post("/v1/library/roots", "Shares a folder", View("banyan.library/v1")).body(SHARE_BODY).for_library_page(),

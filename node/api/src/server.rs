@@ -108,6 +108,7 @@ pub(super) async fn accept_all<L: Listener>(
         stopping: stopping.clone(),
         controls,
         pages: Default::default(),
+        uploads: Default::default(),
         playlists: super::live::Playlists::new(node.clone(), stopping.clone()),
     };
     listener.on_start(&shared);

@@ -20,12 +20,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
+use banyan_proto::unstable::Rope;
 use banyan_runtime::{
-    End, From, Item, Node, SubscribeOptions, Subscriber,
+    End, From, Item, Node, SubscribeOptions, Subscriber, Taken,
     delivery::ledger::{Account, Written},
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
 };
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Frame};
@@ -33,12 +34,14 @@ use tokio::{sync::oneshot, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    batch::Batch,
     cut,
     error::ApiError,
     framing::{self, Framing},
     pace::Pace,
     query,
     records::{self, Notice, NoticeKind},
+    streaming::{self, Heartbeat},
 };
 
 /// The request header with the digest of what a named follower has got in earlier requests.
@@ -58,11 +61,6 @@ pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing"
 /// It is sent only if the track may be a file.
 pub const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
 
-/// Available objects are batched into one chunk up to this size, in bytes.
-pub(super) const BATCH_BYTES: usize = 64 * 1024;
-/// Payloads of more than this many bytes are sent without being copied.
-const COPY_BYTES_MAX: usize = 8 * 1024;
-
 /// If a new subscription gets the end of the track within this time, assume that the end belongs to an earlier publication.
 /// The subscription then waits for the next publication.
 const LATE_END_WINDOW: Duration = Duration::from_secs(1);
@@ -74,6 +72,8 @@ pub(super) struct Form {
     pub(super) aborts_on_loss: bool,
     /// Whether the client accepts records, which tell each gap in its place.
     pub(super) has_records: bool,
+    /// Only records have room for it.
+    pub(super) heartbeat: Option<Heartbeat>,
 }
 
 /// Subscribes to a track.
@@ -81,7 +81,7 @@ pub(super) async fn subscribe(
     node: &Node,
     track: TrackName,
     uri: &Uri,
-    Form { aborts_on_loss, has_records }: Form,
+    Form { aborts_on_loss, has_records, heartbeat }: Form,
     request: Body,
     pace: Pace,
 ) -> Result<Response, ApiError> {
@@ -102,22 +102,17 @@ pub(super) async fn subscribe(
         timeout,
         last_object_at: Instant::now(),
         awaits_first_item: from == From::Latest,
-        batch: BytesMut::new(),
-        large_payload: [None, None],
+        batch: Batch::default(),
         publisher_lost_at: None,
         has_told_loss: false,
         missing: 0,
         end: None,
     };
     let media_type = if has_records { records::MEDIA_TYPE } else { "application/octet-stream" };
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(media_type)),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        (header::TRAILER, HeaderValue::from_static("banyan-end, banyan-missing, banyan-skipped, banyan-broken")),
-    ];
+    let trailers = [(header::TRAILER, "banyan-end, banyan-missing, banyan-skipped, banyan-broken")];
     let parts = feed.into_stream().take_until(gone.cancelled_owned());
     let body = if aborts_on_loss { cut::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
-    Ok((headers, body).into_response())
+    Ok((trailers, streaming::response(media_type, heartbeat.filter(|_| has_records), body)).into_response())
 }
 
 /// Acknowledges delivery once the subscription and the body `request` have ended. Cancels `gone` if reading the body fails.
@@ -178,9 +173,7 @@ struct Feed {
     /// Whether the subscription started at `From::Latest` and has received nothing yet.
     awaits_first_item: bool,
     /// Output that is ready to be sent.
-    batch: BytesMut,
-    /// A large payload and its newline, if any. Both are sent after the batch, without a copy.
-    large_payload: [Option<Bytes>; 2],
+    batch: Batch,
     /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
     /// Whether the client's last notice about the publisher was that it is gone.
@@ -203,7 +196,7 @@ impl Feed {
     /// The next bytes; `None` at the end.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
-            if let Some(chunk) = self.take_ready_chunk() {
+            if let Some(chunk) = self.batch.next() {
                 return Some(chunk);
             }
             if self.end.is_some() {
@@ -214,7 +207,7 @@ impl Feed {
             let item = tokio::select! {
                 // Queued items take priority over the timeout, however long the client has stopped reading.
                 biased;
-                item = self.subscriber.next() => item,
+                item = self.subscriber.take_next() => item,
                 () = sleep_until_deadline(deadline) => {
                     self.end = Some(if self.publisher_lost_at.is_some() { end_without_publisher(&self.subscriber) } else { "timeout" });
                     continue;
@@ -222,7 +215,7 @@ impl Feed {
             };
             self.handle_item(item);
             while self.has_room() && self.pace.has_room() {
-                let Some(item) = self.subscriber.next().now_or_never() else { break };
+                let Some(item) = self.subscriber.take_next().now_or_never() else { break };
                 self.handle_item(item);
             }
         }
@@ -235,15 +228,8 @@ impl Feed {
             .or_else(|| republish_deadline(&self.subscriber, self.publisher_lost_at))
     }
 
-    fn take_ready_chunk(&mut self) -> Option<Bytes> {
-        if !self.batch.is_empty() {
-            return Some(self.batch.split().freeze());
-        }
-        self.large_payload.iter_mut().find_map(Option::take)
-    }
-
     fn has_room(&self) -> bool {
-        self.end.is_none() && self.large_payload[0].is_none() && self.batch.len() < BATCH_BYTES
+        self.end.is_none() && !self.batch.is_full()
     }
 
     /// Whether the subscription has just begun, and has missed every object of a publication that has ended. Of an
@@ -252,17 +238,15 @@ impl Feed {
         self.subscriber.skipped() > 0 && self.last_object_at.elapsed() < LATE_END_WINDOW
     }
 
-    fn handle_item(&mut self, item: Item) {
+    fn handle_item(&mut self, item: Taken<Item>) {
         let awaits_first_item = std::mem::take(&mut self.awaits_first_item);
+        let item = match item {
+            Taken::Object(id, payload) => return self.handle_object(id, payload),
+            Taken::Other(item) => item,
+        };
         #[deny(clippy::wildcard_enum_match_arm)]
         match item {
             Item::End(End::Complete) if awaits_first_item && self.has_come_too_late() => self.subscriber.await_next(),
-            Item::Object { id, payload } => {
-                self.last_object_at = Instant::now();
-                self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
-                self.pace.count();
-                self.write(id, payload);
-            }
             Item::Gap { from, to } => {
                 self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                 self.missing = self.missing.saturating_add(to.saturating_sub(from));
@@ -292,28 +276,26 @@ impl Feed {
                 }
             }
             Item::End(end) => self.end = Some(end_name(end)),
+            Item::Object { .. } => debug_assert!(false, "an object is taken as a rope"),
             _ => {}
         }
     }
 
     fn notify(&mut self, kind: NoticeKind) {
         if self.has_records {
-            Notice { kind, position: None }.encode(&mut self.batch);
+            Notice { kind, position: None }.encode(&mut self.batch.bytes);
         }
     }
 
-    fn write(&mut self, id: u64, payload: Bytes) {
+    fn handle_object(&mut self, id: u64, payload: Rope) {
+        self.last_object_at = Instant::now();
+        self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
+        self.pace.count();
         let framing = if self.has_records { Framing::Length } else { self.framing };
         if framing == Framing::Length {
-            self.batch.put_slice(&framing::head(id, payload.len()));
+            self.batch.bytes.put_slice(&framing::head(id, payload.bytes()));
         }
-        let newline = (framing == Framing::Lines).then(|| Bytes::from_static(b"\n"));
-        if payload.len() > COPY_BYTES_MAX {
-            self.large_payload = [Some(payload), newline];
-        } else {
-            self.batch.put_slice(&payload);
-            self.batch.put_slice(newline.as_deref().unwrap_or_default());
-        }
+        self.batch.put_payload(payload, if framing == Framing::Lines { b"\n" } else { b"" });
     }
 
     fn finish(self) -> Part {

@@ -1,13 +1,12 @@
 //! The routes of topics, and what [writing](super::put), [listening](super::listen) and questions share.
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::{
     Router,
-    body::Body,
     extract::State,
-    http::{StatusCode, Uri, header},
-    response::{IntoResponse, Response},
+    http::{HeaderMap, StatusCode, Uri},
+    response::Response,
     routing::{get, post},
 };
 use banyan_gossip::PeerId;
@@ -30,10 +29,14 @@ use super::{
     not_allowed,
     put::{write, write_batch},
     query,
+    streaming::{self, Heartbeat},
 };
 
 /// Maximum number of peer labels that a stream caches.
 const LABELS_MAX: usize = 4096;
+
+/// The media type of JSON lines.
+pub(super) const JSON_LINES: &str = "application/jsonl";
 
 pub(super) fn routes() -> Router<Shared> {
     let writes = post(write).put(write).delete(write).fallback(async || not_allowed("POST, PUT, DELETE"));
@@ -137,9 +140,13 @@ pub(super) fn write_json_line(view: impl View, out: &mut Vec<u8>) {
 }
 
 /// A streaming response of JSON lines. When the server stops, the response ends after the batches that are ready.
-pub(super) fn json_lines_response(shared: &Shared, batches: impl Stream<Item = Vec<u8>> + Send + 'static) -> Response {
-    let body = until_stopped(shared, batches).map(Ok::<_, Infallible>);
-    ([(header::CONTENT_TYPE, "application/jsonl")], Body::from_stream(body)).into_response()
+pub(super) fn json_lines_response(
+    shared: &Shared,
+    request: &HeaderMap,
+    batches: impl Stream<Item = Vec<u8>> + Send + 'static,
+) -> Response {
+    let body = streaming::body(until_stopped(shared, batches));
+    streaming::response(JSON_LINES, Heartbeat::EMPTY_LINE.if_preferred(request), body)
 }
 
 /// `batches`, up to those that are ready when the server stops.

@@ -1,6 +1,6 @@
 //! What only the program at one end of a feed knows: `POST /v1/tracks/{track}/problem` and `…/pause`.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use axum::{
     body::Body,
@@ -13,7 +13,7 @@ use banyan_system::problems::{Kind, RESTART};
 use futures::{StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 
-use super::{error::ApiError, json_view, query};
+use super::{error::ApiError, json_view, query, streaming};
 
 /// A file of the feed cannot be read or written. A rotation may cause that for a moment.
 pub const FEED_STUCK: Kind = Kind::harm("feed_stuck").after(Duration::from_secs(5));
@@ -48,9 +48,10 @@ pub(super) fn raise(
         tokio::time::sleep(HEARTBEAT).await;
         // Another client may have ended its problem of the same kind and track.
         alarm.raise(&text, &remedy);
-        Some((Ok::<_, Infallible>(" "), (alarm, text, remedy)))
+        Some((" ", (alarm, text, remedy)))
     });
-    Ok(Body::from_stream(beats.take_until(stopping.cancelled_owned())).into_response())
+    let body = streaming::body(beats.take_until(stopping.cancelled_owned()));
+    Ok(streaming::response("application/octet-stream", None, body))
 }
 
 /// Pauses a stored publication. Its body cannot say that while the node waits for a follower, and reads nothing.

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use axum::{extract::State, http::Uri, response::Response};
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
 use banyan_files::library::{Library, LibraryError};
 use banyan_gossip::TrackName;
 use banyan_proto::views::checkup::Waited;
@@ -14,6 +18,7 @@ use super::{
     error::ApiError,
     json_view,
     query::{self, name_after},
+    streaming,
 };
 
 /// The default timeout.
@@ -48,7 +53,11 @@ pub fn parse_condition(text: &str) -> Result<Condition, String> {
     }
 }
 
-pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+pub(super) async fn wait(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Response {
+    streaming::patiently(&headers, answer(shared, uri)).await
+}
+
+async fn answer(shared: Shared, uri: Uri) -> Result<Response, ApiError> {
     let text = name_after(&uri, "/v1/wait/")?;
     let limit = query::timeout(&uri)?.unwrap_or(TIMEOUT);
     if let Some(name) = transfer_in(&text) {

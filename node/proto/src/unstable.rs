@@ -18,7 +18,10 @@ pub use crate::{
         meter::LagMeter,
         watch::{HoldupWatch, Reminders},
     },
-    relay::track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
+    relay::{
+        assembler::Rope,
+        track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
+    },
 };
 
 /// The history of tracks, for the drivers.

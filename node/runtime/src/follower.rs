@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::{
     data::line::{Line, SharedTrack},
     delivery::ledger::{Account, Ledger, Written},
+    taken::Taken,
     types::{NodeError, Start},
 };
 
@@ -126,10 +127,19 @@ impl Follower {
     /// # Errors
     /// [`NodeError::Shutdown`]: continue on the next node, from [`Follower::position`].
     pub async fn next(&mut self) -> Result<Followed, NodeError> {
+        Ok(match self.take_next().await? {
+            Taken::Object(id, payload) => Followed::Object { id, payload: payload.join() },
+            Taken::Other(followed) => followed,
+        })
+    }
+
+    /// As [`Follower::next`], without copying an object.
+    #[doc(hidden)]
+    pub async fn take_next(&mut self) -> Result<Taken<Followed>, NodeError> {
         loop {
             let changed = self.shared.changed.times();
             let watched = self.follow.line().map(|line| (Arc::clone(line), line.data.times()));
-            if let Some(followed) = self.next_ready()? {
+            if let Some(followed) = self.take_ready()? {
                 return Ok(followed);
             }
             match (self.follow.line(), watched) {
@@ -177,14 +187,14 @@ impl Follower {
 
     /// The next item, if one is available without waiting.
     #[doc(hidden)]
-    pub fn next_ready(&mut self) -> Result<Option<Followed>, NodeError> {
+    pub fn take_ready(&mut self) -> Result<Option<Taken<Followed>>, NodeError> {
         if let Some(object) = self.follow.next_ahead() {
             return Ok(Some(self.record(object)));
         }
         let mut state = self.shared.lock();
         if self.reported_lost && !state.origin_lost {
             self.reported_lost = false;
-            return Ok(Some(Followed::OriginLost(false)));
+            return Ok(Some(Taken::Other(Followed::OriginLost(false))));
         }
         let followed = self.follow.next(Instant::now(), &mut state.epochs);
         let is_lost = state.origin_lost;
@@ -198,15 +208,15 @@ impl Follower {
             None if is_closed => Err(NodeError::Shutdown),
             None if is_lost && !self.reported_lost => {
                 self.reported_lost = true;
-                Ok(Some(Followed::OriginLost(true)))
+                Ok(Some(Taken::Other(Followed::OriginLost(true))))
             }
             None => Ok(None),
         }
     }
 
     /// Enters an item into the node's receipts and losses.
-    fn record(&mut self, followed: history::Followed) -> Followed {
-        match followed {
+    fn record(&mut self, followed: history::Followed) -> Taken<Followed> {
+        Taken::Other(match followed {
             history::Followed::Publication(epoch) => {
                 self.account.begin(epoch);
                 if let Some(position) = self.resumed_at.take().filter(|position| position.epoch() == epoch) {
@@ -216,7 +226,7 @@ impl Follower {
             }
             history::Followed::Object(id, payload) => {
                 self.account.take(id);
-                Followed::Object { id, payload }
+                return Taken::Object(id, payload);
             }
             history::Followed::Gap(from, to) => {
                 self.account.pass(from, to);
@@ -234,7 +244,7 @@ impl Follower {
             history::Followed::Forgotten => Followed::Forgotten,
             history::Followed::PassedOver => Followed::PassedOver,
             history::Followed::Placed => Followed::Placed,
-        }
+        })
     }
 }
 

@@ -26,6 +26,7 @@ pub mod settings_file;
 mod state;
 pub mod streams;
 mod subscriber;
+mod taken;
 pub mod topics;
 pub mod types;
 mod verified;
@@ -46,5 +47,6 @@ pub use self::{
     retrying::RetryingPublisher,
     streams::StreamHandle,
     subscriber::Subscriber,
+    taken::Taken,
     types::{BuildError, End, From, Item, JoinError, NodeError, PublishOptions, Start, SubscribeOptions},
 };

@@ -18,6 +18,7 @@ use tokio::{runtime::Handle, time::sleep_until};
 use super::{
     data::line::{Line, SharedTrack},
     delivery::ledger::{Account, Ledger, Written},
+    taken::Taken,
     types::{End, Item},
 };
 
@@ -75,7 +76,7 @@ pub struct Subscriber {
     current: Option<(Arc<Line>, ReaderId)>,
     assembler: Assembler,
     /// Objects prefetched from the ring of the current line.
-    ahead: VecDeque<Item>,
+    ahead: VecDeque<Taken<Item>>,
     /// The id of the last object returned. It counts as consumed when the next item is requested.
     last_returned: Option<u64>,
     /// A pending acknowledgement: all objects below this id are consumed.
@@ -203,13 +204,22 @@ impl Subscriber {
     ///
     /// Requesting an item marks the previous one as consumed, which lets the publisher of a reliable track advance.
     pub async fn next(&mut self) -> Item {
+        match self.take_next().await {
+            Taken::Object(id, payload) => Item::Object { id, payload: payload.join() },
+            Taken::Other(item) => item,
+        }
+    }
+
+    /// As [`Subscriber::next`], without copying an object.
+    #[doc(hidden)]
+    pub async fn take_next(&mut self) -> Taken<Item> {
         self.consume();
         loop {
             if let Some(item) = self.pop_prefetched() {
                 return item;
             }
             if let Some(end) = self.ended {
-                return Item::End(end);
+                return Taken::Other(Item::End(end));
             }
             let changed = self.place.shared.changed.times();
             let data = self.current.as_ref().map(|(line, _)| line.data.times());
@@ -254,14 +264,14 @@ impl Subscriber {
         }
     }
 
-    fn pop_prefetched(&mut self) -> Option<Item> {
+    fn pop_prefetched(&mut self) -> Option<Taken<Item>> {
         let item = self.ahead.pop_front()?;
         self.last_returned = match &item {
-            Item::Object { id, .. } => {
+            Taken::Object(id, _) => {
                 self.account.take(*id);
                 Some(*id)
             }
-            Item::Gap { from, to } => {
+            Taken::Other(Item::Gap { from, to }) => {
                 self.account.pass(*from, *to);
                 if let Some((line, _)) = &self.current {
                     // The id that marks an interruption is no object.
@@ -269,26 +279,26 @@ impl Subscriber {
                 }
                 Some(to - 1)
             }
-            _ => None,
+            Taken::Other(_) => None,
         };
         Some(item)
     }
 
     /// The next item, if one is available without waiting.
-    fn step(&mut self) -> Option<Item> {
+    fn step(&mut self) -> Option<Taken<Item>> {
         if self.current.is_none()
             && let Some(item) = self.next_line()
         {
-            return Some(item);
+            return Some(Taken::Other(item));
         }
-        match self.read() {
-            None => self.pop_prefetched(),
+        let item = match self.read() {
+            None => return self.pop_prefetched(),
             Some(Read::CutOff) => Some(self.end(End::TooSlow)),
             Some(Read::Frame(_)) => None,
             // A newer epoch has begun, and the current one has nothing more to read.
             Some(Read::Wait | Read::Ended) if !self.is_last_line() => {
                 self.leave_line();
-                self.step()
+                return self.step();
             }
             Some(Read::Ended) if !self.is_interrupted() && !self.may_come_back() => Some(self.end(End::Complete)),
             Some(Read::Ended) => {
@@ -296,7 +306,8 @@ impl Subscriber {
                 self.status_change(true)
             }
             Some(Read::Wait) => self.status_change(false),
-        }
+        };
+        item.map(Taken::Other)
     }
 
     /// Acknowledges the consumed objects and prefetches more. If nothing was prefetched, returns the reason.
@@ -314,10 +325,10 @@ impl Subscriber {
                 match track.read(*reader) {
                     Read::Frame(Frame::Chunk(chunk)) => {
                         bytes += chunk.wire.len();
-                        let objects = self.assembler.take(&chunk);
-                        self.ahead.extend(objects.map(|(id, payload)| Item::Object { id, payload }));
+                        let objects = self.assembler.take_ropes(&chunk);
+                        self.ahead.extend(objects.map(|(id, payload)| Taken::Object(id, payload)));
                     }
-                    Read::Frame(Frame::Gap { from, to }) => self.ahead.push_back(Item::Gap { from, to }),
+                    Read::Frame(Frame::Gap { from, to }) => self.ahead.push_back(Taken::Other(Item::Gap { from, to })),
                     other => return other,
                 }
                 // A large object may exceed the byte limit, so stop only once an object is complete.

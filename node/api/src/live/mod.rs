@@ -177,14 +177,7 @@ fn with_left_out_header(mut response: Response, names: &[String]) -> Response {
 }
 
 fn media_response(content_type: &'static str, body: Body) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        (header::ACCEPT_RANGES, HeaderValue::from_static("none")),
-        // Turn off buffering in an nginx proxy, which would delay a live stream until its buffer is full.
-        (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
-    ];
-    (headers, body).into_response()
+    ([(header::ACCEPT_RANGES, "none")], crate::streaming::response(content_type, None, body)).into_response()
 }
 
 impl From<PlayError> for ApiError {

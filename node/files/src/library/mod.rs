@@ -275,12 +275,12 @@ impl Library {
     }
 
     /// Hashes what `order` lists, and begins to push it. The job outlives the caller. Files that this node cannot open
-    /// are asked for on `command`. Dropping the future stops the hashing.
+    /// are asked for on `command`, if there is one. Dropping the future stops the hashing.
     ///
     /// # Errors
     /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
     #[doc(hidden)]
-    pub async fn send(&self, order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
+    pub async fn send(&self, order: Order, command: Option<mpsc::Sender<Errand>>) -> Result<JobView, LibraryError> {
         self.check_running()?;
         self.sender.send(order, command).await
     }

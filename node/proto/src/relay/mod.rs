@@ -6,7 +6,7 @@
 //! are a parent's [`Feed`] and a child's [`Pull`].
 
 pub(crate) mod allowance;
-mod assembler;
+pub(crate) mod assembler;
 mod delays;
 pub mod epochs;
 pub mod feed;

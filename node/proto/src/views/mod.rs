@@ -29,6 +29,8 @@ pub mod standing;
 pub mod topics;
 #[doc(hidden)]
 pub mod transfers;
+#[doc(hidden)]
+pub mod uploads;
 pub mod why;
 
 use std::collections::BTreeMap;

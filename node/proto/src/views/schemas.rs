@@ -21,6 +21,7 @@ use super::{
     standing::{ListedPeer, PeerList, StatusReport},
     topics::{AnswerView, Batch, Heard, ObjectView, QuestionView, Replied, TopicsView, Written},
     transfers::{TransferView, TransfersView},
+    uploads::{Accepted, Uploaded},
     why::{PeerDetail, Why},
 };
 
@@ -42,6 +43,8 @@ pub const ALL: &[Named] = &[
     view::<Lag>(),
     view::<EventView>(),
     view::<Delivered>(),
+    view::<Accepted>(),
+    view::<Uploaded>(),
     view::<ErrorView>(),
     view::<Capacity>(),
     view::<Config>(),

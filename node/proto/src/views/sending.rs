@@ -1,4 +1,6 @@
-//! Views of what a sending has done at its receivers.
+//! The request for a sending, and views of what it has done at its receivers.
+
+use std::path::PathBuf;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,6 +9,69 @@ use super::{
     View,
     library::{JobView, JobsView},
 };
+
+/// `POST /v1/library/send`: sends a file or folder. The fields mean what the flags of `banyan send` do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SendRequest {
+    /// The absolute path of the file or folder, which the node must be able to read.
+    pub path: PathBuf,
+    /// The receivers: `all`, labels, patterns, ranges, `tag:KEY=VALUE`, `site=NAME` or peer ids.
+    #[serde(default = "all")]
+    pub to: Vec<String>,
+    /// The folder to put it into: a path from the receivers' library, or an absolute one within a library.
+    pub into: Option<String>,
+    /// Its name on the receivers.
+    pub name: Option<String>,
+    /// Patterns as for rsync. The paths in the folder that match are left out.
+    #[serde(default)]
+    pub exclude: Vec<String>,
+    /// Whether nodes that join, return or are wiped later fetch it too.
+    #[serde(default)]
+    pub standing: bool,
+    /// The transfer is complete only if at least this many nodes have it.
+    pub expect: Option<usize>,
+    /// The transfer fails if it has not ended after this time.
+    pub timeout_ms: Option<u64>,
+    /// The transfer stays open this long for nodes that come online later.
+    pub keep_offering_ms: Option<u64>,
+    /// The limit of this node's upload, in bytes a second; at least 65536.
+    pub rate: Option<u64>,
+    /// Whether the receivers only tell what would change.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Whether a folder of that name is updated even if it has little in common with the source.
+    #[serde(default)]
+    pub adopt: bool,
+    /// Whether files that were changed on a receiver are overwritten without a copy.
+    #[serde(default)]
+    pub overwrite: bool,
+    /// Whether the folder on the receivers is made equal to the source. Implies `delete` and `overwrite`.
+    #[serde(default)]
+    pub exact: bool,
+    /// `true` as `--delete`, `false` as `--no-delete`. If null, earlier files are deleted unless that looks like a mistake.
+    pub delete: Option<bool>,
+    /// What becomes of symbolic links.
+    #[serde(default)]
+    pub links: LinkTreatment,
+}
+
+fn all() -> Vec<String> {
+    vec!["all".to_owned()]
+}
+
+/// What a transfer does with symbolic links.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkTreatment {
+    /// They arrive as links.
+    #[default]
+    Keep,
+    /// They arrive as copies of their targets.
+    Copy,
+    /// Those that lead out of the folder arrive as copies.
+    CopyUnsafe,
+}
 
 /// `GET /v1/library/jobs/{id}`: a job, and for one of `banyan send` what it has changed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

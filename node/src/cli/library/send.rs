@@ -3,17 +3,22 @@
 //! The command lists what is to be sent, and the node reads it where it lies. The sending is a job of the node.
 
 use std::{
-    fs::File,
-    io::{self, Read, Write},
+    io::{self, Write},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use banyan_api::query::parse_timeout;
+use banyan_api::{
+    query::parse_timeout,
+    send::{
+        RATE_MIN,
+        listing::{self, Unlisted, list, parse_name},
+    },
+};
 use banyan_files::library::{LibraryError, Links, Listing, Order};
-use banyan_library::unstable::{Excludes, NameRules, Removal, Sender, Wishes};
+use banyan_library::unstable::{Excludes, NameRules, Removal, Wishes};
 use banyan_system::{
-    platform::{Signal, files::canonical},
+    platform::Signal,
     text::{self, some_of},
 };
 use clap::Args;
@@ -32,21 +37,12 @@ use crate::{
         show::{client, print, print_view},
         signals::Signals,
     },
-    library::{
-        path::PART_BYTES_MAX,
-        sentinel::{SENTINEL, Title},
-        transaction::{HOME, PACKAGE_MARKER},
-    },
     views::{
         library::JobView,
         sending::{JobReport, JobReports, VerdictView},
     },
 };
 
-/// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
-const RATE_MIN: u64 = 64 * 1024;
-/// The bytes that are read of a package's home and of a sending's sentinel, which are shorter.
-const RECORD_BYTES_MAX: u64 = 1024;
 /// After Ctrl-C, the command waits this long for the job's end, to show how far each node has come.
 const CANCEL_TIME: Duration = Duration::from_secs(3);
 /// Maximum number of paths that a message names.
@@ -128,12 +124,7 @@ pub(crate) struct Send {
 impl Send {
     /// The treatment of symbolic links that the flags ask for.
     const fn links(&self) -> Links {
-        match (self.copy_links, self.copy_unsafe_links, cfg!(windows)) {
-            (true, ..) | (_, true, true) => Links::Followed,
-            (false, true, false) => Links::KeptInside,
-            (false, false, true) => Links::Copied,
-            (false, false, false) => Links::Kept,
-        }
+        listing::links(self.copy_links, self.copy_unsafe_links)
     }
 }
 
@@ -148,13 +139,6 @@ const EXAMPLES: &str = "EXAMPLES:
 fn parse_rate(text: &str) -> Result<u64, String> {
     let rate = text::bytes(text.strip_suffix("/s").unwrap_or(text)).filter(|rate| *rate >= RATE_MIN);
     rate.ok_or_else(|| "expected at least 64K bytes a second, such as 500K, 10M or 1.5MiB".to_owned())
-}
-
-fn parse_name(text: &str) -> Result<String, String> {
-    if Path::new(text).file_name() != Some(text.as_ref()) || text.len() > PART_BYTES_MAX {
-        return Err(format!("expected one name of at most {PART_BYTES_MAX} bytes; use --into for the parent folders"));
-    }
-    Ok(text.to_owned())
 }
 
 pub(crate) async fn send(args: Send) -> Outcome {
@@ -302,6 +286,12 @@ fn list_all(
     Ok(listings)
 }
 
+impl From<Unlisted> for Failure {
+    fn from(Unlisted { is_missing, message, hint }: Unlisted) -> Self {
+        Self::new(if is_missing { Exit::NotFound } else { Exit::Usage }, message, hint)
+    }
+}
+
 /// The patterns that apply to the name of `given`. A folder that ends in a slash stands for its content, as for rsync. Among
 /// others it keeps its name all the same, so `course/*/` does not pass by a pattern.
 fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
@@ -315,42 +305,6 @@ fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
         (true, true, false) | (true, false, true) => NameRules::Specific,
         (true, true, true) => NameRules::None,
     }
-}
-
-/// Lists the file or folder `given`. Without a `new_name` it is sent under the name that it is given by, also if that is a
-/// link. Blocks.
-fn list(given: &Path, new_name: Option<&str>, how: (Links, &Excludes)) -> Outcome<Listing> {
-    let source = canonical(given).map_err(|error| {
-        let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
-        Failure::new(exit, format!("{}: {error}", given.display()), "give a file or folder that you can read")
-    })?;
-    if is_fetched_package(&source) {
-        let message = format!("{} is a fetched package, and may hold your own files too", given.display());
-        return Err(Failure::usage(message, "send the package with `banyan library push`"));
-    }
-    let name = new_name.or_else(|| given.file_name().or(source.file_name())?.to_str()).map(str::to_owned);
-    let name = name
-        .ok_or_else(|| Failure::usage(format!("{} has no name in UTF-8", given.display()), "give it another name"))?;
-    Listing::of(source, name, how).map_err(|problems| {
-        Failure::usage(
-            format!("{} cannot be sent: {problems}", given.display()),
-            "fix these paths, or send an archive instead",
-        )
-    })
-}
-
-/// Whether `dir` is an author's package that a library has fetched. A copy under another name is the user's, and so is
-/// the work in a folder that was sent.
-fn is_fetched_package(dir: &Path) -> bool {
-    let start = |name| {
-        let mut text = String::new();
-        File::open(dir.join(name))
-            .and_then(|file| file.take(RECORD_BYTES_MAX).read_to_string(&mut text))
-            .ok()
-            .map(|_| text)
-    };
-    let was_sent = || Sender::of_version(&Title::read(start(SENTINEL)?.as_bytes(), SENTINEL).ok()?.version);
-    dir.join(PACKAGE_MARKER).exists() && start(HOME).is_none_or(|home| dir.ends_with(home)) && was_sent().is_none()
 }
 
 /// Sends one file or folder within `timeout`, and prints the outcome. Sets `begun` to the job's id as soon as there is one.

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod fleet;
+pub(crate) mod plain;
 pub(crate) mod served;
 #[cfg(feature = "video")]
 pub(crate) mod stage;

@@ -117,7 +117,7 @@ impl Follower {
                 if self.next.is_some_and(|next| next != spot) || self.is_closed {
                     return Err(format!("got {spot:?}"));
                 }
-                record.deliver(world, self.host, spot, &payload)?;
+                record.deliver(world, self.host, spot, &payload.join())?;
                 self.next = Some(Spot { id: id + 1, ..spot });
                 Ok(())
             }

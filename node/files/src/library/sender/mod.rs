@@ -182,7 +182,7 @@ impl Sender {
     pub(crate) async fn send(
         self: &Arc<Self>,
         mut order: Order,
-        command: mpsc::Sender<Errand>,
+        command: Option<mpsc::Sender<Errand>>,
     ) -> Result<JobView, LibraryError> {
         order.wishes.begun_ms = Some(now_ms());
         order.wishes.sent_ms = order.wishes.begun_ms;
@@ -212,7 +212,7 @@ impl Sender {
         let is_lasting = order.detach || order.keep_offering.is_some();
         let saved = self.cx.data_dir.as_deref().filter(|_| is_lasting).map(|dir| Saved::new(dir, &order.listing.name));
         let (saved, copy) = (saved.map(Arc::new), is_lasting.then(|| order.clone()));
-        let command = (!order.detach).then_some(command);
+        let command = command.filter(|_| !order.detach);
         let sending = Arc::new(self.prepare(order, Reading::Listed(command), saved.clone()).await?);
         let job = self.begin_sending(&sending, false).await?;
         // From here on the job has to run, also if the caller goes away.

@@ -50,20 +50,35 @@ impl Digest {
     /// It stays as it is if the follower is moved back to a smaller id or into the middle of an earlier publication. That is
     /// what a fork does to a follower, and the origin must still get the evidence.
     pub fn add(&mut self, epoch: u64, id: u64, payload: &[u8]) {
+        self.add_pieces(epoch, id, [payload]);
+    }
+
+    /// As [`Digest::add`], for a payload in pieces. Where it is cut makes no difference.
+    pub fn add_pieces<'a>(&mut self, epoch: u64, id: u64, pieces: impl IntoIterator<Item = &'a [u8]>) {
         if (epoch, id) > (self.epoch, self.next) || epoch != self.epoch && id == 0 {
             *self = Self::empty(epoch, id);
         }
         if (epoch, id) != (self.epoch, self.next) {
             return;
         }
-        let (words, rest) = payload.as_chunks::<8>();
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        for word in words.iter().chain([&last]) {
-            self.hash = mix(self.hash, u64::from_le_bytes(*word));
+        let (mut unfinished, mut bytes) = ([0; 8], 0);
+        for piece in pieces {
+            let filled = bytes % 8;
+            bytes += piece.len();
+            let (head, piece) = piece.split_at(piece.len().min((8 - filled) % 8));
+            unfinished[filled..filled + head.len()].copy_from_slice(head);
+            if filled + head.len() == 8 {
+                self.hash = mix(self.hash, u64::from_le_bytes(std::mem::take(&mut unfinished)));
+            }
+            let (words, rest) = piece.as_chunks::<8>();
+            for word in words {
+                self.hash = mix(self.hash, u64::from_le_bytes(*word));
+            }
+            unfinished[..rest.len()].copy_from_slice(rest);
         }
+        self.hash = mix(self.hash, u64::from_le_bytes(unfinished));
         // The complement keeps empty objects from leaving a hash of zero unchanged.
-        self.hash = mix(self.hash, !(payload.len() as u64));
+        self.hash = mix(self.hash, !(bytes as u64));
         self.next = self.next.saturating_add(1);
     }
 
@@ -83,8 +98,8 @@ impl Digest {
                 return false;
             }
             for chunk in chunks {
-                for (id, payload) in assembler.take(&chunk).take_while(|(id, _)| *id < longer.next) {
-                    shorter.add(self.epoch, id, &payload);
+                for (id, payload) in assembler.take_ropes(&chunk).take_while(|(id, _)| *id < longer.next) {
+                    shorter.add_pieces(self.epoch, id, payload.pieces());
                 }
             }
         }

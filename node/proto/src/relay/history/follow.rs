@@ -8,11 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-
 use super::{Ending, Need, Position};
 use crate::relay::{
     Epochs, Frame, Mode, Start,
+    assembler::Rope,
     epochs::{Line, PlaceId},
     track::{Assembler, Read, ReaderId},
 };
@@ -26,7 +25,7 @@ pub enum Followed {
     /// The follower is in this publication from now on.
     Publication(u64),
     /// An object, with its id.
-    Object(u64, Bytes),
+    Object(u64, Rope),
     /// The objects `from..to` are missing and will not come.
     Gap(u64, u64),
     /// The publication has come to its end.
@@ -86,7 +85,7 @@ pub struct Follow<L> {
     generation: Option<u64>,
     assembler: Assembler,
     /// Objects that were taken from the ring, and not given yet.
-    ahead: VecDeque<(u64, Bytes)>,
+    ahead: VecDeque<(u64, Rope)>,
     /// Whether the follower has begun a wait that needs other members.
     needs_search: bool,
 }
@@ -256,7 +255,7 @@ impl<L: Line> Follow<L> {
         let (read, skips) =
             line.with(|track| (track.read(reader), track.mode() == Mode::Live && track.keep().is_none()));
         match read {
-            Read::Frame(Frame::Chunk(chunk)) => self.ahead.extend(self.assembler.take(&chunk)),
+            Read::Frame(Frame::Chunk(chunk)) => self.ahead.extend(self.assembler.take_ropes(&chunk)),
             // On a plain live track a follower skips as every subscriber does.
             Read::Frame(Frame::Gap { from, to }) if skips && line.with(|track| track.end() != Some(to)) => {
                 self.advance(to);

@@ -274,6 +274,18 @@ fn a_replay_that_begins_again_has_its_header_and_what_no_node_has_had() {
 }
 
 #[test]
+fn a_digest_is_that_of_older_nodes_however_its_objects_are_cut() {
+    let payload = b"the nineteen bytes.";
+    for first in 0..=payload.len() {
+        for second in first..=payload.len() {
+            let mut digest = super::Digest::at(Position::new(7, 0));
+            digest.add_pieces(7, 0, [&payload[..first], &payload[first..second], &payload[second..]]);
+            assert_eq!(digest.to_string(), "7:0:1:8007106259150577382", "cut at {first} and {second}");
+        }
+    }
+}
+
+#[test]
 fn an_object_counts_as_missing_once() {
     for seed in fresh_seeds(1) {
         let mut rng = fastrand::Rng::with_seed(seed);

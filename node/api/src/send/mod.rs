@@ -4,8 +4,14 @@
 //! begins with an [`Order`] as CBOR. The response has a [`Said`] as CBOR in each frame. The command answers each
 //! [`Said::Read`] with a frame: [`DATA`] and the bytes, or [`UNREAD`] and an [`Unread`] as CBOR. So a node that runs as a
 //! service sends files that only the command's user can read, and no copy is made.
+//!
+//! Programs use the simpler [request] instead. Both share the syntax of [targets], and the [listing] of a source.
 
-use std::{convert::Infallible, pin::pin, time::Duration};
+pub mod listing;
+pub(super) mod request;
+pub mod targets;
+
+use std::{pin::pin, time::Duration};
 
 use axum::{
     body::Body,
@@ -22,7 +28,7 @@ use http_body_util::BodyExt;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{Shared, error::ApiError, query};
+use super::{Shared, error::ApiError, query, streaming};
 
 /// The first byte of an answer with the bytes that were asked for.
 pub const DATA: u8 = 0;
@@ -34,6 +40,8 @@ const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
 /// Maximum number of choices of nodes in an order, and the length of each in bytes.
 pub const CHOICES_MAX: (usize, usize) = (4096, 256);
+/// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
+pub const RATE_MIN: u64 = 64 * 1024;
 /// The time that the command has for its order, and for each answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -143,9 +151,9 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
     );
     let frames = stream::unfold(said, async |mut said| {
         let bytes = encode(&said.recv().await?)?;
-        Some((Ok::<_, Infallible>(frame(&[&bytes])), said))
+        Some((frame(&[&bytes]), said))
     });
-    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(frames)).into_response())
+    Ok(streaming::response("application/octet-stream", None, streaming::body(frames)))
 }
 
 fn check_choices(choices: &[String]) -> Result<(), ApiError> {
@@ -161,7 +169,7 @@ fn check_choices(choices: &[String]) -> Result<(), ApiError> {
 /// Begins the sending, and passes the node's reads on to the command. Ends when the command or the sending does.
 async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say: mpsc::Sender<Said>) -> Option<()> {
     let (command, mut errands) = mpsc::channel(1);
-    let (mut beginning, mut has_begun) = (pin!(library.send(order, command)), false);
+    let (mut beginning, mut has_begun) = (pin!(library.send(order, Some(command))), false);
     loop {
         tokio::select! {
             begun = &mut beginning, if !has_begun => {
@@ -196,8 +204,8 @@ mod tests {
     #[tokio::test]
     async fn frames_are_read_across_chunks_and_are_bounded() {
         let bytes = [frame(&[b"ab", b"c"]), frame(&[]), frame(&[b"long"])].concat();
-        let chunks = bytes.chunks(3).map(|chunk| Ok::<_, Infallible>(chunk.to_vec())).collect::<Vec<_>>();
-        let mut frames = Frames::new(Body::from_stream(stream::iter(chunks)));
+        let chunks = bytes.chunks(3).map(<[u8]>::to_vec).collect::<Vec<_>>();
+        let mut frames = Frames::new(streaming::body(stream::iter(chunks)));
         for expected in [Some(&b"abc"[..]), Some(b""), None] {
             assert_eq!(frames.next(3).await.as_deref(), expected);
         }

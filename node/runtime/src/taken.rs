@@ -1,0 +1,12 @@
+//! What a local reader takes from a ring, before an object is copied for it.
+
+use banyan_proto::unstable::Rope;
+
+/// The next item `T` of a reader. An object stays in the ring's memory, so that any number of slow readers cost no more than one.
+#[derive(Debug)]
+pub enum Taken<T> {
+    /// An object, with its id.
+    Object(u64, Rope),
+    /// Any item but an object.
+    Other(T),
+}
