@@ -7,11 +7,13 @@ import re
 import shutil
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import banyan
 import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -20,6 +22,8 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 FULL, READ_ONLY = "full-0123456789abcdef", "read-0123456789abcdef"
 PATIENCE_S = 90
 GIVEN_PORTS: set[int] = set()
+# With "nginx" or "caddy", the `url` of every node leads through that proxy, with its default settings.
+TESTED_PROXY = os.environ.get("TESTED_PROXY")
 
 
 def until(what: str, holds: Callable[[], object]) -> None:
@@ -57,9 +61,44 @@ def free_port() -> int:
 def example(name: str) -> str:
     """The program that the guide saves under this name."""
     guide = (ROOT / "docs/guides/programs.md").read_text()
-    found = re.search(rf"as {re.escape(name)} -->\n```python\n(.*?)```", guide, re.DOTALL)
+    found = re.search(rf"as {re.escape(name)} -->\n```\w+\n(.*?)```", guide, re.DOTALL)
     assert found, name
     return found[1]
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+class Proxy:
+    """A real nginx or Caddy in front of a port. `settings` go into its `location` or `reverse_proxy` block.
+
+    With `server`, that is nginx's whole `server` block, in which PORT stands for the port to listen on.
+    """
+
+    def __init__(self, folder: Path, kind: str, upstream: int, settings: str = "", server: str = "") -> None:
+        needs(kind)
+        self.port = port = free_port()
+        self.url = f"http://127.0.0.1:{port}"
+        (home := folder / f"{kind}-{port}").mkdir()
+        if kind == "nginx":
+            location = f"location / {{ proxy_pass http://127.0.0.1:{upstream}; {settings} }}"
+            server = server.replace("PORT", str(port)) or f"server {{ listen 127.0.0.1:{port}; {location} }}"
+            paths = [f"{use}_temp_path {home}/{use};" for use in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")]
+            text = f"daemon off; master_process off; pid {home}/pid; {'user root;' * (os.geteuid() == 0)} events {{}}"
+            text += f" http {{ access_log off; {' '.join(paths)} {server} }}"
+            words = ["nginx", "-e", str(home / "log"), "-p", str(home), "-c", str(home / "settings")]
+        else:
+            text = f"{{\nadmin off\nauto_https off\n}}\n{self.url} {{\nbind 127.0.0.1\n"
+            text += f"reverse_proxy 127.0.0.1:{upstream} {{\n{settings}\n}}\n}}\n"
+            words = ["caddy", "run", "--adapter", "caddyfile", "--config", str(home / "settings")]
+        (home / "settings").write_text(text)
+        with (home / "log").open("ab") as log:
+            environment = {"PATH": os.environ["PATH"], "HOME": str(home)}
+            self.process = subprocess.Popen(words, env=environment, stdout=log, stderr=log)
+        until("the proxy listens", lambda: self.process.poll() is not None or is_listening(port))
+        assert self.process.poll() is None, (home / "log").read_text()
 
 
 class Process:
@@ -95,6 +134,11 @@ class Process:
         meanwhile()
         self.start()
 
+    def written(self, topic: str) -> list[str]:
+        """The messages in the node's log."""
+        with banyan.Node(self.socket) as node:
+            return [message.text for message in node.listen(topic, since="10m", once=True, on_gap=print)]
+
     def connect(self) -> http.client.HTTPConnection:
         """A client of the socket that cannot read while it writes."""
         client = http.client.HTTPConnection("banyan")
@@ -119,23 +163,36 @@ class Mesh:
         self.folder = folder
         self.nodes: list[Process] = []
         self.programs: list[subprocess.Popen[str]] = []
+        self.proxies: list[Proxy] = []
 
     def add(self, name: str, *flags: str) -> Process:
         seeds = [word for node in self.nodes for word in ("--bootstrap", node.address)]
         self.nodes.append(Process(self.folder, name, [*seeds, *flags]))
         for node in self.nodes:
             node.wait(f"peers={len(self.nodes) - 1}")
+        if TESTED_PROXY:
+            self.nodes[-1].url = self.proxy(TESTED_PROXY, self.nodes[-1]).url
         return self.nodes[-1]
 
-    def run(self, words: list[str], environment: dict[str, str]) -> subprocess.Popen[str]:
+    def proxy(self, kind: str, node: Process, settings: str = "", server: str = "") -> Proxy:
+        self.proxies.append(Proxy(self.folder, kind, node.port, settings, server))
+        return self.proxies[-1]
+
+    def python(self, script: str, node: Process) -> subprocess.Popen[str]:
+        """Starts a program of `node`, whose `stdout` has its errors too."""
+        (file := self.folder / f"program{len(self.programs)}.py").write_text(script)
+        return self.run([sys.executable, "-u", str(file)], node.environment, subprocess.STDOUT)
+
+    def run(self, words: list[str], environment: dict[str, str], stderr: int | None = None) -> subprocess.Popen[str]:
         pipe = subprocess.PIPE
         self.programs.append(
-            subprocess.Popen(words, env=environment, cwd=self.folder, stdin=pipe, stdout=pipe, text=True)
+            subprocess.Popen(words, env=environment, cwd=self.folder, stdin=pipe, stdout=pipe, stderr=stderr, text=True)
         )
         return self.programs[-1]
 
     def close(self) -> None:
-        for process in self.programs:
+        processes: list[subprocess.Popen[Any]] = [*self.programs, *(proxy.process for proxy in self.proxies)]
+        for process in processes:
             process.kill()
             process.wait()
         for node in self.nodes:

@@ -7,6 +7,7 @@ import tomllib
 from pathlib import Path
 
 import banyan
+import yaml  # type: ignore[import-untyped]
 from lab import FULL, PROGRAM, ROOT, Mesh, needs
 
 PACKAGING = ROOT / "docs/packaging"
@@ -51,6 +52,13 @@ def test_a_generated_client_writes_and_publishes(mesh: Mesh) -> None:
 def test_the_manifests_and_the_compose_file_fit_their_schemas() -> None:
     run("kubernetes-validate", "--strict", *sorted(PACKAGING.glob("kubernetes*.yaml")))
     run("check-jsonschema", "--builtin-schema", "vendor.compose-spec", PACKAGING / "compose.yaml")
+
+
+def test_the_manifest_keeps_the_data_of_a_node_through_a_rollout() -> None:
+    documents = yaml.safe_load_all((PACKAGING / "kubernetes.yaml").read_text())
+    [pod] = [each["spec"]["template"]["spec"] for each in documents if each["kind"] == "DaemonSet"]
+    [name] = [each["name"] for each in pod["containers"][0]["volumeMounts"] if each["mountPath"] == "/var/lib/banyan"]
+    assert ["hostPath" in volume for volume in pod["volumes"] if volume["name"] == name] == [True]
 
 
 def test_systemd_understands_the_units(tmp_path: Path) -> None:

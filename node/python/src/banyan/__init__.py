@@ -6,7 +6,8 @@
 from ._async import AsyncNode, AsyncPublisher, AsyncStream
 from ._blocking import Node, Publisher, Stream
 from ._durations import Duration
-from ._types import Answer, Error, Gap, Message, Object, Payload, Published, Question, Unreachable
+from ._send import Incomplete, Receiver, Transfer
+from ._types import Answer, Error, Gap, Message, Object, Payload, Published, Question, Timeout, Unreachable, Value
 
 __all__ = [
     "Answer",
@@ -16,6 +17,7 @@ __all__ = [
     "Duration",
     "Error",
     "Gap",
+    "Incomplete",
     "Message",
     "Node",
     "Object",
@@ -23,9 +25,13 @@ __all__ = [
     "Published",
     "Publisher",
     "Question",
+    "Receiver",
     "Stream",
+    "Timeout",
+    "Transfer",
     "Unreachable",
+    "Value",
 ]
 
 # Tracebacks then show the names by which a program catches them.
-Error.__module__ = Gap.__module__ = Unreachable.__module__ = __name__
+Error.__module__ = Gap.__module__ = Incomplete.__module__ = Timeout.__module__ = Unreachable.__module__ = __name__

@@ -28,8 +28,14 @@ def to_seconds(time: Duration) -> float:
     elif time.strip() and not PART.sub("", time).strip():
         seconds = sum(float(number) * UNITS[unit] for number, unit in PART.findall(time))
     if not seconds >= 0:
-        raise ValueError(f"{time!r} is not a duration: give seconds, a timedelta, or text such as '500ms' and '10m'")
+        hint = "give seconds, a timedelta, or text such as '500ms' and '10m'; no duration is negative"
+        raise ValueError(f"{time!r} is not a duration: {hint}")
     return seconds
+
+
+def to_limit(time: Duration | None) -> float | None:
+    """The seconds of a timeout, if there is one."""
+    return None if time is None else min(to_seconds(time), YEAR_S)
 
 
 def for_node(time: Duration) -> str:

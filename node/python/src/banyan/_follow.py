@@ -1,5 +1,6 @@
 """Following a track: the records of `GET /v1/tracks/{track}/follow`."""
 
+import asyncio
 import json
 import math
 import struct
@@ -7,10 +8,11 @@ import time
 
 import aiohttp
 
-from ._connection import Connection, log, path_of
+from ._connection import Connection, path_of
 from ._habits import warn_of_topic
+from ._logs import log
 from ._reader import Reader
-from ._types import File, Gap, Json, Object, OnGap, Start, Unreachable
+from ._types import Error, File, Gap, Json, Object, Start
 
 HEAD = struct.Struct(">QI")
 NOTICE_ID = 2**64 - 1
@@ -18,6 +20,8 @@ NOTICE_ID = 2**64 - 1
 GAPS = ("gap", "broken_off", "forgotten", "passed_over")
 # The interval at which a follower with a backlog asks how far a live track has come: half of a node's default `max-delay`.
 LOOK_INTERVAL_S = 1.0
+# The objects that are queued wait no longer than this for the answer.
+LOOK_TIMEOUT_S = 0.5
 
 
 class Follower(Reader[Object]):
@@ -34,9 +38,8 @@ class Follower(Reader[Object]):
         start: Start,
         position: str | None,
         position_file: File | None,
-        on_gap: OnGap,
     ) -> None:
-        super().__init__(connection, track, position, position_file, on_gap)
+        super().__init__(connection, track, position, position_file)
         self._track = track
         self._start = start
         self._epoch = 0
@@ -55,7 +58,7 @@ class Follower(Reader[Object]):
             query = [("from", "newest")]
         else:
             query = [("position", self._position)] if self._position else [("from", str(self._start))]
-        return await self._connection.open("GET", path_of("tracks", self._track, "/follow"), query)
+        return await self._connection.open_stream("GET", path_of("tracks", self._track, "/follow"), query)
 
     async def _explain_silence(self) -> None:
         await warn_of_topic(self._connection, self._track)
@@ -81,6 +84,7 @@ class Follower(Reader[Object]):
 
     def _notice(self, notice: Json) -> None:
         kind, severity = notice["notice"], notice.get("severity")
+        self.is_placed = True
         # A lost origin may come back with all that it had.
         is_gap = kind != "origin_lost" and (severity is not None or kind in GAPS)
         # The position must pass a gap, or each start would meet it again.
@@ -100,13 +104,13 @@ class Follower(Reader[Object]):
     def _gap(self, count: int | None, reason: str, doubt: bool = False) -> None:
         self._queue.append((Gap(self._track, count, reason, self._position, doubt), self._position))
 
-    def take(self) -> Object | None:
+    def take(self) -> Object | Gap | None:
         if self._queue and time.monotonic() >= self._look_at:
             return None
         return super().take()
 
     async def fill(self) -> None:
-        if not self._queue:
+        if not self._queue or time.monotonic() < self._look_at:
             return await super().fill()
         first, _ = self._queue[0]
         is_behind = isinstance(first, Object) and await self._stays_behind(first)
@@ -117,7 +121,7 @@ class Follower(Reader[Object]):
             # The node stays in the track's tree if the new request comes before the old one ends.
             old, self._response = self._response, None
             try:
-                await self.open()
+                await self._open()
             finally:
                 if old is not None:
                     old.close()
@@ -125,8 +129,9 @@ class Follower(Reader[Object]):
     async def _stays_behind(self, first: Object) -> bool:
         """Whether the track is live, and the follower has neither reached its end of the last look nor come closer."""
         try:
-            known = await self._connection.known_tracks()
-        except Unreachable:
+            async with asyncio.timeout(LOOK_TIMEOUT_S):
+                known = await self._connection.known_tracks()
+        except (Error, TimeoutError):
             return False
         for track in known:
             here = track.get("here") or {}

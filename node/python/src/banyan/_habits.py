@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from typing import NoReturn
 
-from ._connection import Connection, log, losses
+from ._connection import Connection, losses
+from ._logs import log
 
 METHODS = {
     "subscribe": "listen(FILTER) reads topics, and follow(TRACK) one track",

@@ -1,15 +1,17 @@
 """Listening to topics: the server-sent events of `GET /v1/topics`."""
 
 import json
+import time
 from collections.abc import Sequence
 
 import aiohttp
 
-from ._connection import Connection, log
-from ._durations import Duration, for_node
+from ._connection import Connection
+from ._durations import Duration, for_node, to_seconds
 from ._habits import check_filters, warn_of_tracks
+from ._logs import log
 from ._reader import Reader
-from ._types import File, Gap, Json, Message, OnGap, name_of, payload_of
+from ._types import File, Gap, Json, Message, name_of, payload_of
 
 # It takes a third less time than `json.loads` of a slice.
 decode_at = json.JSONDecoder().raw_decode
@@ -26,17 +28,18 @@ class Listener(Reader[Message]):
         once: bool,
         position: str | None,
         position_file: File | None,
-        on_gap: OnGap,
     ) -> None:
         check_filters(filters)
-        self._query = [*(("filter", each) for each in filters), ("since", for_node(since))]
-        super().__init__(connection, "#topics", position, position_file, on_gap)
+        self._since_s = to_seconds(since)
+        super().__init__(connection, "#topics", position, position_file)
         self._filters = filters
         self._once = once
 
     async def _request(self) -> aiohttp.ClientResponse:
-        query = [*self._query, ("position", self._position)]
-        return await self._connection.open("GET", "/v1/topics", query, headers={"Accept": "text/event-stream"})
+        late_s = 0 if self._promised_at is None else time.monotonic() - self._promised_at
+        query: list[tuple[str, object]] = [("filter", each) for each in self._filters]
+        query += [("since", for_node(self._since_s + late_s)), ("position", self._position)]
+        return await self._connection.open_stream("GET", "/v1/topics", query, headers={"Accept": "text/event-stream"})
 
     async def _explain_silence(self) -> None:
         await warn_of_tracks(self._connection, self._filters)
@@ -48,7 +51,7 @@ class Listener(Reader[Message]):
         # The node writes the id of an event before its data.
         for line in self._buffer[:end].decode().split("\n"):
             if line.startswith("id: "):
-                self._position = line[4:]
+                self._position, self.is_placed = line[4:], True
             elif line.startswith("data: "):
                 self._hear(decode_at(line, 6)[0]["data"])
                 if self._is_complete:

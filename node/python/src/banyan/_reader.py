@@ -1,16 +1,17 @@
-"""What all streams from the node share: a queue, a position, gaps, and connecting again."""
+"""What all streams from the node share: a queue, a position, and connecting again."""
 
 import asyncio
 import contextlib
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections import deque
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import aiohttp
 
-from ._connection import RETRY_PAUSE_S, Connection, log, losses
+from ._connection import RETRY_PAUSE_S, Connection, losses
 from ._position import PositionFile
-from ._types import Error, File, Gap, OnGap, Unreachable
+from ._source import Source
+from ._types import Error, File, Gap, Unreachable
 
 T = TypeVar("T")
 
@@ -18,23 +19,16 @@ T = TypeVar("T")
 SILENCE_S = 2.0
 
 
-class Reader(ABC, Generic[T]):
+class Reader(Source[T]):
     """One stream, over any number of connections.
 
-    The program calls `take` on its own thread, and waits for `fill` on the event loop when that gives nothing. The two never
-    run at once. Nothing is read ahead but one chunk, so a slow program is slow for the node too.
+    Nothing is read ahead but one chunk, so a slow program is slow for the node too.
     """
 
     def __init__(
-        self,
-        connection: Connection,
-        name: str = "",
-        position: str | None = None,
-        position_file: File | None = None,
-        on_gap: OnGap = None,
+        self, connection: Connection, name: str = "", position: str | None = None, position_file: File | None = None
     ) -> None:
-        self._connection = connection
-        self._on_gap = on_gap
+        super().__init__(connection)
         self._file = None if position_file is None else PositionFile(position_file, name)
         # The position after all that is queued, from which the next connection goes on.
         self._position = (self._file and self._file.position) or position
@@ -53,7 +47,7 @@ class Reader(ABC, Generic[T]):
 
     @abstractmethod
     def _parse(self) -> None:
-        """Moves the whole items of the buffer into the queue."""
+        """Moves the whole items of the buffer into the queue, and notes when the stream `is_placed`."""
 
     async def _explain_silence(self) -> None:
         """Warns if the stream's name is that of another kind of thing."""
@@ -61,32 +55,24 @@ class Reader(ABC, Generic[T]):
 
     @property
     def has_ended(self) -> bool:
-        return self._is_complete and not self._queue
+        return self._is_closed or (self._is_complete and not self._queue)
 
-    def take(self) -> T | None:
-        """The next item, if one is queued. Asking for it says that the program is done with the one before."""
-        while True:
+    def take(self) -> T | Gap | None:
+        if self._file:
             self.confirm()
-            if not self._queue:
-                return None
+        try:
             item, self._handed = self._queue.popleft()
-            if not isinstance(item, Gap):
-                return item
-            if self._on_gap is not None:
-                self._on_gap(item)
-            elif item.doubt:
-                log.warning("%s", item)
-            else:
-                # A program that this ends would otherwise end here at each start.
-                self.confirm()
-                raise item
+        except IndexError:
+            return None
+        return item
 
     def confirm(self) -> None:
-        """Notes in the file that the program is done with all that it has taken."""
-        if self._file and (position := self._handed if self._queue else self._position):
-            self._file.save(position)
+        # Another thread may be closing the stream, which marks it before it empties the queue.
+        file, position = self._file, self._handed if self._queue else self._position
+        if file and position and not self._is_closed:
+            file.save(position)
 
-    async def open(self) -> aiohttp.ClientResponse:
+    async def _open(self) -> aiohttp.ClientResponse:
         if self._response is None:
             self._buffer.clear()
             self._response = await self._connection.retry(self._request)
@@ -103,8 +89,15 @@ class Reader(ABC, Generic[T]):
             self._advice.cancel()
 
     async def fill(self) -> None:
-        """Waits for one chunk, or for the end of a connection. Cancelling it loses nothing."""
-        response = await self.open()
+        if self._queue or self._is_complete:
+            return
+        await self._read()
+        while not self.is_placed:
+            await self._read()
+
+    async def _read(self) -> None:
+        """Waits for one chunk, or for the end of a connection."""
+        response = await self._open()
         try:
             with losses():
                 chunk = await response.content.readany()
@@ -124,14 +117,18 @@ class Reader(ABC, Generic[T]):
             self._response.close()
             self._response = None
 
-    async def close(self) -> None:
-        self._is_complete = True
+    def close(self) -> None:
+        super().close()
         self._queue.clear()
         self._end_advice()
         self._disconnect()
         self.release_file()
 
     def release_file(self) -> None:
-        if self._file:
-            self._file.close()
-            self._file = None
+        file, self._file = self._file, None
+        if file:
+            file.close()
+
+    def disown(self) -> None:
+        self.release_file()
+        self._queue.clear()

@@ -2,16 +2,34 @@
 
 import binascii
 import os
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, Protocol, runtime_checkable
 
-Payload = str | bytes | bytearray | memoryview
+
+@runtime_checkable
+class _Buffer(Protocol):
+    def __buffer__(self, flags: int, /) -> memoryview: ...
+
+
+@runtime_checkable
+class _Array(Protocol):
+    """An array of numpy, which declares its buffer only from Python 3.12 on."""
+
+    @property
+    def __array_interface__(self) -> Any: ...
+
+
+Payload = str | bytes | bytearray | memoryview | _Buffer | _Array
 """What can be sent. Text is sent as UTF-8."""
 Mode = Literal["live", "reliable"]
 Start = Literal["latest", "newest", "oldest"] | int
 File = str | os.PathLike[str]
 Json = dict[str, Any]
+
+CLOSED = "this Node is closed"
+INHERITED = "this stream or publisher belongs to the parent process; open another one after the fork"
 
 REASONS = {
     "gap": "no node has these objects any more",
@@ -30,7 +48,8 @@ class Error(Exception):
     """The node has refused something. `code` is that of the API, and does not change between versions."""
 
     def __init__(self, code: str, message: str, hint: str = "", details: dict[str, str] | None = None) -> None:
-        super().__init__(code, message, hint, details)
+        # Not that of OSError, which a Timeout is too, and which would take these for an errno and a file.
+        Exception.__init__(self, code, message, hint, details)
         self.code = code
         self.message = message
         self.hint = hint
@@ -42,6 +61,29 @@ class Error(Exception):
 
 class Unreachable(Error):
     """The node is down, and the call cannot wait for it, or has waited for `patience`."""
+
+
+class Timeout(Error, TimeoutError):
+    """The `timeout` of a call is over. If the node has not answered in that time, the error is also `Unreachable`."""
+
+
+class NoAnswer(Timeout, Unreachable):
+    """The node has not answered within the `timeout` of a call."""
+
+
+def explained(what: str, cause: Error, details: dict[str, str] | None = None) -> Error:
+    """An error of the same kind as `cause` that says `what` it has led to."""
+    return type(cause)(cause.code, f"{what}: {cause.message}", cause.hint, cause.details | (details or {}))
+
+
+def joined(errors: Iterable[Error | None]) -> Error | None:
+    """One error of the kind of the first, with the messages of all."""
+    found = [error for error in errors if error]
+    if not found:
+        return None
+    first, message = found[0], "; ".join(error.message for error in found)
+    details = {key: value for error in reversed(found) for key, value in error.details.items()}
+    return type(first)(first.code, message, first.hint, details)
 
 
 class Gap(Exception):
@@ -86,6 +128,13 @@ class Object(_Content):
 
 
 @dataclass(slots=True)
+class Value(_Content):
+    """A whole value. `version` identifies its publication."""
+
+    version: int
+
+
+@dataclass(slots=True)
 class Message(_Content):
     """A message of a topic. With `last_value` it is the topic's retained message, which may be a repeat."""
 
@@ -127,18 +176,29 @@ class Published:
     receivers: list[tuple[str, str]]
 
 
+def to_view(payload: Payload) -> memoryview:
+    """The bytes of the payload, which are copied only if they are not contiguous."""
+    content: Any = payload.encode() if isinstance(payload, str) else payload
+    try:
+        # `bytes(7)` would be seven zeros.
+        view = memoryview(content)
+    except TypeError:
+        hint = "write str(value) or json.dumps(value)"
+        raise TypeError(f"a payload is text or bytes, not {type(payload).__name__}: {hint}") from None
+    # The names of a structure's fields stand between colons.
+    if "O" in re.sub(":[^:]*:", "", view.format):
+        raise TypeError("an array of Python objects holds only their addresses: convert it to numbers, or to text")
+    try:
+        return view.cast("B")
+    except (TypeError, ValueError):
+        return memoryview(view.tobytes())
+
+
 def to_bytes(payload: Payload) -> bytes:
     """The payload as bytes that its owner cannot change any more."""
     if isinstance(payload, bytes):
         return payload
-    if isinstance(payload, str):
-        return payload.encode()
-    try:
-        # `bytes(7)` would be seven zeros.
-        return memoryview(payload).tobytes()
-    except TypeError:
-        hint = "write str(value) or json.dumps(value)"
-        raise TypeError(f"a payload is text or bytes, not {type(payload).__name__}: {hint}") from None
+    return payload.encode() if isinstance(payload, str) else to_view(payload).tobytes()
 
 
 def payload_of(view: Json) -> bytes:

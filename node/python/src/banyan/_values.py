@@ -1,0 +1,149 @@
+"""Values of any size. Each is one reliable publication: a header with its size, and then its parts.
+
+The publication's retention is the value's size, so the nodes keep the newest value for late readers, and evict the one before.
+"""
+
+import asyncio
+import contextlib
+import io
+import re
+import time
+from collections import deque
+
+from ._connection import Connection
+from ._follow import Follower
+from ._logs import log
+from ._publish import receivers_in
+from ._resume import Resume
+from ._sizes import REQUEST_BYTES_MAX
+from ._source import Source
+from ._types import Error, Gap, Json, Object, Published, Value
+from ._upload import Body, Upload
+
+HEADER = re.compile(rb"banyan-value/1 (\d{1,19})\n")
+# With its length, a part is half of a request.
+PART_BYTES = REQUEST_BYTES_MAX // 2 - 4
+# A reader drops a value that its program has not taken when one of more than this size begins, so that it holds only one.
+SPARE_BYTES_MAX = 16 * 1024 * 1024
+
+
+async def publish_value(connection: Connection, track: str, value: memoryview, timeout_s: float | None) -> Published:
+    late = f"the value of {track} has not reached its readers in time"
+    answer = await connection.within(_publish(connection, track, value), timeout_s, late)
+    return Published(1, receivers_in(answer))
+
+
+async def _publish(connection: Connection, track: str, value: memoryview) -> Json:
+    """A node that has restarted lacks the beginning, so each attempt publishes all of the value."""
+    query = [
+        ("framing", "length"),
+        ("mode", "reliable"),
+        ("keep", f"{len(value) + PART_BYTES}B"),
+        ("reconnect", "true"),
+    ]
+    resume = Resume()
+    while True:
+        try:
+            return await Upload(connection, track, query, lambda _: resume.on_accepted()).run(_body(value))
+        except Error as error:
+            if resume.on_fault(time.monotonic(), error.code) == "give_up":
+                raise
+            await connection.pause(error)
+
+
+async def _body(value: memoryview) -> Body:
+    header = b"banyan-value/1 %d\n" % len(value)
+    yield len(header).to_bytes(4) + header
+    for at in range(0, len(value), PART_BYTES):
+        part = value[at : at + PART_BYTES]
+        yield len(part).to_bytes(4) + part
+    yield "complete"
+
+
+class _Assembly:
+    """A value that is arriving. It grows with its parts, so a header cannot claim memory."""
+
+    def __init__(self, epoch: str, size: int) -> None:
+        self.epoch, self.size, self.next_id = epoch, size, 1
+        # Its `getvalue` makes no copy.
+        self.content = io.BytesIO()
+
+
+class Values(Source[Value]):
+    """The newest whole value of a track. It reads on while the program is busy, so that it never holds up the publisher."""
+
+    def __init__(self, connection: Connection, track: str) -> None:
+        super().__init__(connection)
+        self._track = track
+        # The first object of the latest publication.
+        self._follower = Follower(connection, track, 0, None, None)
+        self._assembly: _Assembly | None = None
+        self._ready: deque[Value] = deque(maxlen=1)
+        self._changed = asyncio.Event()
+        self._reading: asyncio.Task[None] | None = None
+
+    def take(self) -> Value | None:
+        with contextlib.suppress(IndexError):
+            return self._ready.popleft()
+        return None
+
+    async def fill(self) -> None:
+        self._reading = reading = self._reading or asyncio.create_task(self._read_on())
+        if not self._ready and not reading.done():
+            self._changed.clear()
+            await self._changed.wait()
+        if not self._ready and reading.done():
+            self._reading = None
+            reading.result()
+
+    async def _read_on(self) -> None:
+        try:
+            while True:
+                await self._follower.fill()
+                if not self.is_placed:
+                    self.is_placed = True
+                    self._changed.set()
+                while (item := self._follower.take()) is not None:
+                    self._on_gap(item) if isinstance(item, Gap) else self._on_object(item)
+        finally:
+            self._changed.set()
+
+    def _on_gap(self, gap: Gap) -> None:
+        # Other gaps may be about earlier publications. The ids of the parts tell whether a value is whole.
+        if gap.count or (self._assembly and gap.reason == "broken_off"):
+            log.warning("a value of %s is not whole, so this waits for the next: %s", self._track, gap)
+            self._assembly = None
+
+    def _on_object(self, part: Object) -> None:
+        epoch, assembly = part.position.partition(":")[0], self._assembly
+        if part.id == 0:
+            self._assembly = assembly = self._begin(epoch, part.payload)
+        elif assembly and (assembly.epoch, assembly.next_id) == (epoch, part.id):
+            assembly.content.write(part.payload)
+            assembly.next_id += 1
+        else:
+            self._assembly = None
+            return
+        if assembly.content.tell() >= assembly.size:
+            self._assembly = None
+            if assembly.content.tell() == assembly.size:
+                self._ready.append(Value(assembly.content.getvalue(), int(epoch)))
+                self._changed.set()
+
+    def _begin(self, epoch: str, header: bytes) -> _Assembly:
+        if not (found := HEADER.fullmatch(header)):
+            raise Error("usage", f"{self._track} carries objects, not values", "read it with follow()")
+        if (size := int(found[1])) > SPARE_BYTES_MAX:
+            self._ready.clear()
+        return _Assembly(epoch, size)
+
+    def close(self) -> None:
+        super().close()
+        if self._reading is not None:
+            self._reading.cancel()
+        self._follower.close()
+        self.disown()
+
+    def disown(self) -> None:
+        self._assembly = None
+        self._ready.clear()
