@@ -28,6 +28,8 @@ async function request(method, path, headers, body) {
     const sent = http.request(new URL(path, BANYAN_URL || 'http://banyan'), { method, headers, socketPath, timeout: 30_000 });
     sent.on('response', resolve).on('error', reject).on('timeout', () => sent.destroy()).end(body);
   });
+  // The node is stopping or busy, or a proxy cannot reach it.
+  if (response.statusCode >= 500) throw new Error(`status ${response.resume().statusCode}`);
   if (response.statusCode !== 200) throw new Refusal((await json(response)).data.message);
   return response;
 }

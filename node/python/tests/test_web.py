@@ -94,6 +94,36 @@ def test_a_dashboard_of_another_site_has_each_event_once_through_restarts(
             assert browser.texts("#notices li") == []
 
 
+def test_ten_dashboards_outlive_the_502_of_their_proxy(mesh: Mesh, browser: Browser) -> None:
+    a, b = mesh.add("a"), mesh.add("b")
+    # The page itself needs one of the browser's six connections.
+    page = f"location = /dashboard.html {{ default_type text/html; root {EXAMPLES}; }}"
+    proxy = mesh.proxy("nginx", b, page)
+    windows = []
+    with banyan.Node(a.socket) as node, node.publish("prices", keep="10m") as prices:
+
+        def send(text: str) -> None:
+            prices.send(text)
+            node.put("sensors/a", text, retain=True, wait=0)
+
+        send("before")
+        for kind in ("window", "tab") * 5:
+            windows.append(browser.ask("/window/new", {"type": kind})["handle"])
+            browser.ask("/window", {"handle": windows[-1]})
+            browser.ask("/url", {"url": f"{proxy.url}/dashboard.html#node={proxy.url}&token={READ_ONLY}"})
+            until("it is connected", lambda: browser.texts(".payload") == ["before"] * 2)
+
+        def meanwhile() -> None:
+            send("meanwhile")
+            until("it has had a 502", lambda: "waiting" in browser.texts("p")[0])
+
+        b.restart(kill=False, meanwhile=meanwhile)
+        for window in windows:
+            browser.ask("/window", {"handle": window})
+            until("it has resumed", lambda: browser.texts(".payload") == ["before", "meanwhile"] * 2)
+            assert browser.texts("#notices li") == []
+
+
 def test_quiet_events_have_heartbeats(mesh: Mesh) -> None:
     a = mesh.add("a")
     clients = {path: a.connect() for path in ("/v1/topics?filter=quiet", "/v1/tracks/quiet/follow")}
