@@ -3,8 +3,6 @@
 mod args;
 mod bench;
 mod cameras;
-#[cfg(feature = "video")]
-mod cast;
 mod clicked;
 mod collect;
 mod command;
@@ -64,6 +62,8 @@ use self::{
     config::Flags,
     exit::{Exit, Failure, Outcome},
 };
+#[cfg(feature = "video")]
+use crate::client::cast;
 use crate::client::{self, ending, events, pipe, signals, source};
 
 /// Runs the program and returns its exit code.

@@ -1,4 +1,4 @@
-//! `banyan subscribe`: track → standard output, a file, a program, or an [address](super::cast).
+//! `banyan subscribe`: track → standard output, a file, a program, or an [address](crate::client::cast).
 
 use std::{ffi::OsString, fmt::Write as _, path::PathBuf, str::FromStr, time::Duration};
 
@@ -144,7 +144,9 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
                 "give one track, without a trailing slash",
             ));
         };
-        return super::cast::cast(&args.at, track, args.timeout, target).await;
+        let client = Client::new(args.at.path())?;
+        let hint = waiting::print_hint(client.clone(), track.to_string());
+        return super::cast::cast(&client, track, args.timeout, target, hint).await;
     }
     let client = Client::new(args.at.path())?;
     let track = match &args.track {

@@ -7,15 +7,19 @@
 //! | [`publication`] | one request that publishes a track |
 //! | [`reconnect`] | continues a publication on the next node |
 //! | [`runs`], [`source`] | publish a file, a camera or a program until it ends, and restart it if it fails |
+//! | [`output`], `cast` | write a subscription to a target that may block, or send it as datagrams |
 //! | [`dialogue`] | hands a transfer to the node, and reads files for it |
 //! | [`pipe`], [`signals`] | the process's standard input and output, and the requests to end it |
 
+#[cfg(feature = "video")]
+pub(crate) mod cast;
 mod connection;
 pub(crate) mod dialogue;
 pub(crate) mod ending;
 pub(crate) mod events;
 mod failure;
 mod lines;
+pub(crate) mod output;
 pub(crate) mod pipe;
 mod publication;
 pub(crate) mod reconnect;

@@ -1,6 +1,6 @@
-//! `banyan subscribe TRACK udp://…`: sends a track as MPEG-TS over UDP, for receivers that support nothing else.
+//! Sends a track as MPEG-TS over UDP, for receivers that support nothing else.
 //!
-//! The node converts the track to MPEG-TS, as it does for players. This command forwards that stream without delay.
+//! The node converts the track to MPEG-TS, as it does for players. This module forwards that stream without delay.
 
 use std::{
     io,
@@ -17,11 +17,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    args::NodeSelector,
-    client::{Client, Streamed},
+    Client, Exit, Failure, Outcome, Streamed,
     ending::{nothing_came, subscription_outcome},
-    exit::{Exit, Failure, Outcome},
-    waiting,
 };
 
 const PACKET_BYTES: usize = 188;
@@ -78,19 +75,25 @@ impl Target {
     }
 }
 
-/// Sends `track` to `target` until the track ends. Fails if no data arrives for the duration `limit`.
-pub(super) async fn cast(at: &NodeSelector, track: &TrackName, limit: Option<Duration>, target: &Target) -> Outcome {
+/// Sends `track` to `target` until the track ends. Fails if no data arrives for the duration `limit`. `meanwhile` runs
+/// until the track is published.
+pub(crate) async fn cast(
+    client: &Client,
+    track: &TrackName,
+    limit: Option<Duration>,
+    target: &Target,
+    meanwhile: impl Future<Output = ()> + Send + 'static,
+) -> Outcome {
     let unsent = |error: io::Error| {
         let hint = "check that there is a route to it; for multicast: ip route add 239.0.0.0/8 dev eth0";
         Failure::new(Exit::Unreachable, format!("cannot send to {}: {error}", target.address), hint)
     };
-    let client = Client::new(at.path())?;
     let socket = target.open().await.map_err(unsent)?;
-    let waiting = AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string())));
-    let stream = request_stream(&client, track, limit).await?;
+    let waiting = AbortOnDropHandle::new(banyan_system::spawn(meanwhile));
+    let stream = request_stream(client, track, limit).await?;
     waiting.abort();
     let send_one = async |datagram: Vec<u8>| socket.send_to(&datagram, target.address).await.map_err(unsent);
-    send(&client, stream, limit, send_one).await
+    send(client, stream, limit, send_one).await
 }
 
 /// Requests the track, retrying until it is published or `limit` expires.

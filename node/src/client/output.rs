@@ -1,0 +1,496 @@
+//! The output of a subscription: objects in the chosen framing, and the position that they have reached.
+//!
+//! A [`Target`] may block, so each output has a thread of its own.
+
+use std::{io, sync::Arc, thread, time::Duration};
+
+use banyan_api::framing::{self, Framing};
+use banyan_proto::unstable::history::Digest;
+use banyan_runtime::logfile::Overlap;
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::{
+    runtime::Handle,
+    sync::{Mutex, mpsc, oneshot, watch},
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{Failure, Outcome};
+use crate::Position;
+
+/// Objects are gathered into writes of up to this size, in bytes. A larger payload is not copied.
+const WRITE_BYTES: usize = 64 * 1024;
+const COPY_BYTES_MAX: usize = 8 * 1024;
+/// The same limit if a position is saved after each write. A pipe takes so many bytes whole or not at all, so a subscriber
+/// that is killed while its reader stalls has written exactly what its position says.
+const ATOMIC_WRITE_BYTES: usize = 4 * 1024;
+/// The same limit for a regular file. Each write costs a switch of threads, and wakes whoever watches the folder.
+const VECTORED_WRITE_BYTES: usize = 512 * 1024;
+/// The number of writes that may wait for the thread, and the number if they are vectored.
+const QUEUED_MAX: usize = 8;
+const VECTORED_QUEUED_MAX: usize = 4;
+/// How long what is written may wait until it is [settled](Target::settle), and the pause before a failed write is repeated.
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// One write.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    /// What precedes `bytes`. Empty unless the writes are [vectored](Writes::Vectored).
+    pub(crate) parts: Vec<Bytes>,
+    pub(crate) bytes: Bytes,
+    /// The number of objects of the output, with those of this batch.
+    pub(crate) objects: u64,
+    /// The follower's positions within the batch, each with the number of the output's objects before it.
+    pub(crate) positions: Vec<(u64, Position)>,
+    /// The follower's digest at the last of these positions.
+    pub(crate) digest: Digest,
+}
+
+impl Batch {
+    /// The position after the batch, if it has changed.
+    pub(crate) fn position(&self) -> Option<Position> {
+        self.positions.last().map(|(_, position)| *position)
+    }
+}
+
+/// What a target can tell from any thread.
+#[derive(Debug, Clone)]
+pub(crate) struct Reports {
+    /// The number of objects that have reached their destination.
+    pub(crate) written: watch::Sender<u64>,
+    /// Cancelled when nothing more can be written.
+    pub(crate) ended: CancellationToken,
+}
+
+/// The size of a target's writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writes {
+    /// Whole objects, as few as a pipe takes at once.
+    Atomic,
+    /// Whole objects.
+    Whole,
+    /// An object may be parted.
+    Any,
+    /// As many objects as have arrived, in several buffers. Not for a pipe: a slow reader would lag further behind a live track.
+    Vectored,
+}
+
+/// The destination of an output. Every call may block.
+pub(crate) trait Target: Send + 'static {
+    fn writes(&self) -> Writes;
+
+    /// The digest that was stored with the position, if there is one.
+    fn digest(&self) -> Option<Digest> {
+        None
+    }
+
+    /// What the target has of a publication that repeats its last `count` lines; `None` if it cannot tell.
+    fn overlap(&mut self, _count: u64) -> Option<Overlap> {
+        None
+    }
+
+    /// Called once, before the first write.
+    fn begin(&mut self, _: &Reports) {}
+
+    /// Waits until a write is likely to be done at once. A signal may end the command meanwhile.
+    fn wait_for_room(&mut self) {}
+
+    /// Writes a batch. Returns `false` if nothing was written, and the write is to be repeated later.
+    fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool>;
+
+    /// Whether [`Target::settle`] should be called soon.
+    fn is_unsettled(&self) -> bool {
+        false
+    }
+
+    /// Waits until all that was written is safe.
+    fn settle(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Acts on SIGHUP.
+    fn reopen(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Ends the output after `result`. Returns `false` if its reader has gone, which is a normal way to stop.
+    fn finish(&mut self, result: io::Result<()>) -> Outcome<bool>;
+}
+
+#[derive(Debug)]
+enum Order {
+    Write(Batch),
+    Settle(oneshot::Sender<()>),
+    Overlap(u64, oneshot::Sender<Option<Overlap>>),
+    Reopen,
+}
+
+/// Ends an output between two writes. The flag says whether writing may go on, and is locked during a write.
+#[derive(Debug, Clone)]
+pub(crate) struct Valve(Arc<Mutex<bool>>);
+
+impl Valve {
+    /// Prevents further writes. Returns `false` if a write is still under way after `patience`.
+    pub(crate) async fn close(&self, patience: Duration) -> bool {
+        let Ok(mut is_open) = timeout(patience, self.0.lock()).await else { return false };
+        *is_open = false;
+        true
+    }
+}
+
+/// Makes an output reopen its file.
+#[derive(Debug)]
+pub(crate) struct Reopener(mpsc::WeakSender<Order>);
+
+impl Reopener {
+    pub(crate) fn reopen(&self) {
+        // If the queue is full, the next write notices the rotation by itself.
+        if let Some(orders) = self.0.upgrade() {
+            let _ = orders.try_send(Order::Reopen);
+        }
+    }
+}
+
+/// Writes objects to a target.
+#[derive(Debug)]
+pub(crate) struct Output {
+    orders: mpsc::Sender<Order>,
+    outcome: oneshot::Receiver<Outcome<bool>>,
+    reports: Reports,
+    valve: Valve,
+    framing: Framing,
+    writes: Writes,
+    /// What precedes each object.
+    label: Bytes,
+    /// For vectored writes: what precedes `batch`, and its size.
+    parts: Vec<Bytes>,
+    parts_bytes: usize,
+    batch: BytesMut,
+    positions: Vec<(u64, Position)>,
+    digest: Option<Digest>,
+    /// The number of objects that were added, and of those that were queued.
+    objects: u64,
+    queued: u64,
+    has_failed: bool,
+}
+
+impl Output {
+    pub(crate) fn new(framing: Framing, mut target: impl Target) -> Outcome<Self> {
+        let writes = target.writes();
+        let (orders, queue) = mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
+        let (finished, outcome) = oneshot::channel();
+        let reports = Reports { written: watch::Sender::new(0), ended: CancellationToken::new() };
+        let valve = Valve(Arc::new(Mutex::new(true)));
+        let digest = target.digest();
+        let writer = Writer { queue, reports: reports.clone(), valve: valve.clone(), runtime: Handle::current() };
+        let ended = reports.ended.clone();
+        let run = move || {
+            let result = writer.run(&mut target);
+            ended.cancel();
+            let _ = finished.send(target.finish(result));
+        };
+        thread::Builder::new().spawn(run).map_err(|error| {
+            Failure::internal(format!("cannot start to write: {error}"), "are there too many processes?")
+        })?;
+        Ok(Self {
+            orders,
+            outcome,
+            reports,
+            valve,
+            framing,
+            writes,
+            label: Bytes::new(),
+            parts: Vec::new(),
+            parts_bytes: 0,
+            batch: BytesMut::new(),
+            positions: Vec::new(),
+            digest,
+            objects: 0,
+            queued: 0,
+            has_failed: false,
+        })
+    }
+
+    /// The same output with `label` before each object.
+    pub(crate) fn labelled(self, label: String) -> Self {
+        Self { label: label.into(), ..self }
+    }
+
+    /// Adds an object. It is written by [`Output::flush`] at the latest.
+    pub(crate) async fn write(&mut self, id: u64, payload: Bytes) {
+        let limit = match self.writes {
+            Writes::Atomic => ATOMIC_WRITE_BYTES,
+            Writes::Whole | Writes::Any => WRITE_BYTES,
+            Writes::Vectored => VECTORED_WRITE_BYTES,
+        };
+        if self.parts_bytes + self.batch.len() + self.label.len() + framing::HEAD_BYTES + payload.len() > limit {
+            self.flush().await;
+        }
+        self.batch.put_slice(&self.label);
+        if self.framing == Framing::Length {
+            self.batch.put_slice(&framing::head(id, payload.len()));
+        }
+        if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Vectored {
+            self.parts_bytes += self.batch.len() + payload.len();
+            if !self.batch.is_empty() {
+                self.parts.push(self.batch.split().freeze());
+            }
+            self.parts.push(payload);
+        } else if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Any {
+            self.flush().await;
+            let batch = Batch { bytes: payload, objects: self.objects, ..Batch::default() };
+            self.has_failed |= self.orders.send(Order::Write(batch)).await.is_err();
+        } else {
+            self.batch.put_slice(&payload);
+        }
+        if self.framing == Framing::Lines {
+            self.batch.put_u8(b'\n');
+        }
+        self.objects += 1;
+    }
+
+    /// Counts an object that the target already has.
+    pub(crate) const fn skip(&mut self) {
+        self.objects += 1;
+    }
+
+    /// Records the position after the objects that were added, and their digest.
+    pub(crate) fn set_position(&mut self, position: Position, digest: Digest) {
+        self.positions.push((self.objects, position));
+        self.digest = Some(digest);
+    }
+
+    /// The digest of the last position, also if an earlier run has stored it.
+    pub(crate) const fn digest(&self) -> Option<Digest> {
+        self.digest
+    }
+
+    /// See [`Target::overlap`]. All that was added is written first.
+    pub(crate) async fn overlap(&mut self, count: u64) -> Option<Overlap> {
+        let (reply, overlap) = oneshot::channel();
+        if self.framing != Framing::Lines || !self.flush().await {
+            return None;
+        }
+        self.orders.send(Order::Overlap(count, reply)).await.ok()?;
+        overlap.await.ok()?
+    }
+
+    /// Queues what was added. Returns `false` if writing has failed; [`Output::finish`] then returns the error. Cancel-safe.
+    pub(crate) async fn flush(&mut self) -> bool {
+        if !self.batch.is_empty() || !self.positions.is_empty() || self.queued < self.objects {
+            let Ok(room) = self.orders.reserve().await else {
+                self.has_failed = true;
+                self.parts.clear();
+                self.batch.clear();
+                self.positions.clear();
+                return false;
+            };
+            (self.queued, self.parts_bytes) = (self.objects, 0);
+            let positions = std::mem::take(&mut self.positions);
+            let digest = self.digest.unwrap_or_default();
+            room.send(Order::Write(Batch {
+                parts: std::mem::take(&mut self.parts),
+                bytes: self.batch.split().freeze(),
+                objects: self.objects,
+                positions,
+                digest,
+            }));
+        }
+        !self.has_failed
+    }
+
+    /// Whether the objects that were added should wait for others that have arrived too, to be written together.
+    pub(crate) fn is_gathering(&self) -> bool {
+        self.writes == Writes::Vectored && self.queued < self.objects && !self.has_failed
+    }
+
+    /// Waits until everything that was added is safe. Returns `false` if writing has failed.
+    pub(crate) async fn drain(&mut self) -> bool {
+        let (waiter, settled) = oneshot::channel();
+        self.flush().await && self.orders.send(Order::Settle(waiter)).await.is_ok() && settled.await.is_ok()
+    }
+
+    /// Waits until everything that was queued is written, or writing has failed.
+    pub(crate) async fn written(&self) {
+        let mut written = self.reports.written.subscribe();
+        self.reports.ended.run_until_cancelled(written.wait_for(|objects| *objects >= self.queued)).await;
+    }
+
+    /// Waits until writing has failed. Cancel-safe.
+    pub(crate) async fn failed(&self) {
+        self.reports.ended.cancelled().await;
+    }
+
+    /// The number of objects that were added so far, and the number of those that have reached their destination.
+    pub(crate) fn progress(&self) -> (u64, watch::Receiver<u64>) {
+        (self.objects, self.reports.written.subscribe())
+    }
+
+    pub(crate) fn valve(&self) -> Valve {
+        self.valve.clone()
+    }
+
+    pub(crate) fn reopener(&self) -> Reopener {
+        Reopener(self.orders.downgrade())
+    }
+
+    /// Waits until everything that was queued is written. Returns `false` if the reader has closed the pipe, which is a
+    /// normal way to stop.
+    pub(crate) async fn finish(self) -> Outcome<bool> {
+        drop(self.orders);
+        self.outcome
+            .await
+            .unwrap_or_else(|_| Err(Failure::internal("writing has failed", "this is a bug; please report it")))
+    }
+}
+
+/// The thread of an output.
+struct Writer {
+    queue: mpsc::Receiver<Order>,
+    reports: Reports,
+    valve: Valve,
+    runtime: Handle,
+}
+
+impl Writer {
+    fn run(mut self, target: &mut impl Target) -> io::Result<()> {
+        target.begin(&self.reports);
+        let mut settle_at = None;
+        loop {
+            settle_at = if target.is_unsettled() { settle_at.or(Some(Instant::now() + SETTLE_DELAY)) } else { None };
+            let order = match settle_at {
+                Some(at) if Instant::now() >= at => {
+                    target.settle()?;
+                    settle_at = None;
+                    continue;
+                }
+                Some(at) => match self.runtime.block_on(async { timeout_at(at, self.queue.recv()).await }) {
+                    Ok(order) => order,
+                    Err(_) => continue,
+                },
+                None => self.queue.blocking_recv(),
+            };
+            match order {
+                Some(Order::Write(batch)) => {
+                    if !self.write(target, &batch)? {
+                        return Ok(());
+                    }
+                }
+                Some(Order::Settle(waiter)) => {
+                    target.settle()?;
+                    // A signal may have ended the wait.
+                    let _ = waiter.send(());
+                }
+                Some(Order::Overlap(count, reply)) => drop(reply.send(target.overlap(count))),
+                Some(Order::Reopen) => target.reopen()?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns `false` if the valve is closed.
+    fn write(&self, target: &mut impl Target, batch: &Batch) -> io::Result<bool> {
+        loop {
+            if !batch.bytes.is_empty() {
+                target.wait_for_room();
+            }
+            let is_open = self.valve.0.blocking_lock();
+            if !*is_open || target.write(batch, &self.reports)? {
+                return Ok(*is_open);
+            }
+            drop(is_open);
+            thread::park_timeout(RETRY_PAUSE);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Receiver, channel};
+
+    use super::*;
+
+    /// Tells of each write, and waits for leave to end it.
+    struct Held(mpsc::Sender<Bytes>, Receiver<()>);
+
+    impl Target for Held {
+        fn writes(&self) -> Writes {
+            Writes::Whole
+        }
+
+        fn write(&mut self, batch: &Batch, _: &Reports) -> io::Result<bool> {
+            self.0.try_send(batch.bytes.clone()).map_err(io::Error::other)?;
+            self.1.recv().map(|()| true).map_err(io::Error::other)
+        }
+
+        fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
+            Ok(result.is_ok())
+        }
+    }
+
+    /// Reports each vectored write as one buffer.
+    struct Vectored(mpsc::Sender<Vec<u8>>);
+
+    impl Target for Vectored {
+        fn writes(&self) -> Writes {
+            Writes::Vectored
+        }
+
+        fn write(&mut self, batch: &Batch, _: &Reports) -> io::Result<bool> {
+            self.0.try_send([&batch.parts.concat()[..], &batch.bytes].concat()).map(|()| true).map_err(io::Error::other)
+        }
+
+        fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
+            Ok(result.is_ok())
+        }
+    }
+
+    #[tokio::test]
+    async fn vectored_writes_are_large_and_keep_the_order_of_objects_and_their_framing() {
+        for seed in banyan_testkit::fresh_seeds(1) {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            for framing in [Framing::Bytes, Framing::Lines, Framing::Length] {
+                let (sender, mut writes) = mpsc::channel(400);
+                let mut output = Output::new(framing, Vectored(sender)).expect("it starts");
+                let mut expected = Vec::new();
+                for id in 0..400 {
+                    let payload = vec![rng.u8(..); rng.usize(..3 * COPY_BYTES_MAX)];
+                    if framing == Framing::Length {
+                        expected.extend(framing::head(id, payload.len()));
+                    }
+                    expected.extend(&payload);
+                    if framing == Framing::Lines {
+                        expected.push(b'\n');
+                    }
+                    output.write(id, payload.into()).await;
+                }
+                assert!(output.is_gathering() && output.flush().await && !output.is_gathering());
+                assert_eq!(output.finish().await, Ok(true));
+                let writes: Vec<Vec<u8>> = std::iter::from_fn(|| writes.try_recv().ok()).collect();
+                assert!(writes.concat() == expected, "seed {seed}: {framing}");
+                assert!(writes.iter().all(|write| write.len() <= VECTORED_WRITE_BYTES), "seed {seed}");
+                assert!(writes.len() <= 2 + expected.len() / VECTORED_WRITE_BYTES, "seed {seed}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn valve_closes_only_between_two_writes_and_lets_no_later_one_pass() {
+        let (told, mut writes) = mpsc::channel(2);
+        let (release, released) = channel();
+        let mut output = Output::new(Framing::Lines, Held(told, released)).expect("it starts");
+        let valve = output.valve();
+        output.write(0, "1".into()).await;
+        output.flush().await;
+        assert_eq!(writes.recv().await, Some("1\n".into()));
+        assert!(!valve.close(Duration::ZERO).await, "the write is under way");
+        release.send(()).expect("the writer waits");
+        drop(release);
+        assert!(valve.close(Duration::MAX).await);
+        output.write(1, "2".into()).await;
+        output.flush().await;
+        assert_eq!(output.finish().await, Ok(true));
+        assert_eq!(writes.recv().await, None);
+    }
+}
