@@ -1,5 +1,13 @@
 //! Publishers that move, fail, or meet a standby.
 
+use std::{
+    io,
+    net::Shutdown,
+    os::unix::net::{UnixListener, UnixStream},
+    sync::{Arc, Mutex},
+    thread,
+};
+
 use banyan_testkit::{Process, fresh_seeds, until};
 
 use super::*;
@@ -39,6 +47,41 @@ fn jobs_that_take_turns_on_a_track_are_never_refused() {
         publish(&nodes[turn as usize % 2], flags, turn..turn + 1);
     }
     assert!(got_up_to(&nodes[2], 80).into_iter().eq(0..80));
+}
+
+#[test]
+fn a_publisher_whose_connection_breaks_goes_on_and_reports_it_at_its_end() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut node = Process::start(folder.path(), "node", &[]);
+    let _follower = Running::subscribe(&node, "--follow");
+    let detour = folder.path().join("detour.sock");
+    let listener = UnixListener::bind(&detour).expect("it is free");
+    let (socket, connections) = (node.socket.clone(), Arc::new(Mutex::new(Vec::new())));
+    let open = Arc::clone(&connections);
+    thread::spawn(move || {
+        for client in listener.incoming().map_while(Result::ok) {
+            let Ok(server) = UnixStream::connect(&socket) else { return };
+            let (client, server) = (Arc::new(client), Arc::new(server));
+            for (from, to) in [(Arc::clone(&client), Arc::clone(&server)), (server, client)] {
+                open.lock().expect("nobody panics").push(Arc::clone(&from));
+                thread::spawn(move || (io::copy(&mut &*from, &mut &*to), to.shutdown(Shutdown::Write)));
+            }
+        }
+    });
+    let direct = std::mem::replace(&mut node.socket, detour);
+    let mut publisher = Running::start(&node, "publish feed --mode reliable --keep 10m --reconnect", Stdio::null());
+    node.socket = direct;
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&node, 10);
+    for connection in connections.lock().expect("nobody panics").drain(..) {
+        let _ = connection.shutdown(Shutdown::Both);
+    }
+    until("the publisher begins again", || publisher.said().contains("a new one begins"));
+    input.write_all(lines(10..20).as_bytes()).expect("it is taken");
+    drop(input);
+    assert!(got_up_to(&node, 20).into_iter().eq(0..20), "{}", publisher.said());
+    assert_eq!(publisher.exit_code(), Some(9), "{}", publisher.said());
 }
 
 #[test]
