@@ -5,7 +5,6 @@ import itertools
 import pickle
 import random
 import signal
-import time
 from typing import Any
 
 import banyan
@@ -168,7 +167,6 @@ def test_a_failed_publication_is_raised_by_close_if_no_call_has_met_it(mesh: Mes
     a = mesh.add("a")
     node = banyan.Node(a.socket)
     node.publish("t", receivers=1, timeout=0.1).send("nobody reads this")
-    time.sleep(0.1)
     with pytest.raises(banyan.Error, match="objects? of t") as failed:
         node.close()
     assert failed.value.code == "timeout"

@@ -117,6 +117,9 @@ class Sending:
         self._job = await self._connection.call("GET", self._path)
 
     async def _start(self) -> Json:
+        # A proxy's error would not tell whether the job has begun.
+        if self._connection.is_proxied is not False:
+            await self._connection.retry(self._connection.probe)
         left_s = self._left_s()
         request = self._request | {"timeout_ms": None if left_s is None else max(round(1000 * left_s), 1)}
         try:
