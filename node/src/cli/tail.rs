@@ -15,7 +15,7 @@ use std::{
 use banyan_api::subscribe::PAUSED;
 use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::{Resume, Step};
-use banyan_runtime::logfile::{DiskFile, DiskFolder, Folder, History, Publication, Tail};
+use banyan_runtime::logfile::{DiskFile, DiskFolder, Folder, History, Publication, Start, Tail};
 use banyan_system::{
     lock, now_ms,
     platform::{files::make_private_dir, folders},
@@ -44,7 +44,7 @@ use crate::{
     views::{delivery::Delivered, lag::Lag},
 };
 
-/// The interval at which a log is looked at. It also bounds how often the disk is synced.
+/// The interval at which a log is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// After a read of this many bytes the next one follows at once.
 const BUSY_BYTES: usize = 64 * 1024;
@@ -188,7 +188,7 @@ async fn open(args: &Publish, path: &Path, troubles: &Troubles) -> Outcome<Tail<
     };
     standby.end();
     let reach = args.keep.unwrap_or(Keep::OF_STORE).replay_bytes();
-    Tail::open(folder, &name, notes, &args.track, reach).map_err(unusable)
+    Tail::open(Instant::now(), (folder, &name), notes, &args.track, reach, Start::default()).map_err(unusable)
 }
 
 /// A file in the user's state folder, since the log's own folder seldom takes one.
@@ -235,7 +235,7 @@ impl Log<'_> {
                     );
                     self.troubles.mishap(&self.args.track, &text);
                     let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
-                    self.with_tail(move |tail| tail.give_up(taken.unwrap_or(u64::MAX))).await?;
+                    self.with_tail(move |tail| tail.give_up(Instant::now(), taken.unwrap_or(u64::MAX))).await?;
                 }
                 Step::WaitForTrack => {}
                 Step::StandBy => {
@@ -259,7 +259,7 @@ impl Log<'_> {
         let mut target = self.target.clone();
         let mut history = None;
         if let Some(Publication { epoch, began_ms }) = publication {
-            let found = self.with_tail(|tail| tail.history()).await?;
+            let found = self.with_tail(|tail| tail.history(Instant::now())).await?;
             // A year is the greatest age that a node takes.
             let age_ms = now_ms().saturating_sub(began_ms).clamp(1, 365 * 86_400_000);
             write!(target, "&resume={epoch}&replay={}:{}&age={age_ms}ms", found.first, found.count)
@@ -350,9 +350,8 @@ impl Reader {
             if self.stop.over.is_cancelled() {
                 return;
             }
-            let read = tail.read(Instant::now());
+            let read = if is_last { tail.read_at_once(Instant::now()) } else { tail.read(Instant::now()) };
             let warnings = tail.take_warnings();
-            let has_later_file = is_last && tail.has_later_file();
             drop(tail);
             for warning in warnings {
                 self.troubles.mishap(&self.track, &warning);
@@ -376,7 +375,7 @@ impl Reader {
             if !lines.is_empty() && body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
                 return;
             }
-            if is_last && !is_busy && !has_later_file {
+            if is_last && !is_busy {
                 return self.stop.drained.cancel();
             }
             if !is_busy {

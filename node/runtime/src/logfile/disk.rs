@@ -4,13 +4,13 @@ use std::{
     fs::{self, Metadata, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
-    time::UNIX_EPOCH,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use banyan_system::platform::files::{identity, open_plain};
 use flate2::read::MultiGzDecoder;
 
-use super::{About, File, Folder, hash};
+use super::{About, File, FileId, Folder, hash, names};
 
 /// A folder on the disk.
 #[derive(Debug, Clone)]
@@ -24,6 +24,24 @@ impl DiskFolder {
         };
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         Ok((Self(folder.to_owned()), name.to_owned()))
+    }
+
+    /// The names of the folders in the folder `path`, or of its other entries.
+    fn entries(&self, path: &str, are_folders: bool) -> io::Result<Vec<String>> {
+        use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+        let entries = match fs::read_dir(self.0.join(path)) {
+            // A log can be followed in a folder that is still to come, or that may not be listed.
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut names = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) == are_folders {
+                names.extend(entry.file_name().into_string());
+            }
+        }
+        Ok(names)
     }
 
     /// Opens a regular file, and makes sure that its name outlasts a power cut.
@@ -45,7 +63,7 @@ impl Folder for DiskFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => regular(file?)?,
         };
-        let packed = if name.ends_with(".gz") { Some(Packed::new(&file)?) } else { None };
+        let packed = if names::is_packed(name) { Some(Packed::new(&file)?) } else { None };
         Ok(Some(DiskFile { file, path, is_own: false, packed }))
     }
 
@@ -62,19 +80,18 @@ impl Folder for DiskFolder {
         }
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(&self.0) {
-            // A log can be followed in a folder that is still to come, or that may not be listed.
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
-                return Ok(Vec::new());
-            }
-            entries => entries?,
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            names.extend(entry?.file_name().into_string());
-        }
-        Ok(names)
+    fn files(&self, path: &str) -> io::Result<Vec<String>> {
+        self.entries(path, false)
+    }
+
+    fn folders(&self, path: &str) -> io::Result<Vec<String>> {
+        self.entries(path, true)
+    }
+
+    fn link_target(&self, name: &str) -> io::Result<Option<String>> {
+        let path = self.0.join(name);
+        let target = if path.is_symlink() { path.canonicalize().ok() } else { None };
+        Ok(target.and_then(|target| target.into_os_string().into_string().ok()))
     }
 }
 
@@ -200,7 +217,10 @@ fn regular(file: fs::File) -> io::Result<fs::File> {
 }
 
 fn about(metadata: &Metadata) -> About {
-    let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-    let modified_ns = u64::try_from(modified.as_nanos()).unwrap_or(u64::MAX);
-    About { inode: identity(metadata).inode, length: metadata.len(), modified_ns }
+    let nanoseconds = |time: io::Result<SystemTime>| {
+        let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+    };
+    let id = FileId { inode: identity(metadata).inode, born_ns: nanoseconds(metadata.created()) };
+    About { id, length: metadata.len(), modified_ns: nanoseconds(metadata.modified()) }
 }

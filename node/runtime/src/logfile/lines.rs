@@ -4,10 +4,10 @@ use std::io;
 
 use banyan_proto::relay::OBJECT_BYTES_MAX;
 
-use super::{File, Print, covered};
+use super::{File, PRINT_BYTES, Print, covered};
 
 /// The most that is read at once, in bytes, unless one line is longer.
-pub(super) const BATCH_BYTES: usize = 1024 * 1024;
+const BATCH_BYTES: usize = 1024 * 1024;
 /// A line that is too long for an object keeps so many bytes, and then gets [`CUT_MARK`].
 pub const CUT_LINE_BYTES: usize = 64 * 1024;
 /// The end of a line that was cut.
@@ -84,7 +84,7 @@ fn read_long_line(file: &mut impl File, from: Print, limit: u64, scanned: &mut u
 }
 
 /// The place where the text of a file begins. A writer that does not append leaves zeros before it after a truncation.
-pub(super) fn beginning(file: &mut impl File) -> io::Result<Print> {
+fn beginning(file: &mut impl File) -> io::Result<Print> {
     let mut start = 0;
     loop {
         let block = file.read_at(start, if start == 0 { 1 } else { BATCH_BYTES })?;
@@ -92,6 +92,67 @@ pub(super) fn beginning(file: &mut impl File) -> io::Result<Print> {
         start += zeros as u64;
         if zeros == 0 || zeros < block.len() {
             return Print::of(file, start);
+        }
+    }
+}
+
+/// The prints before and after the first line of a file, or after its first [`PRINT_BYTES`]; `None` if it has neither yet.
+pub(super) fn first(file: &mut impl File) -> io::Result<Option<(Print, Print)>> {
+    let start = beginning(file)?;
+    let bytes = file.read_at(start.end(), PRINT_BYTES as usize)?;
+    let length = length_of(&bytes, 1);
+    if !bytes[..length].ends_with(b"\n") && length < PRINT_BYTES as usize {
+        return Ok(None);
+    }
+    Ok(Some((start, Print::of(file, start.end() + length as u64)?)))
+}
+
+/// The length of the first `count` lines of `bytes`.
+pub(super) fn length_of(bytes: &[u8], count: u64) -> usize {
+    bytes.split_inclusive(|byte| *byte == b'\n').take(count as usize).map(<[u8]>::len).sum()
+}
+
+/// The print after `count` lines from the offset `start` on.
+pub(super) fn after(file: &mut impl File, start: u64, mut count: u64) -> io::Result<Print> {
+    let mut offset = start;
+    while count > 0 {
+        let block = file.read_at(offset, BATCH_BYTES)?;
+        if block.is_empty() {
+            break;
+        }
+        let lines = &block[..length_of(&block, count)];
+        offset += lines.len() as u64;
+        count -= lines.iter().filter(|byte| **byte == b'\n').count() as u64;
+    }
+    Print::of(file, offset)
+}
+
+/// The print after the last whole line of a file that is not compressed; `start` if it has none.
+pub(super) fn after_last(file: &mut impl File, start: Print) -> io::Result<Print> {
+    let mut end = file.about()?.length;
+    while end > start.end() {
+        let from = end.saturating_sub(BATCH_BYTES as u64 / 16).max(start.end());
+        if let Some(newline) = file.read_at(from, (end - from) as usize)?.iter().rposition(|byte| *byte == b'\n') {
+            return Print::of(file, from + newline as u64 + 1);
+        }
+        end = from;
+    }
+    Ok(start)
+}
+
+/// The print at the end of a file. A compressed one is read to find it.
+pub(super) fn end(file: &mut impl File) -> io::Result<Print> {
+    let mut offset = file.about()?.length.saturating_sub(PRINT_BYTES);
+    // The content of a compressed file may even be shorter than the file.
+    if file.read_at(offset, 1)?.is_empty() {
+        offset = 0;
+    }
+    loop {
+        let start = offset - covered(offset) as u64;
+        let block = file.read_at(start, BATCH_BYTES)?;
+        offset = start + block.len() as u64;
+        if block.len() < BATCH_BYTES {
+            return Ok(Print::new(offset, &block));
         }
     }
 }

@@ -10,11 +10,15 @@
 
 mod disk;
 mod drift;
+mod history;
+mod journal;
 mod lines;
+mod names;
 mod note;
 mod output;
 mod overlap;
 mod rotated;
+mod survey;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -25,14 +29,18 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     disk::{DiskFile, DiskFolder, keep_damaged},
+    history::History,
+    journal::Publication,
     lines::{CUT_LINE_BYTES, CUT_MARK},
+    names::log_name,
     note::{parse_plain_position, track_of_position},
     output::OutputFile,
     overlap::Overlap,
-    tail::{History, Publication, Tail},
+    survey::Start,
+    tail::Tail,
 };
 
-/// A folder with a log and its rotated files.
+/// The folder of a log. Each name is a path from there on.
 pub trait Folder {
     /// An open file.
     type File: File;
@@ -43,8 +51,12 @@ pub trait Folder {
     fn create(&self, name: &str) -> io::Result<Self::File>;
     /// The facts about a regular file; `None` if there is none.
     fn about(&self, name: &str) -> io::Result<Option<About>>;
-    /// The names of all entries.
-    fn names(&self) -> io::Result<Vec<String>>;
+    /// The names of the entries of the folder `path` that are no folders. `path` is empty, or ends with a separator.
+    fn files(&self, path: &str) -> io::Result<Vec<String>>;
+    /// The names of the folders in the folder `path`.
+    fn folders(&self, path: &str) -> io::Result<Vec<String>>;
+    /// The path to which a symbolic link leads in the end; `None` if `name` is no link, or leads nowhere.
+    fn link_target(&self, name: &str) -> io::Result<Option<String>>;
 }
 
 /// An open file.
@@ -66,12 +78,29 @@ pub trait File {
 /// The facts about a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct About {
-    /// The file's number; 0 on a system that has none.
-    pub inode: u64,
+    /// Which file it is.
+    pub id: FileId,
     /// The size on the disk, in bytes.
     pub length: u64,
     /// The time of the last write, in nanoseconds since 1970.
     pub modified_ns: u64,
+}
+
+/// What identifies a file while it exists, whatever its name is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileId {
+    /// The file's number; 0 on a system that has none.
+    pub inode: u64,
+    /// The time of its creation, in nanoseconds since 1970, which tells it from a former file with that number; 0 if unknown.
+    pub born_ns: u64,
+}
+
+impl FileId {
+    /// Whether both are known to be the same file.
+    const fn is(self, other: Self) -> bool {
+        let is_born_alike = self.born_ns == other.born_ns || self.born_ns == 0 || other.born_ns == 0;
+        self.inode != 0 && self.inode == other.inode && is_born_alike
+    }
 }
 
 /// The most bytes that a [`Print`] covers.

@@ -2,17 +2,32 @@
 //!
 //! The file has two slots of a fixed size, which are overwritten in turn. Each begins with a line `HASH NUMBER TRACK JSON`.
 //! The whole line with the greater number counts.
+//!
+//! A note may have an *attachment*, for what seldom changes. Its blocks follow the two slots, alternately for the one and the
+//! other, and are written only if they differ. The line has the attachment's hash, so a slot is whole only with its attachment.
 
 use std::io;
 
 use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::Position;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{File, hash};
 
 /// The size of a slot, in bytes. Only its first line is written.
 const SLOT_BYTES: usize = 8 * 1024;
+/// Bound of a file with attachments, in bytes. It has room for the entries of 10,000 rotated files.
+const FILE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The JSON of a slot.
+#[derive(Serialize, Deserialize)]
+struct Line<T> {
+    /// The length and the hash of the attachment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attached: Option<(usize, u64)>,
+    #[serde(flatten)]
+    note: T,
+}
 
 /// What a position file held when it was opened.
 #[derive(Debug)]
@@ -31,13 +46,17 @@ pub(super) struct Notes<F> {
     file: F,
     track: TrackName,
     number: u64,
+    /// The attachments that the two slots are known to have.
+    attachments: [Vec<u8>; 2],
+    /// The length of the file.
+    length: usize,
 }
 
 impl<F: File> Notes<F> {
     /// Reads the file, and gives it its full size. Refuses the position of another track, and a file that is too long for one.
     pub(super) fn open<T: DeserializeOwned>(mut file: F, track: &TrackName) -> io::Result<(Self, Found<T>)> {
-        let bytes = file.read_at(0, 2 * SLOT_BYTES + 1)?;
-        if bytes.len() > 2 * SLOT_BYTES {
+        let bytes = file.read_at(0, FILE_BYTES_MAX)?;
+        if bytes.len() > 2 * SLOT_BYTES && newest_slot(&bytes).is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "it is not a position file, and was left unchanged",
@@ -48,10 +67,20 @@ impl<F: File> Notes<F> {
         {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("it has the position of track {of}")));
         }
+        let mut attachments = [Vec::new(), Vec::new()];
+        let mut whole = Vec::new();
+        for (slot, (number, _, json)) in slots(&bytes) {
+            if let Ok(Line { attached, note }) = serde_json::from_str::<Line<T>>(json)
+                && let Some(attachment) = attachment(&bytes, slot, attached)
+            {
+                attachments[slot] = attachment;
+                whole.push((number, note));
+            }
+        }
         let (number, found) = match newest_slot(&bytes) {
-            Some((number, _, json)) => match serde_json::from_str(json) {
-                Ok(note) => (number, Found::Note(note)),
-                Err(_) => (number, Found::Damage(file.set_aside(&bytes)?)),
+            Some((newest, ..)) => match whole.into_iter().max_by_key(|(number, _)| *number) {
+                Some((number, note)) => (number, Found::Note(note)),
+                None => (newest, Found::Damage(file.set_aside(&bytes)?)),
             },
             None if bytes.trim_ascii().is_empty() => (0, Found::Nothing),
             None => match parse_plain_position(&bytes) {
@@ -59,21 +88,56 @@ impl<F: File> Notes<F> {
                 None => (0, Found::Damage(file.set_aside(&bytes)?)),
             },
         };
-        file.write_at(bytes.len() as u64, &vec![b'\n'; 2 * SLOT_BYTES - bytes.len()])?;
-        Ok((Self { file, track: track.clone(), number }, found))
+        let mut notes = Self { file, track: track.clone(), number, attachments, length: bytes.len() };
+        notes.reserve(0)?;
+        Ok((notes, found))
+    }
+
+    /// The attachment of the last note.
+    pub(super) fn attachment(&self) -> &[u8] {
+        &self.attachments[(self.number % 2) as usize]
+    }
+
+    /// Makes room for attachments of this length in both slots, so that the next note needs no new disk space either.
+    fn reserve(&mut self, attached: usize) -> io::Result<()> {
+        let needed = 2 * SLOT_BYTES * (1 + attached.div_ceil(SLOT_BYTES));
+        if needed > FILE_BYTES_MAX {
+            return Err(io::Error::other("the log has too many rotated files"));
+        }
+        if needed > self.length {
+            self.file.write_at(self.length as u64, &vec![b'\n'; needed - self.length])?;
+            self.length = needed;
+        }
+        Ok(())
     }
 
     /// Writes a note, and waits until it is on the disk. The first one goes into the second slot, so what else the file has held
     /// stays until that note is safe.
     pub(super) fn save(&mut self, note: &impl Serialize) -> io::Result<()> {
+        self.save_with(note, Vec::new())
+    }
+
+    /// As [`Notes::save`], with an attachment.
+    pub(super) fn save_with(&mut self, note: &impl Serialize, attachment: Vec<u8>) -> io::Result<()> {
         let number = self.number.wrapping_add(1);
-        let text = format!("{number} {} {}", self.track, serde_json::to_string(note)?);
+        let attached = if attachment.is_empty() { None } else { Some((attachment.len(), hash(&attachment))) };
+        let text = format!("{number} {} {}", self.track, serde_json::to_string(&Line { attached, note })?);
         let line = format!("{:016x} {text}\n", hash(text.as_bytes()));
         if line.len() > SLOT_BYTES {
             return Err(io::Error::other("the position is too long"));
         }
-        self.file.write_at(number % 2 * SLOT_BYTES as u64, line.as_bytes())?;
+        self.reserve(attachment.len())?;
+        let slot = (number % 2) as usize;
+        // After a failure, nothing is known of what the slot has.
+        let former = std::mem::take(&mut self.attachments[slot]);
+        for (index, block) in attachment.chunks(SLOT_BYTES).enumerate() {
+            if former.chunks(SLOT_BYTES).nth(index) != Some(block) {
+                self.file.write_at(((2 + 2 * index + slot) * SLOT_BYTES) as u64, block)?;
+            }
+        }
+        self.file.write_at((slot * SLOT_BYTES) as u64, line.as_bytes())?;
         self.file.sync()?;
+        self.attachments[slot] = attachment;
         self.number = number;
         Ok(())
     }
@@ -97,7 +161,20 @@ pub fn parse_plain_position(bytes: &[u8]) -> Option<(TrackName, Position)> {
 }
 
 fn newest_slot(bytes: &[u8]) -> Option<(u64, &str, &str)> {
-    bytes.chunks(SLOT_BYTES).filter_map(parse).max_by_key(|(number, ..)| *number)
+    slots(bytes).map(|(_, parsed)| parsed).max_by_key(|(number, ..)| *number)
+}
+
+/// The slots whose line is whole, each with its index.
+fn slots(bytes: &[u8]) -> impl Iterator<Item = (usize, (u64, &str, &str))> {
+    bytes.chunks(SLOT_BYTES).take(2).enumerate().filter_map(|(slot, bytes)| Some((slot, parse(bytes)?)))
+}
+
+/// The attachment of `slot`; `None` if it is not the one that the slot's line names.
+fn attachment(bytes: &[u8], slot: usize, attached: Option<(usize, u64)>) -> Option<Vec<u8>> {
+    let Some((length, sum)) = attached else { return Some(Vec::new()) };
+    let blocks = bytes.chunks(SLOT_BYTES).skip(2 + slot).step_by(2);
+    let attachment: Vec<u8> = blocks.flatten().copied().take(length).collect();
+    if hash(&attachment) == sum { Some(attachment) } else { None }
 }
 
 /// The number, the track and the JSON of a slot, if it is whole.

@@ -98,7 +98,7 @@ impl<D: Folder> OutputFile<D> {
     /// Finds what was written after `note`, and cuts off what is not whole of it.
     fn recover(&mut self, note: &Note, has_lines: bool) -> io::Result<()> {
         let mut start = note.end.end();
-        let is_same = self.file.about()?.inode == note.inode;
+        let is_same = self.file.about()?.id.inode == note.inode;
         if !note.end.is_in(&mut self.file) || start == 0 && !is_same {
             let Some(rest) = self.rest_of_rotated(note)? else {
                 // Nothing says who has written this file, so nothing of it is cut.
@@ -130,7 +130,7 @@ impl<D: Folder> OutputFile<D> {
     fn rest_of_rotated(&self, note: &Note) -> io::Result<Option<Vec<u8>>> {
         let mut later = Vec::new();
         for rotated in rotated::list(&self.folder, &self.name)?.iter().rev() {
-            let may_have = rotated.about.inode == note.inode || rotated.is_usual && note.end.end() > 0;
+            let may_have = rotated.about.id.inode == note.inode || rotated.is_usual && note.end.end() > 0;
             let Ok(Some(mut file)) = rotated.open(&self.folder) else { continue };
             if may_have && note.end.is_in(&mut file) {
                 let mut rest = file.read_at(note.end.end(), AHEAD_BYTES_MAX)?;
@@ -224,7 +224,7 @@ impl<D: Folder> OutputFile<D> {
     /// Opens the output anew if it was renamed, removed or truncated.
     pub fn reopen_if_moved(&mut self) -> io::Result<()> {
         let own = self.file.about()?;
-        if self.folder.about(&self.name)?.is_some_and(|there| there.inode == own.inode && there.length == self.length) {
+        if self.folder.about(&self.name)?.is_some_and(|there| there.id == own.id && there.length == self.length) {
             return Ok(());
         }
         self.file.sync()?;
@@ -257,7 +257,7 @@ impl<D: Folder> OutputFile<D> {
         let about = self.file.about()?;
         let end = Print::of(&mut self.file, about.length)?;
         let position = self.position.map(|position| position.to_string());
-        self.notes.save(&Note { position, digest: self.digest, inode: about.inode, end })?;
+        self.notes.save(&Note { position, digest: self.digest, inode: about.id.inode, end })?;
         self.noted_length = None;
         Ok(())
     }

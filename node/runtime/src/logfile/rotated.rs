@@ -1,103 +1,91 @@
-//! The rotated files of a log: which they are, and in which order they were written.
+//! Listing the files beside a log that may be earlier parts of it.
 
-use std::{cmp::Reverse, io};
+use std::{cmp::Reverse, collections::BTreeSet, io};
 
 use banyan_gossip::unstable::sort;
 
-use super::{About, Folder};
+use super::{About, File, Folder, names};
 
-/// A suffix with so many digits is a date. A shorter one counts the rotations since the file was written.
-const DATE_DIGITS: usize = 6;
 /// How often a folder is listed in search of two equal listings.
 pub(super) const LISTINGS_MAX: usize = 4;
 
 /// A file that may be an earlier part of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rotated {
+    /// The file's path, from the log's folder on.
     pub(super) name: String,
     pub(super) about: About,
-    /// Whether the name is one that rotations give. Any other file is the log's only if it has a known inode.
+    /// See [`names::is_usual`].
     pub(super) is_usual: bool,
+    /// See [`names::is_numbered_inside`].
+    pub(super) is_numbered: bool,
+    /// See [`names::count`].
+    count: Option<u32>,
 }
 
 impl Rotated {
     /// Opens the file; `None` if a rotation has given its name to another one since the listing.
     pub(super) fn open<D: Folder>(&self, folder: &D) -> io::Result<Option<D::File>> {
         let Some(file) = folder.open(&self.name)? else { return Ok(None) };
-        Ok(if super::File::about(&file)?.inode == self.about.inode { Some(file) } else { None })
+        Ok(if file.about()?.id == self.about.id { Some(file) } else { None })
     }
 }
 
-/// The files beside the log `name` that may be earlier parts of it, the oldest first.
-pub(super) fn list(folder: &impl Folder, name: &str) -> io::Result<Vec<Rotated>> {
+/// The files beside the log at `path` that may be earlier parts of it, the oldest first.
+pub(super) fn list(folder: &impl Folder, path: &str) -> io::Result<Vec<Rotated>> {
     // A listing misses a file that is renamed meanwhile.
-    let mut files = list_once(folder, name)?;
+    let mut files = list_once(folder, path)?;
     for _ in 1..LISTINGS_MAX {
-        let earlier = std::mem::replace(&mut files, list_once(folder, name)?);
-        if earlier.iter().map(key).eq(files.iter().map(key)) {
+        let earlier = std::mem::replace(&mut files, list_once(folder, path)?);
+        if are_equal(&earlier, &files) {
             break;
         }
     }
     Ok(files)
 }
 
-fn key(file: &Rotated) -> (&str, u64) {
-    (&file.name, file.about.inode)
+/// Whether two listings have the same files under the same names. The files may have grown.
+pub(super) fn are_equal(one: &[Rotated], other: &[Rotated]) -> bool {
+    let keys = |files: &[Rotated]| files.iter().map(|it| (it.name.clone(), it.about.id)).collect::<BTreeSet<_>>();
+    keys(one) == keys(other)
 }
 
-fn list_once(folder: &impl Folder, name: &str) -> io::Result<Vec<Rotated>> {
-    let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
-    let mut names = folder.names()?;
-    names.retain(|other| other.starts_with(stem) && other != name);
+/// As [`list`], for a caller that checks by itself that no rotation was under way.
+pub(super) fn list_once(folder: &impl Folder, path: &str) -> io::Result<Vec<Rotated>> {
+    let (parent, name) = names::split(path);
+    let related: BTreeSet<String> =
+        folder.files(parent)?.into_iter().filter(|other| names::is_related(name, other)).collect();
     let mut files = Vec::new();
-    for other in &names {
-        // While a file is being packed, the original counts.
-        if other.strip_suffix(".gz").is_some_and(|original| names.iter().any(|name| name == original)) {
+    for other in &related {
+        // While a file is being compressed, the original counts.
+        if other.strip_suffix(".gz").is_some_and(|original| related.contains(original)) {
             continue;
         }
-        if let Ok(Some(about)) = folder.about(other) {
-            files.push(Rotated { name: other.clone(), about, is_usual: suffix(name, other).is_some() });
+        let path = format!("{parent}{other}");
+        if let Ok(Some(about)) = folder.about(&path) {
+            let (is_usual, count) = (names::is_usual(name, other), names::count(name, other));
+            let is_numbered = names::is_numbered_inside(name, other);
+            files.push(Rotated { name: path, about, is_usual, is_numbered, count });
         }
     }
-    // Two rotations may fall into one tick of the file system's clock.
-    sort::by_cached_key(&mut files, |file| {
-        let count = suffix(name, &file.name).filter(|digits| digits.len() < DATE_DIGITS);
-        (file.about.modified_ns, Reverse(count.and_then(|digits| digits.parse::<u32>().ok())), file.name.clone())
-    });
+    sort_by_age(&mut files);
     Ok(files)
 }
 
-/// The number or date by which `other` is a rotated file of `name`: `app.log.1`, `app.log-20270102.gz`, `app-2027-01-02.log`.
-fn suffix<'a>(name: &str, other: &'a str) -> Option<&'a str> {
-    let other = other.strip_suffix(".gz").unwrap_or(other);
-    if let Some(rest) = other.strip_prefix(name) {
-        return digits(rest);
-    }
-    // In this form a small number is no rotation: `web-1.log` is another log than `web.log`.
-    let (stem, extension) = name.rsplit_once('.')?;
-    let date = digits(other.strip_prefix(stem)?.strip_suffix(extension)?.strip_suffix('.')?)?;
-    if date.len() >= DATE_DIGITS { Some(date) } else { None }
-}
-
-/// What follows a separator, if that is a number or a time.
-fn digits(text: &str) -> Option<&str> {
-    let digits = text.strip_prefix(['.', '-', '_'])?;
-    let is_time = digits.chars().all(|c| c.is_ascii_digit() || matches!(c, '.' | '-' | '_' | ':' | 'T'));
-    if is_time && digits.starts_with(|c: char| c.is_ascii_digit()) { Some(digits) } else { None }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn another_log_is_no_rotated_file() {
-        for other in ["web.log.1", "web.log.12.gz", "web.log-20270102", "web-2027-01-02T10-00-00.123.log.gz"] {
-            assert!(suffix("web.log", other).is_some(), "{other}");
-        }
-        for other in ["web-1.log", "web.log.old", "web.log1", "web.log.1.log", "web.log.1.xz", "webs.log.1", "web.log."]
-        {
-            assert_eq!(suffix("web.log", other), None, "{other}");
+/// Sorts the oldest file first. Counted files follow their counts, since a late write changes a file's date but not its age.
+pub(super) fn sort_by_age(files: &mut [Rotated]) {
+    sort::by_cached_key(files, |file| (file.about.modified_ns, file.name.clone()));
+    let shapes: BTreeSet<String> = files.iter().map(|file| names::shape(&file.name)).collect();
+    for shape in shapes {
+        let places: Vec<usize> = (0..files.len()).filter(|at| names::shape(&files[*at].name) == shape).collect();
+        let mut alike: Vec<Rotated> = places.iter().map(|at| files[*at].clone()).collect();
+        sort::by_cached_key(&mut alike, |file| (Reverse(file.count), file.name.clone()));
+        // Some programs count upwards, and not every date sorts as text. Then the dates disagree by more than a late write.
+        let late = alike.windows(2).filter(|pair| pair[0].about.modified_ns > pair[1].about.modified_ns).count();
+        if alike.iter().all(|file| file.is_usual) || 2 * late < alike.len() {
+            for (at, file) in places.into_iter().zip(alike) {
+                files[at] = file;
+            }
         }
     }
 }

@@ -1,119 +1,101 @@
 //! Following a log file.
 //!
 //! One rule ties each line to its id for good: **a line leaves only when it is on the disk, and so is the position after it.**
-//! So no follower can have more than the position says, and whatever a follower lacks can be read again.
+//! So no follower can have more than the position says, and whatever a follower lacks can be read again. Lines are read at
+//! once, before a truncation can take them, but they are synced and given out in batches.
 //!
 //! A restore from a snapshot breaks that rule, and leaves no trace in the files. The node detects it by the followers' digests,
 //! and [`Tail::give_up`] goes back to the last line that they are known to have.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     io,
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{TrackName, unstable::sort};
+use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::Position;
-use serde::{Deserialize, Serialize};
 
 use super::{
-    About, File, Folder, PRINT_BYTES, Print,
+    About, File, Folder, History,
+    journal::{Journal, JournalFile, Known, Publication, Role, Stretch},
     lines::{self, Lines, Next},
-    note::{Found, Notes},
-    rotated::{self, Rotated},
+    names,
+    note::Found,
+    rotated,
+    survey::{Findings, Sighting, Start, Survey},
 };
 
-/// The history is noted in about this many stretches, and one more for each rotation. All must fit into a position file.
+/// The retention is recorded in about this many stretches. Finding a line means reading one.
 const STRETCHES: u64 = 8;
-const STRETCHES_MAX: usize = 28;
-/// How long a renamed log must have been quiet before the next file is begun. Its writers do not all reopen it at once.
-const RENAME_QUIET: Duration = Duration::from_secs(1);
+/// A steady log is synced once in this interval. A quiet one may be synced [`SYNC_BURST`] times without a pause.
+const SYNC_INTERVAL: Duration = Duration::from_millis(1500);
+const SYNC_BURST: u32 = 4;
+/// So many bytes are worth a sync at any time.
+const SYNC_BYTES: usize = 256 * 1024;
+/// The interval at which the folder is surveyed while the log's own file shows no change.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// A log that was not looked at for so long may have been rotated more than once.
 const UNWATCHED: Duration = Duration::from_secs(5);
-/// The first and the further intervals at which the folder is searched while nothing shows that it has changed.
-const SEARCH_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// No rotation takes this long.
+const UNSETTLED_MAX: Duration = Duration::from_secs(30);
+/// A rotated file stays open until it has been idle for so long, since it may be deleted while its writer still uses it.
+const LINGER: Duration = Duration::from_secs(60);
+/// Maximum number of files that stay open while they are idle.
+const LINGERING_MAX: usize = 4;
+/// Maximum number of files that one [`History`] holds open.
+const HISTORY_FILES_MAX: usize = 64;
 
-/// The publication in which a log's lines are numbered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Publication {
-    /// The publication's epoch.
-    pub epoch: u64,
-    /// When it began, as Unix time in milliseconds.
-    pub began_ms: u64,
+/// How far the reading of a file has come in this process.
+#[derive(Debug, Default)]
+struct Reading {
+    /// Whether the file may have unread bytes.
+    has_more: bool,
+    /// No newline lies between the file's entry and this offset.
+    scanned: u64,
+    /// When the file last grew, or had the log's name.
+    active_at: Option<Instant>,
+    is_unsynced: bool,
 }
-
-/// The content of the position file.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Journal {
-    publication: Option<Publication>,
-    /// The epoch of the publication that was given up, and the id in it of this one's first line.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    repeats: Option<(u64, u64)>,
-    /// The id of the next line.
-    next: u64,
-    /// The inode that the log's own name had when it was last read. If that stays through a rotation, the log was truncated.
-    inode: u64,
-    /// A rotated file that was last written after this time is unread.
-    modified_ns: u64,
-    /// The recent lines, the oldest first. Reading goes on after the last stretch.
-    stretches: VecDeque<Stretch>,
-}
-
-/// Consecutive lines of one file.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Stretch {
-    lines: u64,
-    inode: u64,
-    /// The print after the file's first line, which even a short copy has.
-    head: Print,
-    start: u64,
-    end: Print,
-    /// Whether the first line began in the stretch before: a truncation has come in the middle of it.
-    joins: bool,
-}
-
-impl Stretch {
-    const fn bytes(&self) -> u64 {
-        self.end.end().saturating_sub(self.start)
-    }
-
-    fn is_in(&self, file: &mut impl File) -> bool {
-        self.head.is_in(file) && self.end.is_in(file)
-    }
-}
-
-/// A file that has a stretch, and its index among the rotated files; `None` if it has the log's own name.
-type Located<F> = (F, Option<usize>);
 
 /// Follows a log file.
 #[derive(Debug)]
 pub struct Tail<D: Folder> {
     folder: D,
     name: String,
-    notes: Notes<D::File>,
+    start: Start,
+    position: JournalFile<D::File>,
+    /// The journal, which includes the `unsent` lines.
     journal: Journal,
-    /// How much can be read again, in bytes.
+    is_unsaved: bool,
+    /// The lines that are read, but not synced yet.
+    unsent: Vec<u8>,
+    /// The time by which the recent syncs would have been done at one in each [`SYNC_INTERVAL`].
+    synced_until: Option<Instant>,
+    /// How much is read again for a node, in bytes.
     reach: u64,
-    /// The file of the last stretch, once it is found.
-    file: Option<D::File>,
-    /// No newline lies between the last stretch and this offset.
-    scanned: u64,
-    /// When the file last had new lines.
-    grew_at: Option<Instant>,
-    /// The log as the last search of the folder found it, and the time for the next search if it stays so.
-    searched: Option<(Option<About>, Instant)>,
-    /// When it was last checked which file has the log's name.
-    looked_at: Option<Instant>,
-    /// Whether files may have come and gone unseen since the open one had that name.
-    was_unwatched: bool,
-    has_told_loss: bool,
+    sightings: BTreeMap<u64, Sighting<D::File>>,
+    readings: BTreeMap<u64, Reading>,
+    /// The log's own file at the last survey, and the time for the next one; `None` if that is due.
+    surveyed: Option<(Option<About>, Instant)>,
+    /// When the log was last looked at; `None` if files may have come and gone since the last survey.
+    watched_at: Option<Instant>,
+    /// Since when every survey has met a rotation.
+    unsettled_since: Option<Instant>,
     warnings: Vec<String>,
 }
 
 impl<D: Folder> Tail<D> {
-    /// Goes on at the position in the file `position`, or begins with the first line of the log `name`.
-    pub fn open(folder: D, name: &str, position: D::File, track: &TrackName, reach: u64) -> io::Result<Self> {
-        let (mut notes, found) = Notes::open(position, track)?;
+    /// Goes on at the position in the file `position`, or begins the log `name` as `start` says.
+    pub fn open(
+        now: Instant,
+        (folder, name): (D, &str),
+        position: D::File,
+        track: &TrackName,
+        reach: u64,
+        start: Start,
+    ) -> io::Result<Self> {
+        let (position, found) = JournalFile::open(position, track)?;
         let mut warnings = Vec::new();
         if let Found::Damage(copy) = &found {
             warnings.push(format!(
@@ -121,32 +103,35 @@ impl<D: Folder> Tail<D> {
                  lines may be duplicated"
             ));
         }
-        let journal = match found {
-            Found::Note(journal) => journal,
+        let (journal, start) = match found {
+            Found::Note(journal) => (journal, None),
             Found::Plain(_) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it belongs to a subscriber")),
-            Found::Nothing | Found::Damage(_) => {
-                let modified_ns = rotated::list(&folder, name)?.iter().map(|file| file.about.modified_ns).max();
-                let inode = folder.about(name)?.map_or(0, |about| about.inode);
-                let journal = Journal { modified_ns: modified_ns.unwrap_or(0), inode, ..Journal::default() };
-                notes.save(&journal)?;
-                journal
-            }
+            Found::Nothing => (Journal::default(), Some(start)),
+            Found::Damage(_) => (Journal::default(), Some(Start::default())),
         };
-        Ok(Self {
+        let mut tail = Self {
             folder,
             name: name.to_owned(),
-            notes,
+            start: start.clone().unwrap_or_default(),
+            position,
             journal,
+            is_unsaved: start.is_some(),
+            unsent: Vec::new(),
+            synced_until: None,
             reach,
-            file: None,
-            scanned: 0,
-            grew_at: None,
-            searched: None,
-            looked_at: None,
-            was_unwatched: false,
-            has_told_loss: false,
+            sightings: BTreeMap::new(),
+            readings: BTreeMap::new(),
+            surveyed: None,
+            watched_at: None,
+            unsettled_since: None,
             warnings,
-        })
+        };
+        if start.is_some() {
+            tail.journal.earlier_until_ns = Some(u64::MAX);
+            tail.survey_now(now)?;
+            tail.save()?;
+        }
+        Ok(tail)
     }
 
     /// The publication to resume, if one has begun.
@@ -164,36 +149,44 @@ impl<D: Folder> Tail<D> {
         self.journal.repeats.map(|(epoch, id)| Position::new(epoch, id))
     }
 
+    /// The paths of the log's files, from its folder on, as the last survey found them.
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        self.sightings.values().filter_map(|sighting| Some(sighting.named.as_ref()?.0.as_str()))
+    }
+
     /// Notes the publication that a node has begun. Call it before [`Tail::read`].
     pub fn begin(&mut self, publication: Publication) -> io::Result<()> {
-        self.save(Journal { publication: Some(publication), ..self.journal.clone() })
+        self.journal.publication = Some(publication);
+        self.is_unsaved = true;
+        self.save()
     }
 
     /// Gives up the publication, whose followers have the lines below the id `taken`. The next one begins with that line, or
     /// else with the oldest that can be read again.
-    pub fn give_up(&mut self, taken: u64) -> io::Result<()> {
-        let taken = taken.clamp(self.history()?.first, self.journal.next);
+    pub fn give_up(&mut self, now: Instant, taken: u64) -> io::Result<()> {
+        let taken = taken.clamp(self.history(now)?.first, self.journal.next);
         let mut journal = self.journal.clone();
-        journal.repeats = journal.publication.map(|publication| (publication.epoch, taken));
-        while let Some(last) = journal.stretches.back().copied()
-            && journal.next > taken
-            && let Some(mut file) = self.find(&last)?
+        journal.repeats = journal.publication.take().map(|publication| (publication.epoch, taken));
+        // The beginning of a line that a truncation has parted is a stretch without lines.
+        let mut is_joined = false;
+        while let Some(last) = journal.stretches.pop()
+            && (journal.next > taken || is_joined)
+            && let Some(mut file) = self.open_by_name(last.file)?
         {
-            let first = journal.next.saturating_sub(last.lines);
-            if first > taken && journal.stretches.len() > 1 {
-                journal.stretches.pop_back();
-                journal.next = first;
-                continue;
+            let kept = taken.saturating_sub(journal.next - last.lines).min(last.lines);
+            journal.next -= last.lines - kept;
+            is_joined = last.joins && kept == 0;
+            if let Some(known) = journal.files.iter_mut().find(|known| known.key == last.file) {
+                known.end = lines::after(&mut file, last.start, kept)?;
+                known.is_done = false;
             }
-            let end = after_lines(&mut file, last.start, taken.saturating_sub(first))?;
-            journal.stretches = VecDeque::from([Stretch { end, ..last }]);
-            break;
         }
-        let last =
-            journal.stretches.back().map(|last| Stretch { lines: 0, start: last.end.end(), joins: false, ..*last });
-        self.save(Journal { publication: None, next: 0, stretches: last.into_iter().collect(), ..journal })?;
-        self.file = None;
-        self.scanned = 0;
+        let journal = Journal { next: 0, stretches: Vec::new(), ..journal };
+        self.position.save(&journal)?;
+        self.journal = journal;
+        self.sightings.clear();
+        self.readings.clear();
+        self.surveyed = None;
         Ok(())
     }
 
@@ -204,382 +197,326 @@ impl<D: Folder> Tail<D> {
 
     /// The next whole lines, each with its newline; `None` if there are none yet. After an error the call may be repeated.
     pub fn read(&mut self, now: Instant) -> io::Result<Option<Vec<u8>>> {
-        match self.read_on()? {
-            Some(Next::Lines(lines)) => return self.take(now, lines).map(Some),
-            Some(Next::Changed) => {
-                self.file = None;
-                self.scanned = 0;
-                self.searched = None;
-            }
-            Some(Next::Rest(_)) | None => {}
+        self.gather(now)?;
+        let is_due = self.synced_until.is_none_or(|until| until <= now + SYNC_INTERVAL * (SYNC_BURST - 1));
+        if !self.is_unsaved || !is_due && self.unsent.len() < SYNC_BYTES {
+            return Ok(None);
         }
+        if is_due {
+            self.synced_until = Some(self.synced_until.map_or(now, |until| until.max(now)) + SYNC_INTERVAL);
+        }
+        self.release()
+    }
+
+    /// As [`Tail::read`], but looks at all files and holds no line back. For the last lines before a stop.
+    pub fn read_at_once(&mut self, now: Instant) -> io::Result<Option<Vec<u8>>> {
+        if let Some(lines) = self.release()? {
+            return Ok(Some(lines));
+        }
+        self.gather(now)?;
+        if self.unsent.is_empty() {
+            self.survey_now(now)?;
+            self.gather(now)?;
+        }
+        self.release()
+    }
+
+    fn release(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.save()?;
+        Ok(if self.unsent.is_empty() { None } else { Some(std::mem::take(&mut self.unsent)) })
+    }
+
+    /// Brings the lines that were read to the disk, and then the journal that has them.
+    fn save(&mut self) -> io::Result<()> {
+        if !self.is_unsaved {
+            return Ok(());
+        }
+        let unsynced: Vec<u64> = self.readings.iter().filter(|(_, it)| it.is_unsynced).map(|(key, _)| *key).collect();
+        unsynced.into_iter().try_for_each(|key| self.sync(key))?;
+        self.position.save(&self.journal)?;
+        self.is_unsaved = false;
+        Ok(())
+    }
+
+    fn sync(&mut self, key: u64) -> io::Result<()> {
+        if let Some(reading) = self.readings.get_mut(&key).filter(|reading| reading.is_unsynced) {
+            self.sightings.get_mut(&key).and_then(|it| it.open.as_mut()).map(File::sync).transpose()?;
+            reading.is_unsynced = false;
+        }
+        Ok(())
+    }
+
+    /// Reads the new lines of all files, the oldest file first, until there is a batch.
+    fn gather(&mut self, now: Instant) -> io::Result<()> {
+        let is_watched = self.watched_at.is_some_and(|at| now < at + UNWATCHED);
+        self.watched_at = is_watched.then_some(now);
         let current = self.folder.about(&self.name)?;
-        let is_reading = self.is_reading(current)?;
-        self.note_look(now, is_reading);
-        if is_reading || self.searched.is_some_and(|(then, until)| then == current && now < until) {
-            return Ok(None);
+        let is_due =
+            self.surveyed.is_none_or(|(then, until)| now >= until || then != current && !self.is_known(current));
+        if (is_due || !is_watched) && !self.survey(now)? {
+            if now < *self.unsettled_since.get_or_insert(now) + UNSETTLED_MAX {
+                return Ok(());
+            }
+            return Err(io::Error::other("its files change with every look"));
         }
-        let is_repeated = self.searched.is_some_and(|(then, _)| then == current);
-        self.searched = Some((current, now + if is_repeated { SEARCH_INTERVALS.1 } else { SEARCH_INTERVALS.0 }));
-        let lines = self.search(now);
-        if !matches!(lines, Ok(None)) {
-            self.searched = None;
-        }
-        lines
-    }
-
-    /// Notes a look at the log's name. `is_reading`: whether the open file has it.
-    fn note_look(&mut self, now: Instant, is_reading: bool) {
-        let is_late = self.looked_at.replace(now).is_some_and(|at| now >= at + UNWATCHED);
-        self.was_unwatched = !is_reading && (self.was_unwatched || is_late);
-    }
-
-    fn read_on(&mut self) -> io::Result<Option<Next>> {
-        match (&mut self.file, self.journal.stretches.back()) {
-            (Some(file), Some(last)) => lines::read_after(file, last.end, u64::MAX, &mut self.scanned).map(Some),
-            _ => Ok(None),
-        }
-    }
-
-    /// Whether the log has lines in a file that comes after the open one.
-    #[must_use]
-    pub fn has_later_file(&self) -> bool {
-        match self.folder.about(&self.name) {
-            Ok(Some(log)) if log.length > 0 => matches!(self.is_reading(Some(log)), Ok(false)),
-            _ => false,
-        }
-    }
-
-    /// Whether the open file is the one that has the log's name, about which `current` says.
-    fn is_reading(&self, current: Option<About>) -> io::Result<bool> {
-        let (Some(file), Some(current)) = (&self.file, current) else { return Ok(false) };
-        let own = file.about()?;
-        Ok(if own.inode == 0 { own == current } else { own.inode == current.inode })
-    }
-
-    /// Finds the file of the last stretch and reads on in it, or else begins the file after it.
-    fn search(&mut self, now: Instant) -> io::Result<Option<Vec<u8>>> {
-        // The log is read before the folder, so that a rotation in between cannot hide a file.
-        let mut current = self.folder.open(&self.name)?;
-        let was_current = match (&mut current, self.journal.stretches.back()) {
-            (Some(file), Some(last)) => file.about()?.inode == last.inode && last.is_in(file),
-            _ => false,
-        };
-        let first_lines = current.as_mut().map(read_first).transpose()?.flatten();
-        let inode = current.as_ref().map(File::about).transpose()?.map(|about| about.inode);
-        let was_truncated = inode == Some(self.journal.inode) && self.journal.inode != 0;
-        let rotated = rotated::list(&self.folder, &self.name)?;
-        let mut unread = rotated.partition_point(|file| file.about.modified_ns <= self.journal.modified_ns);
-        let mut rest = None;
-        if let Some(last) = self.journal.stretches.back().copied() {
-            let mut is_current = false;
-            match self.locate(&last, &rotated)? {
-                // A rotation is under way, so the first lines or the listing are out of date.
-                Some((_, Some(_))) if was_current => return Ok(None),
-                None if was_current || rotated != rotated::list(&self.folder, &self.name)? => return Ok(None),
-                Some((file, index)) => {
-                    self.file = Some(file);
-                    is_current = index.is_none();
-                    unread = index.map_or(unread, |index| index + 1);
+        self.unsettled_since = None;
+        // A batch does not go back to an older file, or two busy files would make a stretch of every line.
+        let last = self.journal.stretches.last().filter(|_| !self.unsent.is_empty());
+        let first =
+            self.journal.files.iter().position(|known| last.is_some_and(|it| it.file == known.key)).unwrap_or(0);
+        let mut index = first;
+        while index < self.journal.files.len() && self.unsent.len() < SYNC_BYTES && self.surveyed.is_some() {
+            match self.peek(now, index)? {
+                // A writer may have added to an older file just before it changed to this one.
+                Some(Next::Lines(_)) if self.has_lines(now, first..index)? => index = first,
+                Some(Next::Lines(lines)) => self.take(now, index, lines)?,
+                Some(Next::Changed) => self.surveyed = None,
+                Some(Next::Rest(rest)) => {
+                    self.rest_at_end(now, index, rest.is_none_or(|(_, bytes)| !bytes.is_empty()))?;
+                    index += 1;
                 }
-                None => match self.short_copy(&last, &rotated) {
-                    Some(index) if was_truncated => unread = index + 1,
-                    // An open file is read to its end, but the files after it may have gone the same way.
-                    _ if self.file.is_none() || self.was_unwatched => self.tell_loss(),
-                    _ => {}
-                },
-            }
-            match self.read_on()? {
-                Some(Next::Lines(lines)) => return self.take(now, lines).map(Some),
-                Some(Next::Changed) => return Ok(None),
-                Some(Next::Rest(found)) => rest = Some(found),
-                None => {}
-            }
-            if is_current {
-                return Ok(None);
+                None => index += 1,
             }
         }
-        for candidate in rotated[unread..].iter().filter(|file| file.is_usual) {
-            let Some(mut file) = candidate.open(&self.folder)? else { return Ok(None) };
-            // A copy may be there before the log is truncated, and packing may give a file a new date.
-            let is_copy = match &mut current {
-                Some(current) if was_truncated => Print::of(&mut file, candidate.about.length)?.is_in(current),
-                _ => false,
-            };
-            let is_read =
-                candidate.name.ends_with(".gz") && self.journal.stretches.iter().any(|it| it.is_in(&mut file));
-            if !is_copy
-                && !is_read
-                && let Some(first_lines) = read_first(&mut file)?
-            {
-                return self.begin_file(now, file, first_lines, rest, was_truncated).map(Some);
+        Ok(())
+    }
+
+    /// Whether the file with the log's name, about which `current` says, is one that is being read.
+    fn is_known(&self, current: Option<About>) -> bool {
+        let mut open = self.sightings.values().filter_map(|sighting| sighting.open.as_ref()?.about().ok());
+        current.is_some_and(|current| open.any(|own| own == current || own.id.is(current.id)))
+    }
+
+    fn has_lines(&mut self, now: Instant, files: std::ops::Range<usize>) -> io::Result<bool> {
+        for index in files {
+            if matches!(self.peek(now, index)?, Some(Next::Lines(_) | Next::Changed)) {
+                return Ok(true);
             }
         }
-        let (Some(file), Some(first_lines)) = (current, first_lines) else { return Ok(None) };
-        if let Some(quiet_at) = self.grew_at.map(|at| at + RENAME_QUIET)
-            && now < quiet_at
-            && !was_truncated
-        {
-            self.searched = self.searched.map(|(about, _)| (about, quiet_at));
+        Ok(false)
+    }
+
+    /// What follows the entry `index`; `None` if its file needs no look.
+    fn peek(&mut self, now: Instant, index: usize) -> io::Result<Option<Next>> {
+        let known = self.journal.files[index];
+        let Some(reading) = self.readings.get(&known.key) else { return Ok(None) };
+        if reading.has_more && self.sightings.get(&known.key).is_some_and(|it| it.open.is_none()) {
+            let Some(file) = self.open_by_name(known.key)? else { return Ok(Some(Next::Changed)) };
+            self.sightings.entry(known.key).and_modify(|sighting| sighting.open = Some(file));
+        }
+        let (Some(reading), Some(Sighting { open: Some(file), named })) =
+            (self.readings.get_mut(&known.key), self.sightings.get_mut(&known.key))
+        else {
             return Ok(None);
+        };
+        if named.as_ref().is_some_and(|(path, _)| *path == self.name) || reading.active_at.is_none() {
+            reading.active_at = Some(now);
         }
-        self.begin_file(now, file, first_lines, rest, was_truncated).map(Some)
+        let next = lines::read_after(file, known.end, u64::MAX, &mut reading.scanned)?;
+        // The print at the beginning of a file is empty, so it cannot show a truncation.
+        Ok(Some(if known.is_unread() && !known.is_in(file) { Next::Changed } else { next }))
     }
 
-    /// The file that has `stretch`: the one with its inode, or else the newest copy.
-    fn locate(&self, stretch: &Stretch, rotated: &[Rotated]) -> io::Result<Option<Located<D::File>>> {
-        let mut current = self.folder.open(&self.name)?;
-        current.take_if(|file| !stretch.is_in(file));
-        if current.as_ref().map(File::about).transpose()?.is_some_and(|about| about.inode == stretch.inode) {
-            return Ok(current.map(|file| (file, None)));
+    /// Numbers the next lines of the entry `index`.
+    fn take(&mut self, now: Instant, index: usize, mut lines: Lines) -> io::Result<()> {
+        let known = self.journal.files[index];
+        let joins = known.is_unread() && self.take_beginning(index)?;
+        let stretch = Stretch { file: known.key, lines: lines.count, start: known.end.end(), end: lines.end, joins };
+        self.journal.push(stretch, self.reach / STRETCHES);
+        self.journal.files[index].end = lines.end;
+        self.is_unsaved = true;
+        if self.unsent.is_empty() {
+            self.unsent = lines.bytes;
+        } else {
+            self.unsent.append(&mut lines.bytes);
         }
-        let mut order: Vec<usize> = (0..rotated.len()).rev().collect();
-        order.retain(|index| rotated[*index].is_usual || rotated[*index].about.inode == stretch.inode);
-        sort::by_key(&mut order, |index| rotated[*index].about.inode != stretch.inode);
-        for index in order {
-            if let Ok(Some(mut file)) = rotated[index].open(&self.folder)
-                && stretch.is_in(&mut file)
-            {
-                return Ok(Some((file, Some(index))));
-            }
-        }
-        Ok(current.map(|file| (file, None)))
-    }
-
-    /// As [`Tail::locate`], also while a rotation is under way.
-    fn find(&self, stretch: &Stretch) -> io::Result<Option<D::File>> {
-        let mut rotated = rotated::list(&self.folder, &self.name)?;
-        for _ in 0..rotated::LISTINGS_MAX {
-            if let Some((file, _)) = self.locate(stretch, &rotated)? {
-                return Ok(Some(file));
-            }
-            if std::mem::replace(&mut rotated, rotated::list(&self.folder, &self.name)?) == rotated {
-                break;
-            }
-        }
-        Ok(None)
-    }
-
-    /// The index of a copy of the stretch's file that was made before the last lines were written.
-    fn short_copy(&self, stretch: &Stretch, rotated: &[Rotated]) -> Option<usize> {
-        rotated.iter().rposition(|candidate| match candidate.open(&self.folder) {
-            Ok(Some(mut file)) if candidate.is_usual => {
-                let last_byte = stretch.end.end().saturating_sub(1);
-                stretch.head.is_in(&mut file) && file.read_at(last_byte, 1).is_ok_and(|bytes| bytes.is_empty())
-            }
-            _ => false,
-        })
-    }
-
-    fn tell_loss(&mut self) {
-        if !std::mem::replace(&mut self.has_told_loss, true) {
-            let name = &self.name;
-            self.warnings.push(format!("{name} was rotated, and the former file is gone; lines may be missing"));
-        }
-    }
-
-    /// Notes the next lines of the open file, and returns them.
-    fn take(&mut self, now: Instant, lines: Lines) -> io::Result<Vec<u8>> {
-        let mut journal = self.journal.clone();
-        if let Some(last) = journal.stretches.back_mut() {
-            if last.bytes() < self.reach / STRETCHES {
-                last.lines += lines.count;
-                last.end = lines.end;
-            } else {
-                let next = Stretch { lines: lines.count, start: last.end.end(), end: lines.end, joins: false, ..*last };
-                journal.stretches.push_back(next);
-            }
-        }
-        let mut file = self.file.take().ok_or(io::ErrorKind::NotFound)?;
-        let noted = self.note(now, &mut file, journal, &lines);
-        self.file = Some(file);
-        noted.map(|()| lines.bytes)
-    }
-
-    /// Notes the first lines of the next file, and returns them. `rest` is what the former file has after its last newline.
-    fn begin_file(
-        &mut self,
-        now: Instant,
-        mut file: D::File,
-        FirstLines { start, head, mut lines }: FirstLines,
-        rest: Option<Option<(Print, Vec<u8>)>>,
-        was_truncated: bool,
-    ) -> io::Result<Vec<u8>> {
-        let mut journal = self.journal.clone();
-        let mut joins = false;
-        let mut is_dropped = false;
-        match (rest, journal.stretches.back_mut()) {
-            (Some(Some((_, bytes))), _) if bytes.is_empty() => {}
-            // The writer knows nothing of a truncation, and goes on with its line.
-            (Some(Some((end, mut bytes))), Some(last)) if was_truncated => {
-                last.end = end;
-                bytes.append(&mut lines.bytes);
-                lines.bytes = bytes;
-                joins = true;
-            }
-            (Some(_), _) => is_dropped = true,
-            (None, _) => {}
-        }
-        let inode = file.about()?.inode;
-        journal.stretches.push_back(Stretch { lines: lines.count, inode, head, start, end: lines.end, joins });
-        self.note(now, &mut file, journal, &lines)?;
-        if is_dropped {
-            self.warnings
-                .push(format!("a rotated file of {} ends with an incomplete line, which is skipped", self.name));
-        }
-        self.file = Some(file);
-        self.has_told_loss = false;
-        Ok(lines.bytes)
-    }
-
-    /// Brings `lines` of `file` to the disk, and then the `journal` that has them.
-    fn note(&mut self, now: Instant, file: &mut D::File, mut journal: Journal, lines: &Lines) -> io::Result<()> {
-        file.sync()?;
-        let about = file.about()?;
-        journal.next += lines.count;
-        journal.modified_ns = about.modified_ns;
-        if self.folder.about(&self.name)?.is_some_and(|current| current.inode == about.inode) {
-            journal.inode = about.inode;
-            self.note_look(now, true);
-            self.grew_at = Some(now);
-        } else if self.grew_at.is_some() {
-            self.grew_at = Some(now);
-        }
-        while journal.stretches.len() > STRETCHES_MAX
-            || journal.stretches.iter().skip(1).map(Stretch::bytes).sum::<u64>() >= self.reach
-        {
-            journal.stretches.pop_front();
-        }
-        self.save(journal)?;
-        self.scanned = 0;
+        let reading = Reading { has_more: true, scanned: 0, active_at: Some(now), is_unsynced: true };
+        self.readings.insert(known.key, reading);
         if lines.is_cut {
             self.warnings.push(format!("a line of {} is longer than 16 MiB, and is truncated", self.name));
         }
         Ok(())
     }
 
-    fn save(&mut self, journal: Journal) -> io::Result<()> {
-        self.notes.save(&journal)?;
-        self.journal = journal;
+    /// Takes what the file before the entry `index` has after its last newline, if a truncation has parted that line. The
+    /// writer knows nothing of a truncation, and goes on with its line.
+    fn take_beginning(&mut self, index: usize) -> io::Result<bool> {
+        let Some(former) = self.journal.files[..index].iter().rposition(|known| known.role == Role::Part) else {
+            return Ok(false);
+        };
+        let known = self.journal.files[former];
+        let file = if known.is_cut { self.open_by_name(known.key)? } else { None };
+        let Some(mut file) = file else { return Ok(false) };
+        match lines::read_after(&mut file, known.end, u64::MAX, &mut 0)? {
+            Next::Rest(Some((end, mut bytes))) if !bytes.is_empty() => {
+                file.sync()?;
+                self.journal
+                    .push(Stretch { file: known.key, lines: 0, start: known.end.end(), end, joins: false }, u64::MAX);
+                self.journal.files[former].end = end;
+                self.unsent.append(&mut bytes);
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// The entry `index` has no further whole line. Closes its file, unless somebody may still write to it.
+    fn rest_at_end(&mut self, now: Instant, index: usize, is_torn: bool) -> io::Result<()> {
+        let known = self.journal.files[index];
+        let open_count = self.sightings.values().filter(|sighting| sighting.open.is_some()).count();
+        let (Some(reading), Some(sighting)) = (self.readings.get_mut(&known.key), self.sightings.get(&known.key))
+        else {
+            return Ok(());
+        };
+        reading.has_more = false;
+        if sighting.named.as_ref().is_some_and(|(path, _)| *path == self.name) {
+            return Ok(());
+        }
+        let is_packed = sighting.named.as_ref().is_some_and(|(path, about)| {
+            names::is_packed(path)
+                && sighting.open.as_ref().is_some_and(|file| file.about().is_ok_and(|it| it.id == about.id))
+        });
+        let is_idle = is_packed || reading.active_at.is_none_or(|at| now >= at + LINGER);
+        let entry = &mut self.journal.files[index];
+        entry.is_done = true;
+        if is_idle && is_torn && !known.is_cut && !std::mem::replace(&mut entry.is_torn, true) {
+            self.warnings
+                .push(format!("a rotated file of {} ends with an incomplete line, which is skipped", self.name));
+        }
+        self.is_unsaved |= *entry != known;
+        if is_idle || open_count > LINGERING_MAX {
+            self.close(known.key)?;
+        }
         Ok(())
     }
 
-    /// The recent lines that can be read again, up to the last one that [`Tail::read`] has returned.
-    pub fn history(&self) -> io::Result<History<D::File>> {
-        let mut parts = VecDeque::new();
-        for stretch in self.journal.stretches.iter().rev() {
-            let Some(file) = self.find(stretch)? else { break };
-            parts.push_front((*stretch, file));
+    fn close(&mut self, key: u64) -> io::Result<()> {
+        self.sync(key)?;
+        self.sightings.entry(key).and_modify(|sighting| sighting.open = None);
+        self.readings.entry(key).and_modify(|reading| (reading.scanned, reading.active_at) = (0, None));
+        Ok(())
+    }
+
+    /// Opens a file where the last survey found it; `None` if it is not there any more.
+    fn open_by_name(&self, key: u64) -> io::Result<Option<D::File>> {
+        let Some((path, about)) = self.sightings.get(&key).and_then(|it| it.named.as_ref()) else { return Ok(None) };
+        let Some(file) = self.folder.open(path)? else { return Ok(None) };
+        Ok(if file.about()?.id == about.id { Some(file) } else { None })
+    }
+
+    /// Surveys the log's files without delay, also while a rotation is under way.
+    pub fn survey_now(&mut self, now: Instant) -> io::Result<()> {
+        self.watched_at.take_if(|at| now >= *at + UNWATCHED);
+        for _ in 0..rotated::LISTINGS_MAX {
+            if self.survey(now)? {
+                break;
+            }
         }
-        let mut count: u64 = parts.iter().map(|(stretch, _)| stretch.lines).sum();
-        let lacks_beginning = parts.front().is_some_and(|(stretch, _)| stretch.joins);
-        count = count.saturating_sub(u64::from(lacks_beginning));
-        let first = self.journal.next.saturating_sub(count);
-        Ok(History { first, count, parts, at: None, rest: Vec::new(), lacks_beginning })
+        Ok(())
+    }
+
+    /// Brings the journal into line with the disk. Returns `false` if a rotation was under way.
+    fn survey(&mut self, now: Instant) -> io::Result<bool> {
+        self.surveyed = None;
+        let current = self.folder.about(&self.name)?;
+        let is_watched = self.watched_at.is_some();
+        let survey =
+            Survey::new((&self.folder, &self.name), &self.journal, &mut self.sightings, is_watched, &self.start);
+        let Some(findings) = survey.run()? else { return Ok(false) };
+        self.report_losses(&findings);
+        let Findings { journal, mut named, stale, gone, .. } = findings;
+        for key in &stale {
+            self.close(*key)?;
+        }
+        for known in &journal.files {
+            let sighting = self.sightings.entry(known.key).or_insert(Sighting { named: None, open: None });
+            let former = std::mem::replace(&mut sighting.named, named.remove(&known.key));
+            let Some((path, about)) = sighting.named.as_ref().filter(|_| known.role == Role::Part) else { continue };
+            let was_entered = self.journal.files.iter().any(|it| (it.key, it.id) == (known.key, known.id));
+            let is_changed = former.as_ref().is_none_or(|(_, former)| former != about);
+            let has_more = if names::is_packed(path) {
+                !known.is_done || !was_entered && sighting.open.is_none()
+            } else {
+                *path == self.name || !known.is_done || is_changed && about.length > known.end.end()
+            };
+            self.readings.entry(known.key).or_default().has_more |= has_more;
+        }
+        for known in gone {
+            self.sightings.remove(&known.key);
+            self.readings.remove(&known.key);
+        }
+        self.is_unsaved |= journal != self.journal;
+        self.journal = journal;
+        self.surveyed = Some((current, now + SURVEY_INTERVAL));
+        self.watched_at = Some(now);
+        Ok(true)
+    }
+
+    /// Warns if a file is gone that may have had unread lines, or that unseen files may have followed.
+    fn report_losses(&mut self, Findings { gone, named, stale, has_old_file, .. }: &Findings) {
+        let was_unread = |known: &Known| match self.readings.get(&known.key) {
+            Some(reading) => reading.has_more || stale.contains(&known.key) && !known.is_done,
+            None => known.role == Role::Part && !known.is_done,
+        };
+        // Rotation deletes the oldest files first. So while the newest known file exists, no later one is gone. A file that is
+        // known only by a header proves that only by its inode, which says nothing if the log is rotated by truncation.
+        let truncates = self.journal.files.iter().any(|known| known.is_cut);
+        let is_header =
+            |known: &Known| self.journal.files.iter().any(|it| it.key != known.key && it.head == known.head);
+        let proves_nothing = |known: &&Known| match named.get(&known.key) {
+            Some((path, about)) => {
+                known.is_vague() && is_header(known) && (!about.id.is(known.id) || truncates && *path == self.name)
+            }
+            None => false,
+        };
+        let newest = self.journal.files.iter().rfind(|known| known.role != Role::Copy && !proves_nothing(known));
+        let is_trail_lost = self.watched_at.is_none()
+            && !has_old_file
+            && newest.is_some_and(|newest| {
+                let had_name = self.sightings.get(&newest.key).is_none_or(|it| it.named.is_some());
+                had_name && !named.contains_key(&newest.key)
+            });
+        if is_trail_lost || gone.iter().any(was_unread) {
+            let name = &self.name;
+            self.warnings.push(format!(
+                "{name} was rotated or replaced, and the former file is gone or cannot be read; lines may be missing"
+            ));
+        }
+    }
+
+    /// The recent lines that can be read again, up to the last one. Lines that [`Tail::read`] has held back are among them,
+    /// and it will not return those.
+    pub fn history(&mut self, now: Instant) -> io::Result<History<D::File>> {
+        self.survey_now(now)?;
+        self.release()?;
+        let (mut stretches, mut files, mut bytes) = (VecDeque::new(), BTreeMap::new(), 0);
+        for stretch in self.journal.stretches.iter().rev() {
+            let is_enough = bytes >= self.reach && stretches.front().is_none_or(|first: &Stretch| !first.joins);
+            if is_enough || !self.open_for(stretch, &mut files)? {
+                break;
+            }
+            bytes += stretch.bytes();
+            stretches.push_front(*stretch);
+        }
+        let begins = self.journal.next.saturating_sub(stretches.iter().map(|stretch| stretch.lines).sum());
+        Ok(History::new(stretches, files, begins, 0))
+    }
+
+    /// Adds the file of `stretch` to `files`. Returns `false` if it is gone, or no longer has the stretch.
+    fn open_for(&self, stretch: &Stretch, files: &mut BTreeMap<u64, D::File>) -> io::Result<bool> {
+        if files.contains_key(&stretch.file) {
+            return Ok(true);
+        }
+        let Some(mut file) = self.open_by_name(stretch.file)? else { return Ok(false) };
+        let is_usable = files.len() < HISTORY_FILES_MAX && stretch.end.is_in(&mut file);
+        if is_usable {
+            files.insert(stretch.file, file);
+        }
+        Ok(is_usable)
     }
 
     /// Forgets the history, because [`History::read`] has found that a file was changed.
     pub fn forget_history(&mut self) {
-        let last = self.journal.stretches.back().map(|last| Stretch {
-            lines: 0,
-            start: last.end.end(),
-            joins: false,
-            ..*last
-        });
-        self.journal.stretches = last.into_iter().collect();
+        self.journal.stretches.clear();
     }
-}
-
-/// The first lines of a file, the offset at which they begin, and the print by which the file is known.
-struct FirstLines {
-    start: u64,
-    head: Print,
-    lines: Lines,
-}
-
-fn read_first(file: &mut impl File) -> io::Result<Option<FirstLines>> {
-    let start = lines::beginning(file)?;
-    let Next::Lines(lines) = lines::read_after(file, start, u64::MAX, &mut 0)? else { return Ok(None) };
-    let first_line = lines.bytes.iter().position(|byte| *byte == b'\n').map_or(0, |newline| newline as u64 + 1);
-    let head = Print::of(file, start.end() + first_line.min(PRINT_BYTES))?;
-    Ok(if lines.end.is_in(file) { Some(FirstLines { start: start.end(), head, lines }) } else { None })
-}
-
-/// The print after `count` lines from the offset `start` on.
-fn after_lines(file: &mut impl File, start: u64, mut count: u64) -> io::Result<Print> {
-    let mut offset = start;
-    while count > 0 {
-        let block = file.read_at(offset, lines::BATCH_BYTES)?;
-        if block.is_empty() {
-            break;
-        }
-        for line in block.split_inclusive(|byte| *byte == b'\n') {
-            offset += line.len() as u64;
-            count -= u64::from(line.ends_with(b"\n"));
-            if count == 0 {
-                break;
-            }
-        }
-    }
-    Print::of(file, offset)
-}
-
-/// A reader of the lines that were published lately.
-#[derive(Debug)]
-pub struct History<F> {
-    /// The id of the first line.
-    pub first: u64,
-    /// The number of lines.
-    pub count: u64,
-    /// Each stretch counts the lines that are still to be read of it.
-    parts: VecDeque<(Stretch, F)>,
-    /// The place in the first part, once that is begun.
-    at: Option<Print>,
-    /// What the last part had after its last newline.
-    rest: Vec<u8>,
-    /// Whether the first line began in a file that is gone, and so is left out.
-    lacks_beginning: bool,
-}
-
-impl<F: File> History<F> {
-    /// The next lines; `None` after the last. If a file was changed, [`io::ErrorKind::InvalidData`] comes before the last line.
-    pub fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
-        while let Some((stretch, file)) = self.parts.front_mut() {
-            let at = match self.at {
-                Some(at) => at,
-                None => Print::of(file, stretch.start)?,
-            };
-            match lines::read_after(file, at, stretch.end.end(), &mut 0)? {
-                Next::Lines(mut lines) if is_plausible(stretch, &lines, file)? => {
-                    stretch.lines -= lines.count;
-                    self.at = Some(lines.end);
-                    let mut bytes = std::mem::take(&mut self.rest);
-                    bytes.append(&mut lines.bytes);
-                    if std::mem::take(&mut self.lacks_beginning) {
-                        bytes.drain(..bytes.iter().position(|byte| *byte == b'\n').map_or(0, |newline| newline + 1));
-                    }
-                    return Ok(Some(bytes));
-                }
-                Next::Rest(Some((_, rest))) if stretch.lines == 0 => {
-                    self.parts.pop_front();
-                    self.at = None;
-                    self.rest = rest;
-                }
-                _ => return Err(changed()),
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Whether `lines` fit what is left of `stretch`: its last line must be the last one before its end.
-fn is_plausible(stretch: &Stretch, lines: &Lines, file: &mut impl File) -> io::Result<bool> {
-    if lines.count != stretch.lines {
-        return Ok(lines.count < stretch.lines);
-    }
-    Ok(matches!(lines::read_after(file, lines.end, stretch.end.end(), &mut 0)?, Next::Rest(Some(_))))
-}
-
-fn changed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "lines that were published have been changed")
 }

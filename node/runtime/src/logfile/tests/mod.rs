@@ -1,5 +1,8 @@
 //! Both ends on a disk in memory, through drawn rotations, kills, full disks and power cuts.
 
+#[cfg(unix)]
+mod logrotate;
+
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -56,8 +59,16 @@ impl Folder for Disk {
         self.open(name)?.map(|file| file.about()).transpose()
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
-        Ok(self.files.borrow().keys().cloned().collect())
+    fn files(&self, path: &str) -> io::Result<Vec<String>> {
+        Ok(self.files.borrow().keys().filter(|_| path.is_empty()).cloned().collect())
+    }
+
+    fn folders(&self, _: &str) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    fn link_target(&self, _: &str) -> io::Result<Option<String>> {
+        Ok(None)
     }
 }
 
@@ -96,7 +107,8 @@ impl File for Handle {
 
     fn about(&self) -> io::Result<About> {
         let content = self.content.borrow();
-        Ok(About { inode: content.inode, length: content.bytes.len() as u64, modified_ns: content.modified_ns })
+        let id = FileId { inode: content.inode, born_ns: 0 };
+        Ok(About { id, length: content.bytes.len() as u64, modified_ns: content.modified_ns })
     }
 
     fn set_aside(&self, _: &[u8]) -> io::Result<String> {
@@ -178,7 +190,8 @@ fn split(bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn open_tail(disk: &Disk, reach: u64) -> Tail<Disk> {
-    Tail::open(disk.clone(), "log", disk.file("position"), &track(), reach).expect("it opens")
+    Tail::open(Instant::now(), (disk.clone(), "log"), disk.file("position"), &track(), reach, Start::default())
+        .expect("it opens")
 }
 
 /// All lines that are there now. Time passes, so that no wait remains.
@@ -186,13 +199,13 @@ fn drain<D: Folder>(tail: &mut Tail<D>, now: &mut Instant) -> Vec<Vec<u8>> {
     let mut lines = Vec::new();
     loop {
         *now += Duration::from_secs(2);
-        let Some(bytes) = tail.read(*now).expect("it is read") else { return lines };
+        let Some(bytes) = tail.read_at_once(*now).expect("it is read") else { return lines };
         lines.extend(split(&bytes));
     }
 }
 
-fn read_history<D: Folder>(tail: &Tail<D>) -> (u64, Vec<Vec<u8>>) {
-    let mut history = tail.history().expect("it is found");
+fn read_history<D: Folder>(tail: &mut Tail<D>) -> (u64, Vec<Vec<u8>>) {
+    let mut history = tail.history(Instant::now()).expect("it is found");
     let mut lines = Vec::new();
     while let Some(bytes) = history.read().expect("it is unchanged") {
         lines.extend(split(&bytes));
@@ -240,7 +253,7 @@ fn every_line_of_a_log_has_one_id_and_the_recent_ones_can_be_read_again() {
                         disk.cut_power(&mut rng, false);
                     }
                     tail = open_tail(&disk, reach);
-                    let (first, lines) = read_history(&tail);
+                    let (first, lines) = read_history(&mut tail);
                     assert_eq!(lines, published[first as usize..]);
                     let bytes: usize = published[(first as usize).saturating_sub(1)..].iter().map(Vec::len).sum();
                     assert!(first == 0 || bytes as u64 >= reach, "the history is too short");
@@ -254,13 +267,12 @@ fn every_line_of_a_log_has_one_id_and_the_recent_ones_can_be_read_again() {
         published.extend(drain(&mut tail, &mut now));
         assert_eq!(String::from_utf8(published.concat()), String::from_utf8(disk.all()));
 
-        let (first, _) = read_history(&tail);
-        // A line that a truncation has parted is not begun anew.
-        if !truncates {
+        let (first, _) = read_history(&mut tail);
+        {
             let taken = rng.u64(first..=published.len() as u64);
-            tail.give_up(taken).expect("it is noted");
+            tail.give_up(Instant::now(), taken).expect("it is noted");
             assert_eq!(drain(&mut tail, &mut now), published[taken as usize..]);
-            let (first, lines) = read_history(&tail);
+            let (first, lines) = read_history(&mut tail);
             assert_eq!(lines, published[(taken + first) as usize..]);
         }
     }
@@ -313,7 +325,10 @@ fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
     let mut tail = open_tail(&disk, 100);
     assert_eq!((tail.take_warnings().len(), drain(&mut tail, &mut now).len()), (1, 3));
     let other = TrackName::new("other").expect("valid");
-    assert!(Tail::open(disk.clone(), "log", disk.file("position"), &other, 100).is_err());
+    assert!(
+        Tail::open(Instant::now(), (disk.clone(), "log"), disk.file("position"), &other, 100, Start::default())
+            .is_err()
+    );
 
     disk.append("damaged", b"nonsense");
     let mut output = OutputFile::open(disk.clone(), "log", disk.file("damaged"), &track(), true).expect("it opens");
@@ -399,13 +414,13 @@ fn a_log_that_is_gone_or_edited_is_told_and_later_lines_keep_their_ids() {
     disk.append("log", &[&[0; 5000][..], b"3\n", &b"long line\n".repeat(500)].concat());
     let mut tail = open_tail(&disk, 1 << 20);
     assert_eq!(drain(&mut tail, &mut now)[0], b"3\n");
-    assert_eq!((tail.take_warnings().len(), read_history(&tail).0), (1, 2));
+    assert_eq!((tail.take_warnings().len(), read_history(&mut tail).0), (1, 2));
 
     disk.file("log").write_at(7000, b"\n").expect("it is written");
-    let mut history = tail.history().expect("it is found");
+    let mut history = tail.history(Instant::now()).expect("it is found");
     assert_eq!(history.read().map_err(|error| error.kind()), Err(io::ErrorKind::InvalidData));
     tail.forget_history();
-    assert_eq!(read_history(&tail), (503, Vec::new()));
+    assert_eq!(read_history(&mut tail), (503, Vec::new()));
 }
 
 #[test]
@@ -415,7 +430,7 @@ fn a_real_folder_is_read_through_a_packed_file_and_an_overlong_line() {
     let open = || {
         let (log, name) = DiskFolder::of(&path).expect("it has a name");
         let position = DiskFile::lock(&folder.path().join("position")).expect("it is free");
-        Tail::open(log, &name, position, &track(), 1 << 30).expect("it opens")
+        Tail::open(Instant::now(), (log, &name), position, &track(), 1 << 30, Start::default()).expect("it opens")
     };
     std::fs::write(&path, "1\n").expect("it is written");
     assert_eq!(drain(&mut open(), &mut now), [b"1\n"]);
@@ -428,7 +443,7 @@ fn a_real_folder_is_read_through_a_packed_file_and_an_overlong_line() {
     let cut = [&vec![b'x'; CUT_LINE_BYTES][..], CUT_MARK, b"\n"].concat();
     let lines = [b"1\n".to_vec(), b"2\n".to_vec(), b"3\n".to_vec(), cut, b"4\n".to_vec()];
     assert!(drain(&mut tail, &mut now) == lines[1..]);
-    assert!(read_history(&tail) == (0, lines.to_vec()));
+    assert!(read_history(&mut tail) == (0, lines.to_vec()));
     assert_eq!(tail.take_warnings().len(), 1);
 }
 
@@ -458,7 +473,7 @@ fn after_a_fork_an_output_gets_every_new_line_and_no_unique_one_twice() {
         source.append("log", &new[common.len()..].concat());
         drain(&mut tail, &mut now);
         let confirmed = rng.usize(..=common.len());
-        tail.give_up(confirmed as u64).expect("it is noted");
+        tail.give_up(Instant::now(), confirmed as u64).expect("it is noted");
         let mut tail = open_tail(&source, 1 << 20);
         assert_eq!(tail.repeats(), Some(Position::new(7, confirmed as u64)));
 
@@ -499,7 +514,7 @@ fn a_publication_that_is_given_up_goes_back_only_as_far_as_its_files_exist() {
     }
     drain(&mut tail, &mut now);
     disk.files.borrow_mut().remove("log.2");
-    tail.give_up(0).expect("it is noted");
+    tail.give_up(Instant::now(), 0).expect("it is noted");
     assert_eq!(tail.repeats(), Some(Position::new(7, 1)));
     assert_eq!(drain(&mut tail, &mut now), [b"2\n", b"3\n"]);
 }
@@ -508,7 +523,7 @@ fn a_publication_that_is_given_up_goes_back_only_as_far_as_its_files_exist() {
 fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
     let disk = Disk::default();
     disk.append("log", b"1\n");
-    let (inode, end) = (disk.file("log").about().expect("it is open").inode, Print::new(2, b"1\n"));
+    let (inode, end) = (disk.file("log").about().expect("it is open").id.inode, Print::new(2, b"1\n"));
     let (mut notes, _) = note::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
     notes.save(&serde_json::json!({ "position": "7:1", "inode": inode, "end": end })).expect("it is noted");
     let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true).expect("it opens");
@@ -519,4 +534,90 @@ fn a_position_without_a_digest_opens_and_a_digest_outlasts_a_restart() {
     output.set_digest(digest);
     output.note().expect("it is noted");
     assert_eq!((open().digest(), disk.all()), (Some(digest), b"1\n2\n".to_vec()));
+}
+
+#[test]
+fn a_steady_log_is_synced_in_batches_and_a_quiet_one_at_once() {
+    let (disk, start) = (Disk::default(), Instant::now());
+    disk.file("log");
+    let mut tail = open_tail(&disk, 1 << 20);
+    let (mut batches, mut lines) = (0, 0);
+    for tick in 0..20 * 60 {
+        disk.append("log", format!("{tick}\n").as_bytes());
+        let read = tail.read(start + Duration::from_millis(50) * tick).expect("it is read");
+        assert!(tick > 0 || read.is_some());
+        if let Some(bytes) = read {
+            // What is given out survives a power cut.
+            assert!(disk.file("log").content.borrow().synced.ends_with(&bytes));
+            batches += 1;
+            lines += split(&bytes).len();
+        }
+    }
+    // A batch costs two syncs.
+    assert!(2 * batches <= 90 && lines > 20 * 58, "{batches} batches, {lines} lines");
+}
+
+#[test]
+fn a_line_for_a_renamed_or_deleted_file_still_comes() {
+    for packs in [false, true] {
+        let (disk, mut now) = (Disk::default(), Instant::now());
+        disk.append("log", b"1\n");
+        let (mut worker, mut tail) = (disk.file("log"), open_tail(&disk, 1 << 20));
+        disk.append("log", b"2\n");
+        let mut got = drain(&mut tail, &mut now);
+        disk.rotate(false, packs);
+        disk.append("log", b"3\n");
+        got.extend(drain(&mut tail, &mut now));
+        worker.write_at(4, b"late\n").expect("it is written");
+        got.extend(drain(&mut tail, &mut now));
+        let mut tail = open_tail(&disk, 1 << 20);
+        disk.append("log", b"4\n");
+        got.extend(drain(&mut tail, &mut now));
+        assert_eq!((got.concat(), tail.take_warnings()), (b"1\n2\n3\nlate\n4\n".to_vec(), Vec::new()));
+    }
+}
+
+#[test]
+fn a_position_of_version_0_4_goes_on_without_loss_or_repetition() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    let mut stretches = Vec::new();
+    disk.append("log", b"before the first run\n");
+    for (text, read) in [(&b"1\n2\n"[..], 4), (b"3\n4\n", 2)] {
+        disk.rotate(false, true);
+        disk.append("log", text);
+        let (inode, head, end) = (
+            disk.file("log").content.borrow().inode,
+            Print::new(2, &text[..2]),
+            Print::new(read, &text[..read as usize]),
+        );
+        stretches.push(serde_json::json!({ "lines": read / 2, "inode": inode, "head": head, "start": 0, "end": end, "joins": false }));
+    }
+    let About { id, modified_ns, .. } = disk.file("log").about().expect("it is open");
+    let (mut notes, _) = note::Notes::open::<()>(disk.file("position"), &track()).expect("it opens");
+    let publication = Publication { epoch: 7, began_ms: 1 };
+    let former = serde_json::json!({ "publication": publication, "next": 3, "inode": id.inode, "modified_ns": modified_ns, "stretches": stretches });
+    notes.save(&former).expect("it is noted");
+    for line in [b"5\n", b"6\n"] {
+        disk.rotate(false, true);
+        disk.append("log", line);
+    }
+    let mut tail = open_tail(&disk, 1 << 20);
+    assert_eq!((tail.publication(), tail.next_id()), (Some(publication), 3));
+    assert_eq!((drain(&mut tail, &mut now).concat(), tail.take_warnings()), (b"4\n5\n6\n".to_vec(), Vec::new()));
+    assert_eq!(read_history(&mut open_tail(&disk, 1 << 20)), (0, split(b"1\n2\n3\n4\n5\n6\n")));
+}
+
+#[test]
+fn a_torn_attachment_leaves_the_position_before() {
+    let disk = Disk::default();
+    let open = || note::Notes::open::<BTreeMap<String, u8>>(disk.file("position"), &track()).expect("it opens");
+    let (mut notes, _) = open();
+    for number in 1..=3 {
+        let attachment = [vec![0; 20_000], vec![number]].concat();
+        notes.save_with(&BTreeMap::from([("n", number)]), attachment).expect("it is noted");
+    }
+    assert_eq!(open().0.attachment().last(), Some(&3));
+    disk.file("position").write_at(3 * 8192, b"torn").expect("it is written");
+    let (notes, note::Found::Note(note)) = open() else { panic!("it is lost") };
+    assert_eq!((note["n"], notes.attachment().last()), (2, Some(&2)));
 }

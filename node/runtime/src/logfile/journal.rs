@@ -1,0 +1,252 @@
+//! What a log's publisher records: an offset for each file, and which lines have which ids.
+
+use std::io;
+
+use banyan_gossip::{TrackName, unstable::sort};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    File, FileId, Print,
+    note::{Found, Notes},
+};
+
+/// Maximum number of stretches, of about 100 bytes each. Beyond it, old ones are merged, and then forgotten.
+const STRETCHES_MAX: usize = 4096;
+/// So many of the newest files and stretches are written with every position. The others seldom change.
+const RECENT: usize = 8;
+
+/// The publication in which a log's lines are numbered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publication {
+    /// The publication's epoch.
+    pub epoch: u64,
+    /// When it began, as Unix time in milliseconds.
+    pub began_ms: u64,
+}
+
+/// The content of the position file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Journal {
+    pub(super) publication: Option<Publication>,
+    /// The epoch of the publication that was given up, and the id in it of this one's first line.
+    pub(super) repeats: Option<(u64, u64)>,
+    /// The id of the next line.
+    pub(super) next: u64,
+    /// The file that last had the log's own name.
+    pub(super) current: Option<FileId>,
+    /// Until the folder was first surveyed: the files that were last written by this time precede the publication.
+    pub(super) earlier_until_ns: Option<u64>,
+    /// The date of the newest rotated file at the last survey.
+    pub(super) rotated_ns: u64,
+    /// The paths beside which the log's files have been found, apart from its own: a link's target, or logrotate's `olddir`.
+    pub(super) places: Vec<String>,
+    /// The [shapes](super::names::shape) of the names under which they have been found.
+    pub(super) shapes: Vec<String>,
+    /// The number of files that were ever entered.
+    pub(super) entered: u64,
+    /// The files that exist, the oldest first.
+    pub(super) files: Vec<Known>,
+    /// The lines that can be read again, the oldest first. The last one has the id before `next`.
+    pub(super) stretches: Vec<Stretch>,
+}
+
+/// A file of the log. It stays the same entry when it is renamed, copied away or compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Known {
+    pub(super) key: u64,
+    pub(super) role: Role,
+    /// The file that last had this content.
+    pub(super) id: FileId,
+    /// The print after the first line.
+    pub(super) head: Print,
+    /// A print of what the file had when it was entered, which tells unread files with equal headers apart.
+    pub(super) sample: Print,
+    /// The offset up to which the file is read.
+    pub(super) end: Print,
+    /// Whether the file has been read to its end since it lost the log's name.
+    pub(super) is_done: bool,
+    /// Whether the log was truncated after this content, so that its last line may continue in the next file.
+    pub(super) is_cut: bool,
+    /// Whether the user knows that its last line is incomplete.
+    pub(super) is_torn: bool,
+}
+
+impl Known {
+    /// Whether `file` has all that is known of this content. A compressed file is only read forwards.
+    pub(super) fn is_in(&self, file: &mut impl File) -> bool {
+        let mut prints = [self.head, self.sample, self.end];
+        sort::by_key(&mut prints, |print| print.end());
+        prints.into_iter().all(|print| print.is_in(file))
+    }
+
+    /// The length of the content that is known.
+    pub(super) fn length(&self) -> u64 {
+        self.sample.end().max(self.end.end())
+    }
+
+    /// Whether only the first line is known, which may be a header that all files have.
+    pub(super) fn is_vague(&self) -> bool {
+        self.length() <= self.head.end()
+    }
+
+    /// Whether no line has been read.
+    pub(super) const fn is_unread(&self) -> bool {
+        self.end.end() < self.head.end()
+    }
+}
+
+/// What a file is to the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Role {
+    /// It is read for as long as it grows.
+    Part,
+    /// It was there before the publication, and is not read.
+    Earlier,
+    /// It is a copy of a part, made by hand or by a rotation that has not truncated the log yet.
+    Copy,
+}
+
+/// Consecutive lines of one file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Stretch {
+    /// The [`Known::key`] of the file.
+    pub(super) file: u64,
+    pub(super) lines: u64,
+    pub(super) start: u64,
+    pub(super) end: Print,
+    /// Whether the first line began in the stretch before: a truncation has come in the middle of it.
+    pub(super) joins: bool,
+}
+
+impl Stretch {
+    pub(super) const fn bytes(&self) -> u64 {
+        self.end.end().saturating_sub(self.start)
+    }
+}
+
+impl Journal {
+    /// Makes the entry for a file that was not known. The caller puts it into `files`.
+    pub(super) const fn new_entry(&mut self, role: Role, id: FileId, [head, sample, end]: [Print; 3]) -> Known {
+        self.entered += 1;
+        Known { key: self.entered, role, id, head, sample, end, is_done: false, is_cut: false, is_torn: false }
+    }
+
+    /// Numbers the lines of `stretch`. They extend the last stretch while that is shorter than `bytes_max`.
+    pub(super) fn push(&mut self, stretch: Stretch, bytes_max: u64) {
+        self.next += stretch.lines;
+        append(&mut self.stretches, stretch, bytes_max);
+        if self.stretches.len() > STRETCHES_MAX {
+            let recent = self.stretches.split_off(STRETCHES_MAX / 2);
+            for old in std::mem::take(&mut self.stretches) {
+                append(&mut self.stretches, old, u64::MAX);
+            }
+            self.stretches.drain(..self.stretches.len().saturating_sub(STRETCHES_MAX / 4));
+            self.stretches.extend(recent);
+        }
+    }
+
+    /// Forgets the oldest stretches whose files are gone.
+    pub(super) fn prune(&mut self) {
+        let gone = self.stretches.iter().take_while(|it| self.files.iter().all(|file| file.key != it.file)).count();
+        self.stretches.drain(..gone);
+    }
+}
+
+fn append(stretches: &mut Vec<Stretch>, next: Stretch, bytes_max: u64) {
+    match stretches.last_mut() {
+        Some(last) if last.file == next.file && last.end.end() == next.start && last.bytes() < bytes_max => {
+            last.lines += next.lines;
+            last.end = next.end;
+        }
+        _ => stretches.push(next),
+    }
+}
+
+/// The line of a position file.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Note {
+    /// What changes with every line. The rest of the [`Journal`] is the note's attachment.
+    Recent { next: u64, files: Vec<Known>, stretches: Vec<Stretch> },
+    /// The whole position of version 0.4.
+    Former(Former),
+}
+
+/// Version 0.4 had no entries for files, and took the rotated files up to a date for read.
+#[derive(Debug, Serialize, Deserialize)]
+struct Former {
+    publication: Option<Publication>,
+    repeats: Option<(u64, u64)>,
+    next: u64,
+    inode: u64,
+    modified_ns: u64,
+    stretches: Vec<FormerStretch>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct FormerStretch {
+    lines: u64,
+    inode: u64,
+    head: Print,
+    start: u64,
+    end: Print,
+    joins: bool,
+}
+
+impl From<Former> for Journal {
+    fn from(Former { publication, repeats, next, inode, modified_ns, stretches }: Former) -> Self {
+        let current = Some(FileId { inode, born_ns: 0 });
+        let mut journal =
+            Self { publication, repeats, next, current, earlier_until_ns: Some(modified_ns), ..Self::default() };
+        for FormerStretch { lines, inode, head, start, end, joins } in stretches {
+            match journal.files.last_mut() {
+                Some(last) if last.head == head && last.end.end() == start => last.end = end,
+                last => {
+                    if let Some(last) = last {
+                        last.is_done = true;
+                        // That version has warned of an incomplete line when it left the file.
+                        last.is_torn = true;
+                    }
+                    let entry = journal.new_entry(Role::Part, FileId { inode, born_ns: 0 }, [head, head, end]);
+                    journal.files.push(entry);
+                }
+            }
+            journal.stretches.push(Stretch { file: journal.entered, lines, start, end, joins });
+        }
+        journal
+    }
+}
+
+/// An open position file of a publisher.
+#[derive(Debug)]
+pub(super) struct JournalFile<F>(Notes<F>);
+
+impl<F: File> JournalFile<F> {
+    /// Reads the file, which may be of version 0.4.
+    pub(super) fn open(file: F, track: &TrackName) -> io::Result<(Self, Found<Journal>)> {
+        let (notes, found) = Notes::open(file, track)?;
+        let found = match found {
+            Found::Note(Note::Former(former)) => Found::Note(former.into()),
+            Found::Note(Note::Recent { next, files, stretches }) => {
+                let mut journal: Journal = serde_json::from_slice(notes.attachment())?;
+                journal.next = next;
+                journal.files.extend(files);
+                journal.stretches.extend(stretches);
+                Found::Note(journal)
+            }
+            Found::Nothing => Found::Nothing,
+            Found::Plain(position) => Found::Plain(position),
+            Found::Damage(copy) => Found::Damage(copy),
+        };
+        Ok((Self(notes), found))
+    }
+
+    /// Writes `journal`, and waits until it is on the disk.
+    pub(super) fn save(&mut self, journal: &Journal) -> io::Result<()> {
+        let mut older = Journal { next: 0, ..journal.clone() };
+        let files = older.files.split_off(older.files.len().saturating_sub(RECENT));
+        let stretches = older.stretches.split_off(older.stretches.len().saturating_sub(RECENT));
+        self.0.save_with(&Note::Recent { next: journal.next, files, stretches }, serde_json::to_vec(&older)?)
+    }
+}
