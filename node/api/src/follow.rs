@@ -58,8 +58,12 @@ impl Format for Records {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Naming {
     Nameless,
-    /// Holds the digest of what the client has got in earlier requests, if it tells one.
-    Named(Option<Digest>),
+    Named {
+        /// The digest of what the client has got in earlier requests, if it tells one.
+        digest: Option<Digest>,
+        /// Whether the oldest object of a log is the oldest one in its files.
+        begins_in_store: bool,
+    },
 }
 
 /// Follows a track, as records.
@@ -94,9 +98,12 @@ pub(super) async fn chunks<F: Format>(
     }
     let mut follower = node.follow(track, from).await?;
     let digest = match naming {
-        Naming::Named(Some(digest)) => digest,
-        Naming::Named(None) | Naming::Nameless => Digest::at(follower.position()),
+        Naming::Named { digest: Some(digest), .. } => digest,
+        Naming::Named { digest: None, .. } | Naming::Nameless => Digest::at(follower.position()),
     };
+    if matches!(naming, Naming::Named { begins_in_store: true, .. }) {
+        follower.begin_in_store();
+    }
     let mut progress = None;
     if let Some(name) = name {
         follower.set_name(name);

@@ -108,6 +108,7 @@ pub mod share;
 pub mod sites;
 pub mod socket;
 mod sse;
+pub mod store;
 mod streaming;
 pub mod subscribe;
 pub mod tokens;
@@ -258,7 +259,8 @@ async fn track(
         }
         (Action::Follow, Method::POST) => {
             let digest = query::header(&headers, &subscribe::DIGEST_HEADER)?;
-            follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Named(digest), heartbeat).await
+            let naming = follow::Naming::Named { digest, begins_in_store: headers.contains_key(store::STORE_HEADER) };
+            follow::follow(&shared.node, track, &uri, body, pace, naming, heartbeat).await
         }
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared, track, &uri, &headers, body).await)

@@ -49,6 +49,7 @@ use super::{
     error::ApiError,
     json_view, query,
     receivers::Report,
+    store::{self, STORE_HEADER},
     streaming::{self, Heartbeat},
     subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
     topics::{JSON_LINES, write_json_line},
@@ -84,6 +85,9 @@ struct Begun {
 
 /// Publishes a request body, or adds it to an upload.
 pub(super) async fn publish(shared: &Shared, track: TrackName, uri: &Uri, headers: &HeaderMap, body: Body) -> Response {
+    if store::is_asked(uri) {
+        return store::serve(&shared.node, &track, uri, body, shared.stopping.clone()).await.into_response();
+    }
     let arguments = match query::part(uri) {
         Ok(Some(part)) => return shared.uploads.add(track, part, body).await.map(json_view).into_response(),
         Ok(None) => parse_arguments(uri, headers),
@@ -191,6 +195,9 @@ fn parse_arguments(uri: &Uri, headers: &HeaderMap) -> Result<query::Publish, Api
     let mut arguments = query::publish(uri)?;
     if let (Some(keep), Some(position)) = (arguments.keep, query::header(headers, &REPEATS_HEADER)?) {
         arguments.keep = Some(keep.repeating(position));
+    }
+    if headers.contains_key(STORE_HEADER) && arguments.mode == Mode::Reliable {
+        arguments.keep = arguments.keep.map(|keep| if keep.is_stored() { keep.served() } else { keep });
     }
     Ok(arguments)
 }

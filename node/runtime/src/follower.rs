@@ -154,6 +154,12 @@ impl Follower {
         }
     }
 
+    /// Makes [`Start::Oldest`] reach back as far as a log's files do. Call it before the first item is read.
+    #[doc(hidden)]
+    pub const fn begin_in_store(&mut self) {
+        self.follow.begin_in_store();
+    }
+
     /// Makes each publication count as undelivered until [`Follower::confirm`] is called after its end.
     #[doc(hidden)]
     pub const fn need_confirmation(&mut self) {

@@ -24,6 +24,7 @@ mod seeds;
 pub mod service;
 pub mod settings_file;
 mod state;
+pub mod store;
 pub mod streams;
 mod subscriber;
 mod taken;

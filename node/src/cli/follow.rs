@@ -234,7 +234,7 @@ impl Follower<'_> {
         let (confirm, confirmations) = mpsc::channel(1);
         let mut stream = tokio::select! {
             biased;
-            stream = self.client.stream_with_confirmations(method, &path, self.digest, confirmations, progress) => stream.map_err(name_old_node)?,
+            stream = self.client.stream_with_confirmations(method, &path, (self.digest, self.is_new_file), confirmations, progress) => stream.map_err(name_old_node)?,
             () = sleep_until_deadline(self.deadline()), if !self.absence.is_away() => return Err(nothing_came()),
         };
         self.absence.end();

@@ -15,6 +15,7 @@ use super::{
     troubles::Troubles,
 };
 use crate::Position;
+pub(super) use crate::client::cannot_use;
 
 /// A longer file is no position file.
 const BYTES_MAX: u64 = 1024;
@@ -120,21 +121,6 @@ pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles
     );
     troubles.mishap(track, &text);
     Position::FIRST
-}
-
-/// The failure for a path that cannot be used as `what`.
-pub(super) fn cannot_use(path: &Path, what: &str, error: &io::Error) -> Failure {
-    let exit = match error.kind() {
-        io::ErrorKind::NotFound => Exit::NotFound,
-        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Exit::Denied,
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::Internal,
-        _ => Exit::Usage,
-    };
-    Failure::new(
-        exit,
-        format!("cannot use {} as {what}: {error}", path.display()),
-        "check the path, its permissions and the disk",
-    )
 }
 
 /// The failure for a position file that is locked.

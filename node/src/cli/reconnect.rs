@@ -1,14 +1,6 @@
 //! What a command says while it waits for its node, or for its track.
 
-use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Step;
-use tokio::time::sleep;
-
-pub(super) use super::client::BodySender;
-use super::{
-    client::Client,
-    exit::{Failure, one_line},
-};
+use super::exit::{Failure, one_line};
 
 /// Tells the user, once each, that the node is away and that it is back.
 #[derive(Debug, Default)]
@@ -53,22 +45,9 @@ impl Standby {
         }
     }
 
-    pub(super) const fn is_waiting(&self) -> bool {
-        self.is_waiting
-    }
-
     pub(super) fn end(&mut self) {
         if std::mem::take(&mut self.is_waiting) {
             eprintln!("the standby takes over");
-        }
-    }
-
-    /// Waits until the node knows of no publisher of `track`, or does not answer.
-    pub(super) async fn wait(client: &Client, track: &TrackName) {
-        while let Ok(known) = client.known_tracks().await
-            && known.tracks.iter().any(|known| known.track == track.as_str() && known.state == "live")
-        {
-            sleep(Step::StandBy.pause()).await;
         }
     }
 }

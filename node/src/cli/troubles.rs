@@ -70,6 +70,12 @@ impl Troubles {
         self.had_mishap.send_replace(true);
     }
 
+    /// Enters a mishap into the list of the node, for a command that is about to end.
+    pub(super) async fn leave_word(client: &Client, track: &TrackName, text: &str, remedy: &str) {
+        let request = request(track, FEED_MISHAP, text, remedy);
+        let _ = tokio::time::timeout(RETRY_PAUSE, client.post_for_stream(&request, Bytes::new())).await;
+    }
+
     /// A mishap is doubt, and so a failure only if the command `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
         if is_strict && *self.had_mishap.borrow() {

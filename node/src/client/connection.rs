@@ -3,7 +3,8 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use banyan_api::{records, socket, subscribe::DIGEST_HEADER};
-use banyan_proto::unstable::history::Digest;
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::{Digest, Step};
 use banyan_system::platform::local;
 use bytes::Bytes;
 use futures::stream;
@@ -106,6 +107,15 @@ impl Client {
     /// Fetches the tracks that the node already knows. This sends no query to the mesh, so many machines can call it at once.
     pub(crate) async fn known_tracks(&self) -> Outcome<crate::views::Tracks> {
         self.known("/v1/tracks").await
+    }
+
+    /// Waits until the node knows of no publisher of `track`, or does not answer.
+    pub(crate) async fn wait_until_unpublished(&self, track: &TrackName) {
+        while let Ok(known) = self.known_tracks().await
+            && known.tracks.iter().any(|known| known.track == track.as_str() && known.state == "live")
+        {
+            tokio::time::sleep(Step::StandBy.pause()).await;
+        }
     }
 
     /// As [`Client::view`], but the node answers from what it knows already.
@@ -232,7 +242,7 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        digest: Digest,
+        (digest, begins_in_store): (Digest, bool),
         confirmations: mpsc::Receiver<()>,
         progress: Progress,
     ) -> Outcome<Streamed> {
@@ -250,6 +260,9 @@ impl Client {
         let mut request = request(method, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         request.headers_mut().insert(DIGEST_HEADER, digest.to_string().parse().expect("it has digits and colons"));
+        if begins_in_store {
+            request.headers_mut().insert(banyan_api::store::STORE_HEADER, HeaderValue::from_static("true"));
+        }
         self.open_stream(request).await
     }
 

@@ -89,6 +89,21 @@ impl From<ErrorView> for Failure {
     }
 }
 
+/// The failure for a path that cannot be used as `what`.
+pub(crate) fn cannot_use(path: &std::path::Path, what: &str, error: &std::io::Error) -> Failure {
+    let exit = match error.kind() {
+        std::io::ErrorKind::NotFound => Exit::NotFound,
+        std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => Exit::Denied,
+        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Exit::Internal,
+        _ => Exit::Usage,
+    };
+    Failure::new(
+        exit,
+        format!("cannot use {} as {what}: {error}", path.display()),
+        "check the path, its permissions and the disk",
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@
 //! | [`events`], [`lines`], [`ending`] | read streaming responses |
 //! | [`publication`] | one request that publishes a track |
 //! | [`reconnect`] | continues a publication on the next node |
+//! | [`log`] | publishes a log file |
 //! | [`runs`], [`source`] | publish a file, a camera or a program until it ends, and restart it if it fails |
 //! | [`output`], `cast` | write a subscription to a target that may block, or send it as datagrams |
 //! | [`dialogue`] | hands a transfer to the node, and reads files for it |
@@ -19,6 +20,7 @@ pub(crate) mod ending;
 pub(crate) mod events;
 mod failure;
 mod lines;
+pub(crate) mod log;
 pub(crate) mod output;
 pub(crate) mod pipe;
 mod publication;
@@ -29,7 +31,7 @@ pub(crate) mod source;
 
 pub(crate) use self::{
     connection::{Client, Progress, Streamed, percent_encode},
-    failure::{Exit, Failure, Outcome},
+    failure::{Exit, Failure, Outcome, cannot_use},
     lines::Lines,
     publication::{BodySender, Publication, end_trailer},
 };

@@ -116,15 +116,37 @@ impl Client {
     pub(crate) async fn publish_resumable(
         &self,
         path: &str,
+        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
+    ) -> Outcome<(u64, Streamed)> {
+        self.publish_resumable_with(path, frames, HeaderMap::new()).await
+    }
+
+    /// As [`Client::publish_resumable`], for a client that will serve its store. The publication `repeats` an earlier one
+    /// from that position on.
+    pub(super) async fn publish_log(
+        &self,
+        path: &str,
         repeats: Option<Position>,
         frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
+    ) -> Outcome<(u64, Streamed)> {
+        let mut headers = HeaderMap::new();
+        headers.insert(banyan_api::store::STORE_HEADER, HeaderValue::from_static("true"));
+        if let Some(position) = repeats {
+            headers.insert(REPEATS_HEADER, position.to_string().parse().expect("a position is ASCII"));
+        }
+        self.publish_resumable_with(path, frames, headers).await
+    }
+
+    async fn publish_resumable_with(
+        &self,
+        path: &str,
+        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
+        headers: HeaderMap,
     ) -> Outcome<(u64, Streamed)> {
         let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
         let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().insert(header::TRAILER, HeaderValue::from_static("banyan-end, banyan-stopped"));
-        if let Some(position) = repeats {
-            request.headers_mut().insert(REPEATS_HEADER, position.to_string().parse().expect("a position is ASCII"));
-        }
+        request.headers_mut().extend(headers);
         let stream = self.open_stream(request).await?;
         let epoch = stream.headers.get(EPOCH_HEADER).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
         Ok((epoch.ok_or_else(|| self.not_understood())?, stream))

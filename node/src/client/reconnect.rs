@@ -192,7 +192,7 @@ impl Publishing {
         let client = self.client.clone();
         let path = self.path_with_replay();
         let (epoch, stream) = tokio::select! {
-            accepted = client.publish_resumable(&path, None, frames) => accepted?,
+            accepted = client.publish_resumable(&path, frames) => accepted?,
             never = send_replay(&self.input.replay, &body) => match never {},
         };
         self.begun.get_or_insert((epoch, Instant::now()));

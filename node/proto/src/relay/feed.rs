@@ -136,7 +136,7 @@ impl Feed {
                     send(Frame::End(end));
                 }
                 Read::CutOff if !ended => send(Frame::CutOff),
-                Read::Wait if self.marks && track.is_resting() && !self.told_rest => {
+                Read::Wait if self.marks && track.is_resting() && !self.told_rest && !self.is_behind(track) => {
                     self.told_rest = true;
                     send(Frame::Pause(track.newest()));
                 }
@@ -151,6 +151,11 @@ impl Feed {
             send(Frame::Stable(self.sent_stable));
         }
         Filled { cut_off, acked: track.acked() != acked }
+    }
+
+    /// Whether the child waits for the store, or for its own window.
+    fn is_behind(&self, track: &Track) -> bool {
+        track.has_store() && track.reader_id(self.reader) < track.newest()
     }
 
     fn send_start_point(&mut self, track: &Track, send: &mut impl FnMut(Frame)) {

@@ -17,7 +17,7 @@ use banyan_proto::{
 use tokio::sync::oneshot;
 
 use super::{Core, inquiries::Purpose};
-use crate::types::NodeError;
+use crate::{store::Store, types::NodeError};
 
 /// How long a result answers further requests, per live peer, so that open pages do not flood a large mesh.
 const REUSE_PER_PEER: Duration = Duration::from_millis(10);
@@ -40,6 +40,8 @@ pub(crate) enum LagRequest {
     Pause { track: TrackName, epoch: u64, objects: u64, reply: Reply },
     /// The id below which all named followers are known to have a publication.
     Confirmed { track: TrackName, epoch: u64, reply: oneshot::Sender<Option<u64>> },
+    /// Connects the publisher's store to its publication.
+    Store { track: TrackName, epoch: u64, reply: oneshot::Sender<Result<Store, NodeError>> },
     /// The tracks that this node is publishing to others.
     Publications(oneshot::Sender<Vec<TrackName>>),
 }
@@ -94,6 +96,10 @@ impl Core {
             }
             LagRequest::Confirmed { track, epoch, reply } => {
                 let _ = reply.send(self.followers.confirmed(&track, epoch));
+            }
+            LagRequest::Store { track, epoch, reply } => {
+                let line = self.line_of(&track).filter(|line| line.epoch == epoch && line.lock().has_store());
+                drop(reply.send(line.map(Store::attach).ok_or(NodeError::UnknownTrack(track))));
             }
             LagRequest::Publications(reply) => drop(reply.send(self.running_publications())),
         }

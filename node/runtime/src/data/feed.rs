@@ -51,6 +51,7 @@ impl Child {
             }
             feed
         };
+        line.opened.ring();
         let reader = Reader { line, name: feed.reader(), hold: true };
         Self { feed, reader }
     }

@@ -47,11 +47,20 @@ pub(crate) async fn lend_kept(
     let mut has_more = true;
     while has_more {
         bytes.clear();
-        has_more = lending.fill(&mut line.lock(), WRITE_BYTES, |frame| frame.encode(&mut bytes));
-        if let Some(pace) = &yields {
-            pace.wait_for_live(bytes.len() as u64).await;
+        let wanted = lending.wants_from_store(&line.lock());
+        has_more = match wanted {
+            Some(id) => {
+                let objects = line.read_store(id).await.ok_or(DataError::Closed)?;
+                lending.fill_from_store(&line.lock(), objects, |frame| frame.encode(&mut bytes))
+            }
+            None => lending.fill(&mut line.lock(), WRITE_BYTES, |frame| frame.encode(&mut bytes)),
+        };
+        for part in bytes.chunks(2 * WRITE_BYTES) {
+            if let Some(pace) = &yields {
+                pace.wait_for_live(part.len() as u64).await;
+            }
+            write_flushed(&mut stream, part).await?;
         }
-        write_flushed(&mut stream, &bytes).await?;
     }
     // Dropping the stream would discard what the asker has not read yet.
     let _ = timeout(SILENCE_MAX, stream.read(&mut [0])).await;

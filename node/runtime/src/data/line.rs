@@ -18,14 +18,18 @@ use banyan_proto::{
     relay::{
         Epochs, Start, Track,
         epochs::{Late, PlaceId, Publication},
-        track::{ReaderId, ReaderKind},
+        track::{ReaderId, ReaderKind, StoredObjects},
     },
     unstable::{SharedLine, history::Losses},
 };
 use banyan_system::{activity::Stopwatch, lock};
+use tokio::sync::{mpsc, oneshot};
 
 use super::bell::Bell;
-use crate::types::{End, From};
+use crate::{
+    store::Ask,
+    types::{End, From},
+};
 
 /// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {
@@ -47,6 +51,10 @@ pub(crate) struct Line {
     unread: AtomicBool,
     /// Notifies such a publisher when a follower has advanced, or the publication is taken over.
     pub(crate) followed: Bell,
+    /// At the origin: the way to the publisher's store.
+    store: Mutex<Option<mpsc::Sender<Ask>>>,
+    /// Notifies that store when a reader was added, which may need it.
+    pub(crate) opened: Bell,
     /// At the origin: when the publisher ended the publication.
     pub(crate) ended: OnceLock<Instant>,
     /// In tests: whether the data sent to children is falsified.
@@ -73,6 +81,8 @@ impl Line {
             detached: AtomicBool::new(false),
             unread: AtomicBool::new(false),
             followed: Bell::default(),
+            store: Mutex::default(),
+            opened: Bell::default(),
             ended: OnceLock::new(),
             #[cfg(test)]
             lies: AtomicBool::new(false),
@@ -140,6 +150,17 @@ impl Line {
         self.delivered.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn set_store(&self, store: mpsc::Sender<Ask>) {
+        *lock(&self.store) = Some(store);
+    }
+
+    /// The objects from `id` on that the publisher's store has; `None` if the publisher is away.
+    pub(crate) async fn read_store(&self, id: u64) -> Option<StoredObjects> {
+        let (store, (reply, answer)) = (lock(&self.store).clone()?, oneshot::channel());
+        store.send((id, reply)).await.ok()?;
+        answer.await.ok()
+    }
+
     pub(crate) fn set_detached(&self, is_detached: bool) {
         self.detached.store(is_detached, Ordering::Relaxed);
     }
@@ -188,7 +209,9 @@ impl SharedLine for Line {
     }
 
     fn open(&self, now: Instant, start: Start) -> ReaderId {
-        self.lock().open_reader(now, ReaderKind::Local, start).0
+        let (reader, _) = self.lock().open_reader(now, ReaderKind::Local, start);
+        self.opened.ring();
+        reader
     }
 
     fn close(&self, now: Instant, reader: ReaderId) {

@@ -6,6 +6,7 @@ use banyan_proto::{mesh::unstable::Question, views::lag::Lag};
 use super::node::Node;
 use crate::{
     core::{LagRequest, Request, Subject},
+    store::Store,
     types::NodeError,
 };
 
@@ -27,6 +28,12 @@ impl Node {
     #[doc(hidden)]
     pub async fn confirmed_objects(&self, track: &TrackName, epoch: u64) -> Result<Option<u64>, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Confirmed { track: track.clone(), epoch, reply })).await
+    }
+
+    /// The node's questions for the store of its publication `epoch`.
+    #[doc(hidden)]
+    pub async fn attach_store(&self, track: &TrackName, epoch: u64) -> Result<Store, NodeError> {
+        self.ask(|reply| Request::Lag(LagRequest::Store { track: track.clone(), epoch, reply })).await?
     }
 
     /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named followers lack of them.

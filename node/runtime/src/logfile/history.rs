@@ -40,6 +40,13 @@ impl<F: File> History<F> {
         Self { first, count: end - first, stretches, files, at: None, rest: Vec::new(), surplus: first - begins }
     }
 
+    /// The id after the stretch that is being read. After a failure, later lines may still be readable from there.
+    #[must_use]
+    pub fn end_of_stretch(&self) -> u64 {
+        self.first + self.count
+            - self.stretches.iter().skip(1).map(|stretch| stretch.lines).sum::<u64>().min(self.count)
+    }
+
     /// The next lines; `None` after the last. If a file was changed, [`io::ErrorKind::InvalidData`] comes before the last line.
     pub fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
         while let Some(stretch) = self.stretches.front_mut() {

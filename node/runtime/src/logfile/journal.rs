@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     File, FileId, Print,
+    lines::{self, Next},
     note::{Found, Notes},
 };
 
@@ -110,7 +111,7 @@ pub(super) enum Role {
 /// Consecutive lines of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stretch {
-    /// The [`Known::key`] of the file.
+    /// The [`Known::key`] of the file; 0 if no file has the lines.
     pub(super) file: u64,
     pub(super) lines: u64,
     pub(super) start: u64,
@@ -144,6 +145,26 @@ impl Journal {
             self.stretches.drain(..self.stretches.len().saturating_sub(STRETCHES_MAX / 4));
             self.stretches.extend(recent);
         }
+    }
+
+    /// Records that the entry `key` lives on in `file`, which ends at `length`. The lines beyond that get a stretch without a file.
+    pub(super) fn shorten(&mut self, key: u64, file: &mut impl File, length: u64) -> io::Result<()> {
+        for index in (0..self.stretches.len()).rev() {
+            let stretch = self.stretches[index];
+            if stretch.file != key || stretch.end.end() <= length {
+                continue;
+            }
+            let (mut kept, mut end) = (0, Print::of(file, stretch.start.min(length))?);
+            while let Next::Lines(lines) = lines::read_after(file, end, length, &mut 0)? {
+                (kept, end) = (kept + lines.count, lines.end);
+            }
+            self.stretches[index] =
+                Stretch { file: 0, lines: stretch.lines.saturating_sub(kept), joins: false, ..stretch };
+            if kept > 0 {
+                self.stretches.insert(index, Stretch { lines: kept, end, ..stretch });
+            }
+        }
+        Ok(())
     }
 
     /// Forgets the oldest stretches whose files are gone.

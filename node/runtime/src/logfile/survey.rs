@@ -278,7 +278,10 @@ impl<'a, D: Folder> Survey<'a, D> {
             let (earlier, later) = (places(&self.journal.files[..index]), places(&self.journal.files[index + 1..]));
             let is_in_order = earlier.iter().all(|it| *it < at) && later.iter().all(|it| at < *it);
             let may_have_grown = !known.is_done || index + 1 == self.journal.files.len() || !later.is_empty();
-            if !is_in_order || !may_have_grown && !file.read_at(known.head.end(), 1)?.is_empty() {
+            if !is_in_order
+                || self.rank(at) == Rank::Other
+                || !may_have_grown && !file.read_at(known.head.end(), 1)?.is_empty()
+            {
                 return Ok(false);
             }
         }
@@ -313,6 +316,7 @@ impl<'a, D: Folder> Survey<'a, D> {
         if is_short {
             let read = if end.end() < known.end.end() { end } else { known.end };
             self.journal.files[index] = Known { sample: known.head, end: read, ..known };
+            self.journal.shorten(known.key, &mut file, end.end())?;
         }
         Ok(is_short)
     }
@@ -505,6 +509,12 @@ impl<'a, D: Folder> Survey<'a, D> {
                 .iter()
                 .take_while(|it| it.role != Role::Part || it.key > self.before.entered && it.is_done);
             self.journal.files.insert(past.count(), entry);
+            return Ok(());
+        }
+        let is_later =
+            |known: &Known| known.role == Role::Part && self.place_of(known.key).is_some_and(|place| place > at);
+        if let Some(later) = self.journal.files.iter().position(is_later).filter(|later| Some(*later) != index) {
+            self.journal.files.insert(later, entry);
             return Ok(());
         }
         let (Some(current), Some(index)) = (current, index) else {

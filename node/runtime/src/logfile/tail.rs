@@ -154,6 +154,13 @@ impl<D: Folder> Tail<D> {
         self.sightings.values().filter_map(|sighting| Some(sighting.named.as_ref()?.0.as_str()))
     }
 
+    /// Whether the last survey has found neither the log nor the newest file that it has had.
+    pub fn is_missing(&self) -> bool {
+        let newest = self.journal.files.iter().rfind(|known| known.role != Role::Copy);
+        let has_name = newest.and_then(|known| self.sightings.get(&known.key)).is_some_and(|it| it.named.is_some());
+        !has_name && self.surveyed.is_some_and(|(current, _)| current.is_none())
+    }
+
     /// Notes the publication that a node has begun. Call it before [`Tail::read`].
     pub fn begin(&mut self, publication: Publication) -> io::Result<()> {
         self.journal.publication = Some(publication);
@@ -470,12 +477,10 @@ impl<D: Folder> Tail<D> {
             None => false,
         };
         let newest = self.journal.files.iter().rfind(|known| known.role != Role::Copy && !proves_nothing(known));
-        let is_trail_lost = self.watched_at.is_none()
-            && !has_old_file
-            && newest.is_some_and(|newest| {
-                let had_name = self.sightings.get(&newest.key).is_none_or(|it| it.named.is_some());
-                had_name && !named.contains_key(&newest.key)
-            });
+        let is_newest_found = newest.is_some_and(|newest| named.contains_key(&newest.key));
+        let had_name = newest.is_some_and(|newest| self.sightings.get(&newest.key).is_none_or(|it| it.named.is_some()));
+        let had_trail = had_name || self.journal.rotated_ns > 0;
+        let is_trail_lost = self.watched_at.is_none() && had_trail && !is_newest_found && !has_old_file;
         if is_trail_lost || gone.iter().any(was_unread) {
             let name = &self.name;
             self.warnings.push(format!(
@@ -487,6 +492,16 @@ impl<D: Folder> Tail<D> {
     /// The recent lines that can be read again, up to the last one. Lines that [`Tail::read`] has held back are among them,
     /// and it will not return those.
     pub fn history(&mut self, now: Instant) -> io::Result<History<D::File>> {
+        let mut history = self.recent_lines(now);
+        for _ in 1..rotated::LISTINGS_MAX {
+            if history.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {
+                history = self.recent_lines(now);
+            }
+        }
+        history
+    }
+
+    fn recent_lines(&mut self, now: Instant) -> io::Result<History<D::File>> {
         self.survey_now(now)?;
         self.release()?;
         let (mut stretches, mut files, mut bytes) = (VecDeque::new(), BTreeMap::new(), 0);
@@ -502,13 +517,42 @@ impl<D: Folder> Tail<D> {
         Ok(History::new(stretches, files, begins, 0))
     }
 
-    /// Adds the file of `stretch` to `files`. Returns `false` if it is gone, or no longer has the stretch.
+    /// Lines that [`Tail::read`] has returned, beginning with the first from the id `from` on that the files still have.
+    pub fn lines_from(&mut self, now: Instant, from: u64) -> io::Result<History<D::File>> {
+        self.survey_now(now)?;
+        let all = &self.journal.stretches;
+        let mut begins = self.journal.next.saturating_sub(all.iter().map(|stretch| stretch.lines).sum());
+        let (mut stretches, mut files) = (VecDeque::new(), BTreeMap::new());
+        for (index, stretch) in all.iter().enumerate() {
+            // A line that a truncation has parted begins in the stretch before.
+            let end = begins + stretch.lines + u64::from(all.get(index + 1).is_some_and(|next| next.joins));
+            if stretches.is_empty() && (end <= from || !self.open_for(stretch, &mut files)?) {
+                begins += stretch.lines;
+            } else if self.open_for(stretch, &mut files)? {
+                stretches.push_back(*stretch);
+            } else {
+                break;
+            }
+        }
+        if self.surveyed.is_none() {
+            return Err(io::Error::new(io::ErrorKind::Interrupted, "a rotation is under way"));
+        }
+        Ok(History::new(stretches, files, begins, from))
+    }
+
+    /// Adds the file of `stretch` to `files`. Returns `false` if it is gone, or no longer has the stretch. Fails with
+    /// [`io::ErrorKind::Interrupted`] if it has moved since the survey.
     fn open_for(&self, stretch: &Stretch, files: &mut BTreeMap<u64, D::File>) -> io::Result<bool> {
         if files.contains_key(&stretch.file) {
             return Ok(true);
         }
-        let Some(mut file) = self.open_by_name(stretch.file)? else { return Ok(false) };
-        let is_usable = files.len() < HISTORY_FILES_MAX && stretch.end.is_in(&mut file);
+        if files.len() == HISTORY_FILES_MAX || self.sightings.get(&stretch.file).is_none_or(|it| it.named.is_none()) {
+            return Ok(false);
+        }
+        let Some(mut file) = self.open_by_name(stretch.file)? else {
+            return if self.surveyed.is_some() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
+        };
+        let is_usable = stretch.end.is_in(&mut file);
         if is_usable {
             files.insert(stretch.file, file);
         }

@@ -160,6 +160,8 @@ pub(crate) struct Run {
     pub(crate) mqtt_more: super::topics::MqttArgs,
     #[command(flatten, next_help_heading = "Topics")]
     pub(crate) topics: super::topics::TopicArgs,
+    #[command(flatten, next_help_heading = "Log files")]
+    pub(crate) log_files: super::logs::LogArgs,
     // Without the feature there are no such flags, so all of video stays off.
     #[cfg_attr(feature = "video", command(flatten, next_help_heading = "Video"))]
     #[cfg_attr(not(feature = "video"), arg(skip))]
@@ -233,6 +235,7 @@ const RUN_EXAMPLES: &str = "EXAMPLES:
   banyan run --rule 'cam/*: publish=tag:studio'   restrict publishers; set it on all nodes
   banyan run --http 127.0.0.1:7070                serve the web UI to this machine
   banyan run --mqtt 127.0.0.1:1883                act as the MQTT broker for this machine
+  banyan run --logs '/var/log/nginx/*.log'        publish log files, for `banyan subscribe logs/`
   banyan run --mesh lab                           a second mesh on this machine
   banyan run --log debug --log-format json 2>log
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod greeting;
+mod logs;
 mod reload;
 mod rights;
 mod services;
@@ -36,7 +37,7 @@ use super::{
     key, log,
     signals::Signals,
 };
-use crate::admission::Token;
+use crate::{admission::Token, client::Client};
 
 /// Runs a node until a signal or a request to leave arrives. A second signal ends the program at once.
 pub(crate) async fn run(flags: Flags) -> Outcome {
@@ -68,6 +69,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     let socket = rights::bind_socket(&args)?;
     let socket_path = socket.path().to_owned();
+    let client = Client::new(socket_path.clone())?;
     let supervisor = Arc::new(Supervisor::from_environment());
     let http = match args.http {
         Some(address) => {
@@ -126,7 +128,14 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     // The socket answers only after the banner, so a script can read the ports there once `banyan wait ready` has ended.
     greet(&node, &args, &socket_path, [page, metrics, broker]).await;
-    ports.start(&node, LocalApi { socket, controls, audience, data_dir });
+    ports.start(&node, LocalApi { socket, controls, audience, data_dir: data_dir.clone() });
+    feeding.tasks.spawn(logs::publish(
+        node.clone(),
+        args.log_files.clone(),
+        client,
+        data_dir,
+        feeding.stopping.clone(),
+    ));
     supervisor.tell("READY=1");
 
     let reload = Reload { flags, node: node.clone(), log, config, tokens, secrets: Secrets::of(&args) };

@@ -383,3 +383,129 @@ fn a_collector_gets_the_last_lines_of_a_retired_machine_from_another_collector()
     let _back = Running::named(&back, "back", "subscribe logs/ --output c.logs");
     until_it_has(&output(2), "1\n2\n");
 }
+
+/// More than any ring keeps of a log: 60 MB, from the line `first` on. Some lines are empty, long, or end with a carriage return.
+fn backlog(first: u64) -> String {
+    let line = |number: u64| match number % 100 {
+        0 => "\n".to_owned(),
+        1 => format!("{number}\r\n"),
+        2 => format!("{number} {}\n", "x".repeat(200_000)),
+        _ => format!("{number} {}\n", "x".repeat(4_000)),
+    };
+    (first..first + 10_000).map(line).collect()
+}
+
+fn until_as_long(output: &Path, text: &str) {
+    until(&format!("{} is whole", output.display()), || {
+        output.metadata().is_ok_and(|it| it.len() >= text.len() as u64)
+    });
+    assert!(fs::read_to_string(output).expect("it is text") == text, "{} differs", output.display());
+}
+
+#[test]
+fn collectors_that_were_away_frozen_or_are_new_get_from_the_files_what_no_node_retains() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let nodes = three_nodes(folder.path());
+    let mut log = Log::new(folder.path().join("app.log"));
+    let output = |name: &str| folder.path().join(name).with_extension("log");
+    let collect = |at: usize, name: &str| {
+        Running::named(&nodes[at], name, &format!("subscribe logs/web/app --output {name}.log --name {name} --strict"))
+    };
+    log.append("first\n");
+    let mut publisher = Running::named(&nodes[0], "publisher", PUBLISH);
+    let (fast, mut away, mut local) = (collect(1, "fast"), collect(2, "away"), collect(0, "local"));
+    for name in ["fast", "away", "local"] {
+        until_it_has(&output(name), "first\n");
+    }
+    assert_eq!((away.stop(), local.stop()), (Some(0), Some(0)));
+    log.append(&backlog(0));
+    log.rotate(false);
+    log.append("rotated\n");
+    until_as_long(&output("fast"), &log.all());
+
+    // Only the files have the lines now, and the next publisher must know where.
+    assert_eq!(publisher.stop(), Some(0));
+    let _publisher = Running::named(&nodes[0], "next", PUBLISH);
+    let collectors = [collect(2, "away"), collect(0, "local"), collect(2, "new")];
+    for name in ["away", "local", "new"] {
+        until_as_long(&output(name), &log.all());
+    }
+
+    fast.signal("STOP");
+    log.append(&backlog(10_000));
+    until_as_long(&output("away"), &log.all());
+    fast.signal("CONT");
+    until_as_long(&output("fast"), &log.all());
+    for mut collector in collectors.into_iter().chain([fast]) {
+        assert_eq!(collector.stop(), Some(0), "{}", collector.said());
+    }
+    assert!(nodes.iter().all(|node| problem(node, "objects_missing").is_none()));
+}
+
+#[test]
+fn a_node_publishes_the_logs_of_its_patterns_each_once() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let logs = folder.path().join("var");
+    fs::create_dir(&logs).expect("it is made");
+    let write = |name: &str, text: &str| Log::new(logs.join(name)).append(text);
+    write("app.log", "before\n");
+    let store = Process::start(folder.path(), "store", &[]);
+    let (pattern, address) = (format!("{}/*.log", logs.display()), store.address());
+    let start =
+        || Process::start(folder.path(), "web", &["--bootstrap", &address, "--logs", &pattern, "--logs-from", "end"]);
+    let mut web = start();
+    let mut collector = Running::named(&store, "collector", "subscribe logs/ --output hosts --strict");
+    let outputs = || {
+        let files = fs::read_dir(folder.path().join("hosts")).into_iter().flatten().flatten();
+        let logs = files.filter(|file| file.path().extension().is_some_and(|it| it == "log"));
+        let mut texts: Vec<String> = logs.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
+        texts.sort();
+        texts
+    };
+    until("the log is published", || outputs() == [""]);
+    write("app.log", "app 1\n");
+    write("day-2027-01-03.log", "day 1\n");
+    write("odd name@.log", "odd 1\n");
+    until("later files come from their start", || outputs() == ["app 1\n", "day 1\n", "odd 1\n"]);
+
+    // The rotated file matches the pattern too.
+    write("app.log", "app 2\n");
+    fs::rename(logs.join("app.log"), logs.join("app-1.log")).expect("it is renamed");
+    write("app.log", "app 3\n");
+    write("day-2027-01-04.log", "day 2\n");
+    until("the logs go on", || outputs() == ["app 1\napp 2\napp 3\n", "day 1\nday 2\n", "odd 1\n"]);
+
+    web.signal("TERM");
+    assert_eq!(web.ended(), Some(0));
+    for (from, to) in [("app-1.log", "app-2.log"), ("app.log", "app-1.log")] {
+        fs::rename(logs.join(from), logs.join(to)).expect("it is renamed");
+    }
+    write("app.log", "app 4\n");
+    write("new.log", "new 1\n");
+    let web = start();
+    until("nothing is lost or repeated", || {
+        outputs() == ["app 1\napp 2\napp 3\napp 4\n", "day 1\nday 2\n", "new 1\n", "odd 1\n"]
+    });
+    assert_eq!(web.json(&["status"]).expect("it runs")["problem_list"].as_array().map_or(0, Vec::len), 0);
+    assert_eq!(collector.stop(), Some(0), "{}", collector.said());
+}
+
+#[test]
+fn a_log_that_a_node_cannot_publish_is_its_problem_until_it_can() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let log = Log::new(folder.path().join("app.log"));
+    let track = format!("logs/web{}", log.path.display());
+    let other = Process::start(folder.path(), "other", &[]);
+    fs::write(folder.path().join("other.txt"), "1\n").expect("it is written");
+    let mut rival = Running::named(&other, "rival", &format!("publish {track} --follow other.txt"));
+    let web =
+        Process::start(folder.path(), "web", &["--bootstrap", &other.address(), "--logs", &log.path.to_string_lossy()]);
+    let is_live = |tracks: serde_json::Value| tracks["tracks"][0]["state"] == "live";
+    until("the track is taken", || web.json(&["tracks"]).is_some_and(is_live));
+    log.append("2\n");
+    until("the log is named", || {
+        problem(&web, "feed_stuck").is_some_and(|text| text.contains("app.log is not published"))
+    });
+    rival.stop();
+    until("the problem is over", || problem(&web, "feed_stuck").is_none());
+}

@@ -42,6 +42,9 @@ const FAILURE_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Durati
 /// The pause before a search is repeated for the same waits, and before a search that cannot end asks its members again.
 const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 
+/// Maximum number of ranges that one fetch can show a store to lack.
+const NOT_IN_STORE_MAX: usize = 64;
+
 /// The history of one track at one node.
 #[derive(Debug, Default)]
 pub struct Replica {
@@ -271,7 +274,7 @@ impl Replica {
             epochs.archive.awaits_holder |= awaits_holder;
             if !awaits_holder && search.may_end(now, mesh, name, epochs, Some(*wait)) {
                 let epoch = wait.1.epoch();
-                let searched_to = search.searched_to(mesh, name, epochs, epoch);
+                let searched_to = search.searched_to(mesh, name, epochs, wait.1);
                 epochs.archive.answer(*wait, searched_to, search.origin_next(now, mesh, name, epochs, epoch));
                 tended.has_news |= wait.0 > Need::Newer;
             } else {
@@ -330,7 +333,7 @@ impl Replica {
         let Some(search) = &mut self.search else { return };
         let Some(member) = search.members.get_mut(&fetch.holder()) else { return };
         if fetch.reached == fetch.from {
-            member.failures += 1;
+            member.failures = member.failures.saturating_add(1);
             search.paused_until = now + backoff(FAILURE_PAUSES, member.failures - 1);
             // Other members may have got the objects from the failed holder meanwhile.
             for member in search.members.values_mut() {
@@ -343,6 +346,10 @@ impl Replica {
         let sent = (fetch.from, fetch.reached);
         held.spans = held.spans.iter().flat_map(|span| without(*span, [sent])).collect();
         let chunks = fetch.into_chunks();
+        if held.in_store.is_some() {
+            let lacking = without(sent, chunks.iter().map(|chunk| (chunk.id, chunk.end())));
+            search.not_in_store.extend(lacking.into_iter().take(NOT_IN_STORE_MAX).map(|range| (held.epoch, range)));
+        }
         let Some(first) = chunks.first() else { return };
         if epochs.stored(held.epoch).is_none() {
             let mut track = Track::new(config, held.mode, first.id);

@@ -1,7 +1,7 @@
 //! A search: which members are asked, what is fetched from them, and when nothing more can be hoped for.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -42,6 +42,8 @@ pub(super) struct Search {
     pub(super) members: BTreeMap<PeerId, Member>,
     /// No fetch begins before this time.
     pub(super) paused_until: Instant,
+    /// The objects that a publisher's store has turned out to lack: the epoch, and the half-open range.
+    pub(super) not_in_store: BTreeSet<(u64, (u64, u64))>,
 }
 
 /// The objects that a fetch is chosen from.
@@ -87,7 +89,14 @@ impl Member {
 impl Search {
     pub(super) fn new<L: Line>(now: Instant, epochs: &Epochs<L>) -> Self {
         let horizon = epochs.line().map(|line| Position::new(line.epoch(), line.with(|track| track.ring().next().id)));
-        Self { began: now, horizon, wanted: BTreeMap::new(), members: BTreeMap::new(), paused_until: now }
+        Self {
+            began: now,
+            horizon,
+            wanted: BTreeMap::new(),
+            members: BTreeMap::new(),
+            paused_until: now,
+            not_in_store: BTreeSet::new(),
+        }
     }
 
     /// Adds members to ask; returns whether any was added. The origin and the parent come first, then linked
@@ -197,8 +206,42 @@ impl Search {
                 }
             }
         }
+        // A store is asked last, and again and again: its publisher may be restarting.
+        for at in epochs.archive.holes_for_store() {
+            if let Some((holder, Some((from, to)))) = self.store_offer(epochs, at) {
+                offers.push((at.epoch(), from, (u32::MAX, 0, 0), to, holder));
+            }
+        }
         let (epoch, from, _, to, holder) = offers.into_iter().min()?;
         Some(Fetch::new(holder, epoch, (from, to)))
+    }
+
+    /// The member that has the store of the publication at `at`, and what it may have of the hole there. A store can hold
+    /// more than any ring, so nothing beyond that hole is fetched.
+    fn store_offer<L: Line>(&self, epochs: &Epochs<L>, at: Position) -> Option<(PeerId, Option<(u64, u64)>)> {
+        let id = at.id()?;
+        let (holder, (_, stored)) = self.members.iter().find_map(|(peer, member)| {
+            Some((*peer, member.holdings.as_ref()?.0.iter().find(|held| held.epoch == at.epoch())?.in_store?))
+        })?;
+        let ring = epochs.stored(at.epoch());
+        let end = ring.and_then(|line| line.with(|track| track.first_held(id))).unwrap_or(stored).min(stored);
+        let lacking = self.not_in_store.iter().filter(|(epoch, _)| *epoch == at.epoch()).map(|(_, range)| *range);
+        Some((holder, without((id, end), lacking).first().copied()))
+    }
+
+    /// Whether a follower must wait at the hole `at` until the publisher's store has been heard. That may take days, but the
+    /// objects would otherwise be given up while their files exist.
+    fn awaits_store<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, at: Position) -> bool {
+        let is_elsewhere = epochs.stored(at.epoch()).is_some_and(|line| {
+            line.with(|track| {
+                let is_lacking = at.id().is_some_and(|id| track.lacks(id));
+                is_lacking && track.keep().is_some_and(|keep| keep.is_served()) && !track.has_store()
+            })
+        });
+        is_elsewhere
+            && epochs.archive.holes_for_store().any(|hole| hole == at)
+            && may_go_on(mesh, name, epochs, at.epoch())
+            && self.store_offer(epochs, at).is_none_or(|(_, offer)| offer.is_some())
     }
 
     /// Whether the members that were asked are all that can be hoped for, for a follower's `wait` or else for a copy.
@@ -237,6 +280,9 @@ impl Search {
         epochs: &Epochs<L>,
         (need, at): (Need, Position),
     ) -> bool {
+        if need == Need::Hole && self.awaits_store(mesh, name, epochs, at) {
+            return true;
+        }
         if now >= self.began + PATIENCE {
             return false;
         }
@@ -332,8 +378,17 @@ impl Search {
         Some((origin.since, held.extent.next))
     }
 
-    /// The id below which this search has found every object of `epoch`.
-    pub(super) fn searched_to<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> u64 {
+    /// The id below which this search has found every object of the publication at `at`.
+    pub(super) fn searched_to<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, at: Position) -> u64 {
+        let epoch = at.epoch();
+        // A store was asked only about this hole.
+        let hole_end = epochs.stored(epoch).zip(at.id()).and_then(|(line, id)| {
+            line.with(|track| track.first_held(id).filter(|_| track.keep().is_some_and(|keep| keep.is_served())))
+        });
+        self.horizon_of(mesh, name, epochs, epoch).min(hole_end.unwrap_or(u64::MAX))
+    }
+
+    fn horizon_of<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> u64 {
         match self.horizon {
             _ if running_epoch(mesh, name) != Some(epoch) => epochs.archive.extent(epoch, epochs.stored(epoch)).next,
             Some(horizon) if horizon.epoch() == epoch => horizon.id().unwrap_or(0),

@@ -42,6 +42,8 @@ struct Waiter {
     /// The follower's position after its last step.
     position: Option<Position>,
     wait: Option<(Need, Position)>,
+    /// Whether the follower wants only what members hold, and nothing from the publisher's store.
+    skips_store: bool,
     /// In this publication, no member in reach holds an object below this id that this node lacks.
     searched: Option<Position>,
     /// The position at which the follower waited when the last search ended.
@@ -360,8 +362,15 @@ impl<L: Line> Archive<L> {
         self.waiters.get(&place)?.position
     }
 
-    pub(super) fn set_position(&mut self, place: PlaceId, position: Position) {
-        self.waiters.entry(place).or_default().position = Some(position);
+    pub(super) fn set_position(&mut self, place: PlaceId, position: Position, skips_store: bool) {
+        let waiter = self.waiters.entry(place).or_default();
+        (waiter.position, waiter.skips_store) = (Some(position), skips_store);
+    }
+
+    /// The holes at which followers wait that would take objects from the publisher's store.
+    pub(crate) fn holes_for_store(&self) -> impl Iterator<Item = Position> {
+        let waits = self.waiters.values().filter(|waiter| !waiter.skips_store).filter_map(|waiter| waiter.wait);
+        waits.filter(|(need, _)| *need == Need::Hole).map(|(_, at)| at)
     }
 
     /// For each follower that has no reader in the publication `current`, because it is in an earlier one or at a hole: the

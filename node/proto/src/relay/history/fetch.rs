@@ -6,7 +6,9 @@
 
 use banyan_gossip::{PeerId, TrackName};
 
-use crate::relay::{Frame, OBJECT_BYTES_MAX, Opening, OpeningFrom, Track, frame::Chunk, pull::PullError};
+use crate::relay::{
+    Frame, OBJECT_BYTES_MAX, Opening, OpeningFrom, Track, frame::Chunk, pull::PullError, track::StoredObjects,
+};
 
 /// A holder ends a fetch after this many bytes. A follower reads one slice while the next one arrives.
 const SLICE_BYTES: usize = 4 * 1024 * 1024;
@@ -95,6 +97,30 @@ impl Lending {
             OpeningFrom::Oldest | OpeningFrom::Stable => 0,
         };
         Self { next, bytes: 0 }
+    }
+
+    /// The object that the holder must get from its publisher's store before it can go on.
+    #[must_use]
+    pub fn wants_from_store(&self, track: &Track) -> Option<u64> {
+        if track.has_ever_had_store() && track.lacks(self.next) { Some(self.next) } else { None }
+    }
+
+    /// As [`Lending::fill`], with the store's answer.
+    pub fn fill_from_store(&mut self, track: &Track, objects: StoredObjects, mut send: impl FnMut(Frame)) -> bool {
+        // The ring may still have objects whose file is gone.
+        if let Some(held) = track.first_held(self.next).filter(|held| *held < objects.first) {
+            self.next = held;
+            return true;
+        }
+        self.next = objects.end;
+        for chunk in objects.chunks {
+            self.bytes += chunk.wire.len();
+            send(Frame::Chunk(chunk));
+        }
+        if self.bytes >= SLICE_BYTES {
+            send(Frame::End(self.next));
+        }
+        self.bytes < SLICE_BYTES
     }
 
     /// Passes the next frames to `send`, about `budget_bytes` of them. Returns whether more follow.

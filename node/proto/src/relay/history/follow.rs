@@ -74,6 +74,8 @@ pub struct Follow<L> {
     announced: Option<u64>,
     /// Whether the follower wants the oldest object that is kept. Earlier objects are then no gap.
     wants_oldest: bool,
+    /// Whether the oldest object is the oldest one in the publisher's store, rather than the oldest that members hold.
+    begins_in_store: bool,
     /// Where the follower left recent publications. The tree returns to one if the origin of a greater epoch dies.
     left: VecDeque<Position>,
     /// The publication from which on the follower was given everything that this node then knew of.
@@ -117,6 +119,7 @@ impl<L: Line> Follow<L> {
             next,
             announced: None,
             wants_oldest,
+            begins_in_store: false,
             left: VecDeque::new(),
             anchor: next.epoch,
             heard: epochs.archive.heard,
@@ -126,6 +129,20 @@ impl<L: Line> Follow<L> {
             ahead: VecDeque::new(),
             needs_search: false,
         }
+    }
+
+    /// Makes [`Start::Oldest`] reach back as far as the publisher's store does. Call it before the first item is read.
+    pub const fn begin_in_store(&mut self) {
+        self.begins_in_store = true;
+    }
+
+    const fn skips_store(&self) -> bool {
+        self.wants_oldest && !self.begins_in_store
+    }
+
+    /// The first object from `id` on that this node can give to the follower.
+    fn first_readable(&self, line: &L, id: u64) -> Option<u64> {
+        line.with(|track| if self.skips_store() { track.first_held(id) } else { track.first_readable(id) })
     }
 
     /// The follower's id among the local subscribers.
@@ -172,7 +189,7 @@ impl<L: Line> Follow<L> {
                 Some(object) => Step::Give(object),
                 None => self.step(now, epochs),
             };
-            epochs.archive.set_position(self.place, self.next);
+            epochs.archive.set_position(self.place, self.next, self.skips_store());
             match step {
                 Step::Give(followed) => {
                     epochs.archive.set_wait(self.place, None);
@@ -310,7 +327,7 @@ impl<L: Line> Follow<L> {
         let extent = epochs.archive.extent(at.epoch, line.as_ref());
         let mut resumes_at = extent.next;
         if let Some(line) = &line {
-            let (held, ring_next) = line.with(|track| (track.first_held(at.id), track.ring().verified().id));
+            let (held, ring_next) = (self.first_readable(line, at.id), line.with(|track| track.ring().verified().id));
             let may_grow = Self::may_grow(epochs, line, at.id);
             if held == Some(at.id) || may_grow && at.id >= ring_next {
                 self.open_reader(now, epochs, line, at.id);
@@ -356,7 +373,7 @@ impl<L: Line> Follow<L> {
         self.advance(resumes_at);
         // A reader keeps the object after the gap from expiring, which would make a second gap.
         if let Some(line) = epochs.stored(at.epoch).cloned()
-            && line.with(|track| track.first_held(resumes_at)) == Some(resumes_at)
+            && self.first_readable(&line, resumes_at) == Some(resumes_at)
         {
             self.open_reader(now, epochs, &line, resumes_at);
         }

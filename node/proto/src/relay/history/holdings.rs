@@ -48,6 +48,8 @@ pub struct Promise {
     bytes: Option<u64>,
     #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
     is_stored: bool,
+    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
+    is_served: bool,
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     repeats: Option<(u64, u64)>,
     /// Whether the parent understands [`HistoryMessage::Reached`].
@@ -60,12 +62,13 @@ pub struct Promise {
 
 impl Promise {
     pub(crate) const fn new(keep: Keep) -> Self {
-        let Keep { time_ms, bytes, is_stored, repeats } = keep;
-        Self { time_ms, bytes, is_stored, repeats, takes_reports: true, takes_digests: true }
+        let Keep { time_ms, bytes, is_stored, is_served, repeats } = keep;
+        Self { time_ms, bytes, is_stored, is_served, repeats, takes_reports: true, takes_digests: true }
     }
 
     pub(crate) const fn keep(self) -> Keep {
-        Keep { time_ms: self.time_ms, bytes: self.bytes, is_stored: self.is_stored, repeats: self.repeats }
+        let Self { time_ms, bytes, is_stored, is_served, repeats, .. } = self;
+        Keep { time_ms, bytes, is_stored, is_served, repeats }
     }
 }
 
@@ -111,6 +114,9 @@ pub(crate) struct Held {
     /// The half-open ranges of the objects that are held whole, in order.
     #[serde(rename = "s", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) spans: Vec<(u64, u64)>,
+    /// The range of the objects that the holder's publisher may have in its store.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) in_store: Option<(u64, u64)>,
     /// Samples `(id, age)` in order: the objects below the id are at least that old.
     #[serde(rename = "a", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) ages_ms: Vec<(u64, u64)>,
@@ -118,7 +124,7 @@ pub(crate) struct Held {
 
 impl Held {
     pub(crate) const fn without_objects(epoch: u64, extent: Extent, mode: Mode, keep: Option<Keep>) -> Self {
-        Self { epoch, age_ms: 0, extent, mode, keep, spans: Vec::new(), ages_ms: Vec::new() }
+        Self { epoch, age_ms: 0, extent, mode, keep, spans: Vec::new(), in_store: None, ages_ms: Vec::new() }
     }
 
     /// A lower bound on the age of the objects below `id`. Copies inherit it, so copying does not prolong their life.

@@ -55,6 +55,8 @@ pub struct Keep {
     bytes: Option<u64>,
     #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
     is_stored: bool,
+    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
+    is_served: bool,
     #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
     repeats: Option<(u64, u64)>,
 }
@@ -70,6 +72,7 @@ impl Keep {
             time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
             bytes: None,
             is_stored: false,
+            is_served: false,
             repeats: None,
         }
     }
@@ -77,7 +80,7 @@ impl Keep {
     /// Keeps the newest objects whose payloads add up to `bytes`.
     #[must_use]
     pub const fn for_bytes(bytes: u64) -> Self {
-        Self { time_ms: None, bytes: Some(bytes), is_stored: false, repeats: None }
+        Self { time_ms: None, bytes: Some(bytes), is_stored: false, is_served: false, repeats: None }
     }
 
     /// What a publisher with a store keeps unless it is told otherwise.
@@ -96,6 +99,20 @@ impl Keep {
     #[must_use]
     pub const fn is_stored(&self) -> bool {
         self.is_stored
+    }
+
+    /// The same, of a publisher whose store [serves](Keep::is_served) the publication.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn served(self) -> Self {
+        Self { is_stored: true, is_served: true, ..self }
+    }
+
+    /// Whether the publisher reads any object again from its store when its node asks for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_served(&self) -> bool {
+        self.is_served
     }
 
     /// The same, of a publication that [repeats](Keep::repeats) an earlier one from `position` on.

@@ -174,6 +174,12 @@ impl NamedFollowers {
         all
     }
 
+    /// The first object that the foremost follower lacks. A store that serves the others need wait only for this one.
+    #[must_use]
+    pub fn foremost(&self, track: &TrackName, epoch: u64) -> Option<u64> {
+        self.entries(track).map(|entry| entry.next_in(epoch)).max()
+    }
+
     /// The first object that a publisher with a store must not let expire: that of the last follower that makes progress, or
     /// else that of the foremost one. So a dead follower stops the publisher only if there is no other.
     #[must_use]

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Integrity, Mode, ReaderKind, Track, TrackConfig};
+use super::{Integrity, Mode, ReaderKind, Track, TrackConfig, readers::behind::Store};
 use crate::relay::{
     Mark,
     frame::Chunk,
@@ -47,7 +47,10 @@ impl Track {
 
     /// Sets how much of the publication is kept.
     #[doc(hidden)]
-    pub const fn set_keep(&mut self, keep: Option<Keep>) {
+    pub fn set_keep(&mut self, keep: Option<Keep>) {
+        if self.origin {
+            self.store = keep.filter(Keep::is_served).map(|_| Store::default());
+        }
         self.ring.set_retention(match keep {
             Some(keep) => Retention::Kept { keep, room: RINGS_BYTES_MAX, newer_bytes: 0 },
             None => Retention::Small,
@@ -142,6 +145,7 @@ impl Track {
         let mut held = Held::without_objects(epoch, self.extent(), self.mode, self.keep());
         if self.integrity == Integrity::None {
             held.spans = self.ring.spans();
+            held.in_store = self.store.as_ref().map(|_| (0, held.extent.next));
             for (id, at) in self.ring.arrivals(AGE_SAMPLES) {
                 held.ages_ms.push((id, crate::unstable::age_ms(now, at)));
             }
@@ -191,6 +195,10 @@ impl Track {
     #[doc(hidden)]
     #[must_use]
     pub fn overrun(&self) -> Option<(u64, u64)> {
+        // Such objects are not missing yet: the store has them.
+        if self.keep().is_some_and(|keep| keep.is_served()) {
+            return None;
+        }
         let locals = self.readers.values().filter(|reader| reader.kind == ReaderKind::Local);
         let from =
             locals.filter(|reader| self.ring.has_overrun(&reader.cursor)).map(|reader| reader.cursor.id()).min()?;

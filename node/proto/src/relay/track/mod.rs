@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::readers::{LostClaim, Reader};
+use self::readers::{LostClaim, Reader, behind::Store};
 pub use super::assembler::Assembler;
 use super::{
     Integrity, Mode,
@@ -25,6 +25,8 @@ use super::{
     seal::Seal,
     window::Window,
 };
+#[doc(hidden)]
+pub use readers::behind::StoredObjects;
 pub(crate) use readers::progress::Progress;
 pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
 
@@ -128,6 +130,8 @@ pub struct Track {
     wanted: Option<u64>,
     /// The first object that a named follower needs, and the bytes that were appended before it.
     needed: Option<(u64, u64)>,
+    /// Set if this node is or was the origin, and its publisher serves the objects that the ring lacks.
+    store: Option<Store>,
     stable: u64,
     /// Bytes that the origin has published below `stable`, headers included.
     stable_bytes: u64,
@@ -202,6 +206,7 @@ impl Track {
             lost_claims: Vec::new(),
             wanted: None,
             needed: None,
+            store: None,
             stable: from,
             stable_bytes: 0,
             window: Window::new(config.window_bytes),

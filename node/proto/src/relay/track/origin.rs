@@ -207,7 +207,7 @@ impl Track {
     /// Advances the origin's stable mark to the lowest acknowledgement, and updates which objects the ring keeps.
     pub(super) fn follow_acks(&mut self) {
         let acked = self.acked();
-        if self.origin && !self.orphans && acked > self.stable {
+        if self.origin && (!self.orphans || self.has_store()) && acked > self.stable {
             self.stable = acked;
             self.stable_bytes = self.ring.appended() - self.ring.bytes_from(acked) as u64;
         }

@@ -90,6 +90,7 @@ impl Track {
         // Cannot fail: the gap starts at the next id. It is empty unless the replay was.
         let _ = self.ring.push_gap(now, self.ring.next().id, replayed.ring.next().id);
         self.origin = true;
+        self.store = replayed.store.take();
         self.stable_bytes = self.ring.appended() - self.ring.bytes_from(self.stable) as u64;
         self.wake();
         self.follow_acks();

@@ -89,6 +89,17 @@ impl Followers {
         }
     }
 
+    /// Tells the publication `line` which follower it must wait for.
+    fn set_needed(&self, now: Instant, track: &TrackName, line: &Line) {
+        let mut ring = line.lock();
+        let needed = if ring.has_store() {
+            self.named.foremost(track, line.epoch)
+        } else {
+            self.named.needed(now, track, line.epoch)
+        };
+        ring.set_needed(needed);
+    }
+
     /// See [`NamedFollowers::is_any_beyond`].
     pub(super) fn is_any_beyond(&self, track: &TrackName, end: Position) -> bool {
         self.named.is_any_beyond(track, end)
@@ -171,7 +182,7 @@ impl Core {
             }
             followers.save_at.get_or_insert(now + SAVE_INTERVAL);
         }
-        line.lock().set_needed(followers.named.needed(now, track, line.epoch));
+        followers.set_needed(now, track, line);
         if line.is_unread() {
             line.followed.ring();
         }
@@ -196,7 +207,7 @@ impl Core {
         let mut behind: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         for (track, local) in &self.tracks {
             let Some(line) = &local.published else { continue };
-            line.lock().set_needed(self.followers.named.needed(now, track, line.epoch));
+            self.followers.set_needed(now, track, line);
             for reached in self.followers.named.reached(now, track, line.epoch) {
                 match judge(now, line, reached.next, reached.idle) {
                     Standing::Well => {}
@@ -269,9 +280,10 @@ fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> Standing {
         return Standing::Well;
     }
     let is_away = idle >= RESTART;
-    // A publisher with a store waits for a follower that makes progress, however far behind that is.
-    if track.is_half_expired(now, next) && (is_away || !track.is_stored()) || line.is_unread() && idle >= STORE_PATIENCE
-    {
+    // A publisher with a store waits for a follower that makes progress, or serves it, however far behind that is.
+    let is_expiring = track.is_half_expired(now, next) && (is_away || !track.is_stored());
+    let is_in_store = line.is_unread() || is_expiring && track.has_store();
+    if is_expiring && !track.has_store() || is_in_store && idle >= STORE_PATIENCE {
         Standing::Behind
     } else if is_away {
         Standing::Away

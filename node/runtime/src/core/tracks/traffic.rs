@@ -69,6 +69,7 @@ impl LocalTrack {
 
     fn sample(&mut self, now: Instant, period: Duration, track: &TrackName, tree: Option<&Tree>) -> Carried {
         let (mut arrived, mut held) = (0, Duration::ZERO);
+        let mut is_served = false;
         if let Some(line) = self.shared.line() {
             let (epoch, bytes, waited) = self.sampled;
             let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
@@ -80,6 +81,7 @@ impl LocalTrack {
             if state.waits_for_orphans() {
                 held = Duration::ZERO;
             }
+            is_served = state.keep().is_some_and(|keep| keep.is_served());
             let deferred = state.has_deferred();
             drop(state);
             // Wake the tasks that feed deferred (low-priority) children. Nothing else tells them that the other children
@@ -100,6 +102,12 @@ impl LocalTrack {
             let behind = behind_if_blocked(behind.max(sent.unsent_for(now)), blocked, period);
             Some(Flow { child: *child, bytes, behind, reach })
         });
-        Carried { track: track.clone(), arrived, held, flows: flows.collect(), lent: 0 }
+        let mut flows: Vec<Flow> = flows.collect();
+        // Each reader of a log takes it at its own pace. Fitting the tree to a rate would put one below another.
+        if is_served {
+            (arrived, held) = (0, Duration::ZERO);
+            flows.iter_mut().for_each(|flow| flow.behind = Duration::ZERO);
+        }
+        Carried { track: track.clone(), arrived, held, flows, lent: 0 }
     }
 }

@@ -26,6 +26,8 @@ struct Program {
     /// The file that a slow worker still has open.
     former: Option<fs::File>,
     written: u64,
+    /// The numbers of the lines that slow workers have written.
+    late: BTreeSet<u64>,
     headers: usize,
     rotations: u32,
 }
@@ -45,8 +47,17 @@ impl Program {
         ];
         let settings = choices.map(|choice| choice[rng.usize(..choice.len())]).to_vec();
         let (root, file) = (root.to_owned(), open(&root.join("var/app/app.log")));
-        let mut program =
-            Self { root, settings, has_header: rng.bool(), file, former: None, written: 0, headers: 0, rotations: 0 };
+        let mut program = Self {
+            root,
+            settings,
+            has_header: rng.bool(),
+            file,
+            former: None,
+            written: 0,
+            late: BTreeSet::new(),
+            headers: 0,
+            rotations: 0,
+        };
         program.begin_file();
         program
     }
@@ -80,7 +91,9 @@ impl Program {
     /// Returns whether there was a slow worker.
     fn write_late(&mut self, rng: &mut Rng) -> bool {
         let Some(mut former) = self.former.take() else { return false };
+        let first = self.written;
         former.write_all(self.lines(rng).as_bytes()).expect("it is written");
+        self.late.extend(first..self.written);
         self.former = Some(former);
         true
     }
@@ -200,7 +213,10 @@ fn every_line_comes_once_or_its_file_is_gone_and_that_is_told() {
         let headers = (got.len() - numbers.len(), program.headers - earlier_headers);
         // A late line is in a file that one rotation less can delete.
         if program.has("rotate 2") && unread_most + u32::from(has_late) > 2 {
-            assert!(missing == 0 || !warnings.is_empty(), "{missing} lines are lost in silence: {story}");
+            // Nothing shows that a file had a late line if it is deleted before anybody looks.
+            let is_whole =
+                (earlier..program.written).all(|line| distinct.contains(&line) || program.late.contains(&line));
+            assert!(is_whole || !warnings.is_empty(), "lines are lost in silence: {story}");
         } else {
             assert_eq!((missing, warnings), (0, Vec::new()), "{story}");
             // After a truncation, a copy that has only the header cannot be told from a copy of the log's beginning.

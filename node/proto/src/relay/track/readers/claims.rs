@@ -137,6 +137,10 @@ impl Track {
     /// The id to acknowledge to the parent: all readers here that are waited for have consumed the objects below it.
     #[must_use]
     pub fn acked(&self) -> u64 {
+        if self.has_store() {
+            let foremost = self.readers.values().filter(|reader| reader.has_claim()).map(|reader| reader.acked).max();
+            return foremost.unwrap_or(u64::MAX).min(self.ring.verified().id);
+        }
         let readers = self.readers.values().filter(|reader| reader.is_waited_for()).map(|reader| reader.acked);
         let held = self.lost_claims.iter().map(|hold| hold.acked);
         readers.chain(held).min().unwrap_or(u64::MAX).min(self.ring.verified().id)

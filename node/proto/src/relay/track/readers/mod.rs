@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use self::pace::Pace;
+use self::{behind::Behind, pace::Pace};
 use super::{Integrity, Mode, StartPoint, Track, backlog::Backlog};
 use crate::relay::{
     frame::{Chunk, Frame},
@@ -15,6 +15,7 @@ use crate::relay::{
     ring::{Cursor, Position, Ring, Shift},
 };
 
+pub(super) mod behind;
 mod claims;
 mod pace;
 pub(super) mod progress;
@@ -115,6 +116,7 @@ pub(super) struct Reader {
     is_in_object: bool,
     backlog: Backlog,
     pace: Pace,
+    behind: Behind,
 }
 
 /// The claim of a lost reader.
@@ -259,6 +261,7 @@ impl Track {
             is_in_object: false,
             backlog: Backlog::default(),
             pace: Pace::default(),
+            behind: Behind::default(),
         };
         self.readers.insert(name, reader);
         self.first_child_deadline.take_if(|_| kind == ReaderKind::Child);
@@ -274,6 +277,9 @@ impl Track {
     /// The first object that the ring must keep for readers that nobody waits for: those that are excused, catch up, or are
     /// about to.
     pub(super) fn needed_for_catching_up(&self) -> u64 {
+        if self.has_store() {
+            return self.first_begun();
+        }
         let mut needed = self.wanted.unwrap_or(u64::MAX);
         if self.keep().is_some() {
             for reader in self.readers.values().filter(|reader| !reader.cut_off) {
@@ -357,6 +363,15 @@ impl Track {
     /// Returns a reader's next frame. Runs are returned whole, but a live subscriber gets single objects, since it may have
     /// to skip the rest of a run. For an unknown `name` the result is [`Read::CutOff`].
     pub fn read(&mut self, name: ReaderId) -> Read {
+        if !self.has_store() {
+            return self.read_ring(name);
+        }
+        let read = self.read_behind(name).unwrap_or_else(|| self.read_ring(name));
+        self.note_sent(name, &read);
+        read
+    }
+
+    fn read_ring(&mut self, name: ReaderId) -> Read {
         if self.waits_for_others(name) {
             return Read::Wait;
         }
@@ -420,6 +435,7 @@ impl Track {
         if (reader.kind, self.mode) == (ReaderKind::Child, Mode::Live) {
             reader.backlog.on_ack(now, id, self.ring.waits_since(&reader.cursor), self.config.behind_max);
         }
+        reader.behind.on_ack(id);
         reader.highest_ack = reader.highest_ack.max(id);
         if reader.advance_acked() {
             reader.progress_at = now;
@@ -458,11 +474,11 @@ impl Track {
         self.ack(now, name, id);
     }
 
-    /// Whether the reader is a child on a slow link that must acknowledge before it gets more. Only on a live track.
+    /// Whether the reader is a slow child that must acknowledge before it gets more.
     #[doc(hidden)]
     #[must_use]
     pub fn waits_for_ack(&self, name: ReaderId) -> bool {
-        self.readers.get(&name).is_some_and(Reader::must_ack_first)
+        self.readers.get(&name).is_some_and(|it| it.must_ack_first() || it.is_window_full(self.config.window_bytes))
     }
 
     /// Reports the stable mark to the window, which measures the delay from publishing to stability.
@@ -540,14 +556,15 @@ impl Track {
             return self.skip_behind(now);
         }
         let has_excused = self.excuse_readers();
-        let (newest, laggard) = (self.newest(), self.config.laggard);
+        let (newest, laggard, has_store) = (self.newest(), self.config.laggard, self.has_store());
         for reader in self.readers.values_mut() {
             if reader.acked >= newest || std::mem::take(&mut reader.advanced_in_read) {
                 reader.progress_at = now;
             }
             // A child may be waiting for its own stalled readers, so it gets twice the timeout.
             let patience = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
-            reader.cut_off |= !reader.is_excused && now.saturating_duration_since(reader.progress_at) > patience;
+            reader.cut_off |=
+                !has_store && !reader.is_excused && now.saturating_duration_since(reader.progress_at) > patience;
         }
         self.follow_acks();
         self.update_window(now);

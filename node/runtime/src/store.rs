@@ -1,0 +1,89 @@
+//! The node's side of a publisher's store: asks it for the objects that readers need and the ring no longer has.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_proto::relay::track::{ReaderId, StoredObjects};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
+
+use crate::data::line::Line;
+
+/// The interval at which the readers are looked at while one of them reads from the store, and while the track is busy.
+const LOOK_INTERVALS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(50));
+
+/// A fetch's question for the objects from an id on.
+pub(crate) type Ask = (u64, oneshot::Sender<StoredObjects>);
+
+/// Who needs objects.
+#[derive(Debug)]
+enum Borrower {
+    Reader(ReaderId),
+    Fetch(oneshot::Sender<StoredObjects>),
+}
+
+/// The questions for a store. Call [`Store::wanted`] and [`Store::give`] in turn.
+#[derive(Debug)]
+pub struct Store {
+    line: Arc<Line>,
+    asks: mpsc::Receiver<Ask>,
+    /// The open questions. Each reader and each fetch gets its turn before any gets a second.
+    round: VecDeque<(u64, Borrower)>,
+}
+
+impl Store {
+    /// Replaces the former store of `line`.
+    pub(crate) fn attach(line: Arc<Line>) -> Self {
+        let (sender, asks) = mpsc::channel(64);
+        line.set_store(sender);
+        Self { line, asks, round: VecDeque::new() }
+    }
+
+    /// The id from which the store is to read next; `None` if another store has replaced this one.
+    pub async fn wanted(&mut self) -> Option<u64> {
+        while self.round.is_empty() {
+            let (data, opened) = (self.line.data.times(), self.line.opened.times());
+            let (borrowers, is_behind) = {
+                let track = self.line.lock();
+                (track.borrowers(), track.has_reader_behind())
+            };
+            self.round.extend(borrowers.into_iter().map(|(reader, id)| (id, Borrower::Reader(reader))));
+            while let Ok((id, reply)) = self.asks.try_recv() {
+                self.round.push_back((id, Borrower::Fetch(reply)));
+            }
+            let is_busy = async {
+                self.line.data.rung_since(data).await;
+                sleep(LOOK_INTERVALS.1).await;
+            };
+            if self.round.is_empty() {
+                tokio::select! {
+                    ask = self.asks.recv() => self.round.push_back(ask.map(|(id, reply)| (id, Borrower::Fetch(reply)))?),
+                    () = sleep(LOOK_INTERVALS.0), if is_behind => {}
+                    () = self.line.opened.rung_since(opened) => {}
+                    () = is_busy => {}
+                }
+            }
+        }
+        self.round.front().map(|(id, _)| *id)
+    }
+
+    /// Answers with the `objects` from the id `first` on, which is the first that the store has from the wanted one on.
+    pub fn give<'a>(&mut self, first: u64, objects: impl IntoIterator<Item = &'a [u8]>) {
+        let Some((wanted, borrower)) = self.round.pop_front() else { return };
+        let now = Instant::now();
+        let objects = StoredObjects::new(now, first, objects);
+        match borrower {
+            Borrower::Reader(reader) => self.line.lock().take_stored(wanted, &objects, Some(reader)),
+            Borrower::Fetch(reply) => {
+                self.line.lock().take_stored(wanted, &objects, None);
+                let _ = reply.send(objects);
+            }
+        }
+        self.line.announce(now);
+    }
+}

@@ -1,0 +1,319 @@
+//! A log file → a track that outlives its publisher, its node and its machine.
+//!
+//! Each request resumes the one publication of the log. It begins with the recent lines, read from the file again, and the
+//! members drop what they already have. Older lines are [read on demand](store).
+
+mod reader;
+mod store;
+
+use std::{
+    fmt::Write as _,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard},
+    time::{Duration, Instant},
+};
+
+use banyan_api::subscribe::PAUSED;
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::{Resume, Step};
+use banyan_runtime::logfile::{DiskFile, DiskFolder, History, Publication, Start, Tail};
+use banyan_system::{lock, now_ms, spawn_blocking};
+use bytes::Bytes;
+use hyper::body::Frame;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::reader::POLL_INTERVAL;
+use super::{BodySender, Client, Exit, Failure, Outcome, cannot_use, end_trailer};
+use crate::{
+    Keep,
+    views::{delivery::Delivered, lag::Lag},
+};
+
+/// At a stop, the followers have this long to report that they have the last line. A report takes up to 2 s.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Then the node has this long to end the request. What it has not taken stays in the file.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What to publish.
+#[derive(Clone)]
+pub(crate) struct Plan {
+    pub(crate) track: TrackName,
+    pub(crate) path: PathBuf,
+    /// The request's path with its query.
+    pub(crate) target: String,
+    /// Whether to wait while the track has another publisher.
+    pub(crate) is_standby: bool,
+    /// The interval at which the log is looked at once it has not grown for a while.
+    pub(crate) idle_interval: Duration,
+    pub(crate) tell: Tell,
+}
+
+/// Takes the news of a publisher.
+pub(crate) type Tell = Arc<dyn Fn(News<'_>) + Send + Sync>;
+
+/// What the user should know. The same news may come several times.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum News<'a> {
+    NodeAway(&'a Failure),
+    /// The track has another publisher.
+    StandingBy(&'a Failure),
+    Accepted,
+    /// The log is being read.
+    Reading,
+    /// The log does not exist.
+    Missing,
+    /// The log or its position cannot be used.
+    Stuck(&'a str),
+    /// Lines may be missing, or may come twice.
+    Mishap(&'a str),
+}
+
+pub(crate) type DiskTail = Tail<DiskFolder>;
+
+/// A log's reader, for several tasks.
+#[derive(Debug, Clone)]
+pub(crate) struct SharedTail(Arc<Mutex<DiskTail>>);
+
+impl SharedTail {
+    /// Opens the log at `path`. Blocks.
+    pub(crate) fn open(
+        path: &Path,
+        position: DiskFile,
+        track: &TrackName,
+        keep: Keep,
+        start: Start,
+    ) -> io::Result<Self> {
+        let (folder, name) = DiskFolder::of(path)?;
+        let tail = Tail::open(Instant::now(), (folder, &name), position, track, keep.replay_bytes(), start)?;
+        Ok(Self(Arc::new(Mutex::new(tail))))
+    }
+
+    /// Blocks while another task reads the log.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, DiskTail> {
+        lock(&self.0)
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut DiskTail) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let tail = self.clone();
+        spawn_blocking(move || act(&mut tail.lock())).await?
+    }
+}
+
+/// The steps of an orderly stop.
+#[derive(Clone, Default)]
+struct Stopping {
+    /// A stop is asked for.
+    asked: CancellationToken,
+    /// The lines that the log had then are sent.
+    drained: CancellationToken,
+    /// The followers have them, or are not waited for any longer.
+    over: CancellationToken,
+}
+
+/// Publishes a log until `asked` is cancelled. Returns what the followers lack then, if they lack anything.
+pub(crate) async fn publish(
+    client: Client,
+    plan: Plan,
+    tail: SharedTail,
+    asked: CancellationToken,
+) -> Outcome<Option<String>> {
+    let log = Log { client, plan, tail, stop: Stopping { asked, ..Stopping::default() } };
+    let running = log.run();
+    tokio::pin!(running);
+    tokio::select! {
+        biased;
+        () = log.stop.asked.cancelled() => {}
+        outcome = &mut running => return outcome.map(|()| None),
+    }
+    let farewell = log.farewell();
+    tokio::pin!(farewell);
+    Ok(tokio::select! {
+        _ = &mut running => farewell.await,
+        lacking = &mut farewell => {
+            log.stop.over.cancel();
+            let _ = timeout(PAUSE_TIMEOUT, running).await;
+            lacking
+        }
+    })
+}
+
+/// Says which lines have not arrived. Unless the log `is_drained`, it has more than `lag` counts.
+fn undelivered(lag: &Lag, is_drained: bool) -> Option<String> {
+    let track = &lag.track;
+    let behind: Vec<_> = lag.followers.iter().filter(|follower| follower.behind_objects > 0).collect();
+    let Some(most) = behind.iter().map(|follower| follower.behind_objects).max() else {
+        let has_all = is_drained && !lag.publisher_waits;
+        return if has_all { None } else { Some(format!("the last lines of {track} have reached no subscriber")) };
+    };
+    let names: Vec<&str> = behind.iter().map(|follower| follower.name.as_str()).collect();
+    let lines = match (most, is_drained) {
+        (1, true) => format!("1 line of {track} has"),
+        (_, true) => format!("{most} lines of {track} have"),
+        (_, false) => format!("{most} or more lines of {track} have"),
+    };
+    Some(format!("{lines} not reached {}", names.join(", ")))
+}
+
+struct Log {
+    client: Client,
+    plan: Plan,
+    tail: SharedTail,
+    stop: Stopping,
+}
+
+impl Log {
+    fn tell(&self, news: News<'_>) {
+        (self.plan.tell)(news);
+    }
+
+    async fn run(&self) -> Outcome {
+        let is_begun = self.with_tail(|tail| Ok(tail.publication().is_some())).await?;
+        let mut resume = Resume::new().stored(true).standby(self.plan.is_standby).begun(is_begun);
+        let mut has_stood_by = false;
+        while !self.stop.asked.is_cancelled() {
+            let Err(failure) = self.publish_on_node(&mut resume, &mut has_stood_by).await else { continue };
+            let step = resume.on_fault(Instant::now(), failure.fault());
+            match step {
+                Step::WaitForNode => self.tell(News::NodeAway(&failure)),
+                Step::BeginAgain => {
+                    self.tell(News::Mishap(&format!(
+                        "the publication of {} has forked: its machine was restored from a snapshot, or the track \
+                         had another publisher. The log continues as a new publication, and lines may be duplicated",
+                        self.plan.path.display()
+                    )));
+                    let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
+                    self.with_tail(move |tail| tail.give_up(Instant::now(), taken.unwrap_or(u64::MAX))).await?;
+                }
+                Step::WaitForTrack => {}
+                Step::StandBy => {
+                    has_stood_by = true;
+                    self.tell(News::StandingBy(&failure));
+                    self.stop.asked.run_until_cancelled(self.client.wait_until_unpublished(&self.plan.track)).await;
+                }
+                Step::GiveUp => return Err(failure),
+            }
+            self.stop.asked.run_until_cancelled(sleep(step.pause())).await;
+        }
+        Ok(())
+    }
+
+    /// Begins or resumes the publication, and sends lines until a stop is asked for or the node fails.
+    async fn publish_on_node(&self, resume: &mut Resume, has_stood_by: &mut bool) -> Outcome {
+        // Reading the history is not worth it without a node.
+        self.client.expect_running().await?;
+        let (body, frames) = mpsc::channel(1);
+        let (publication, repeats) = self.with_tail(|tail| Ok((tail.publication(), tail.repeats()))).await?;
+        let mut target = self.plan.target.clone();
+        let mut history = None;
+        if let Some(Publication { epoch, began_ms }) = publication {
+            let found = self.with_tail(|tail| tail.history(Instant::now())).await?;
+            // A year is the greatest age that a node takes.
+            let age_ms = now_ms().saturating_sub(began_ms).clamp(1, 365 * 86_400_000);
+            write!(target, "&resume={epoch}&replay={}:{}&age={age_ms}ms", found.first, found.count)
+                .expect("a string takes everything");
+            history = Some(found);
+        }
+        let replayed = body.clone();
+        let replay = spawn_blocking(move || history.map_or(Ok(()), |history| send_history(history, &replayed)));
+        let (epoch, stream) = tokio::select! {
+            biased;
+            Ok(Err(error)) = replay => {
+                let path = self.plan.path.display();
+                self.tell(News::Mishap(&format!("the earlier lines of {path} cannot be read again: {error}")));
+                return self.with_tail(|tail| {
+                    tail.forget_history();
+                    Ok(())
+                }).await;
+            }
+            accepted = self.client.publish_log(&target, repeats, frames) => accepted?,
+        };
+        if publication.is_none() {
+            self.with_tail(move |tail| tail.begin(Publication { epoch, began_ms: now_ms() })).await?;
+            if *has_stood_by {
+                self.tell(News::Mishap(
+                    "the standby does not share the former publisher's --position; if it has the same log, lines will be \
+                     duplicated",
+                ));
+            }
+        }
+        *has_stood_by = false;
+        resume.on_accepted();
+        self.tell(News::Accepted);
+        let is_over = self.stop.over.child_token();
+        let _guard = is_over.clone().drop_guard();
+        let sending = async {
+            self.send_lines(&body, &is_over).await;
+            self.stop.over.cancelled().await;
+            let _ = body.send(Ok(end_trailer(PAUSED))).await;
+        };
+        let working = async {
+            tokio::join!(sending, self.serve_store(epoch));
+            std::future::pending().await
+        };
+        tokio::select! {
+            answer = self.client.read_late_answer::<Delivered>(stream) => answer.map(drop),
+            never = working => never,
+        }
+    }
+
+    /// Pauses the publication, and waits until the named followers have all lines. Returns what they lack, if they do not.
+    async fn farewell(&self) -> Option<String> {
+        let Plan { track, is_standby, .. } = &self.plan;
+        let mut lacking =
+            Some(format!("the node cannot say whether the last lines of {track} have reached a subscriber"));
+        let asking = async {
+            loop {
+                let is_drained = self.stop.drained.is_cancelled();
+                let Ok((publication, objects)) = self.tail.with(|tail| Ok((tail.publication(), tail.next_id()))).await
+                else {
+                    return;
+                };
+                let Some(Publication { epoch, .. }) = publication else {
+                    lacking = if *is_standby {
+                        None
+                    } else {
+                        Some(format!("the lines of {track} have not reached the node"))
+                    };
+                    return;
+                };
+                let path = format!("/v1/tracks/{track}/pause?epoch={epoch}&objects={objects}");
+                match self.client.post::<Lag>(&path, Bytes::new(), Duration::ZERO).await {
+                    Ok(lag) => lacking = undelivered(&lag, is_drained),
+                    // Another publisher has the track.
+                    Err(failure) if *is_standby && failure.exit == Exit::NotFound => lacking = None,
+                    Err(_) => return,
+                }
+                if lacking.is_none() {
+                    return;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout(FAREWELL_TIMEOUT, asking).await;
+        lacking
+    }
+
+    async fn with_tail<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut DiskTail) -> io::Result<T> + Send + 'static,
+    ) -> Outcome<T> {
+        self.tail.with(act).await.map_err(|error| cannot_use(&self.plan.path, "a log, or save its position", &error))
+    }
+}
+
+fn send_history(mut history: History<DiskFile>, body: &BodySender) -> io::Result<()> {
+    while let Some(lines) = history.read()? {
+        if body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Reading a log's new lines for one request.
+
+use std::time::{Duration, Instant};
+
+use hyper::body::Frame;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{Log, News};
+use crate::client::BodySender;
+
+/// The interval at which a log is looked at while it grows.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// A log that has not grown for this long is idle.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
+/// After a read of this many bytes the next one follows at once.
+const BUSY_BYTES: usize = 64 * 1024;
+/// The pause after the log or the position has failed.
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+
+impl Log {
+    /// Sends the log's new lines until it is drained after a stop was asked for, or the request `is_over`.
+    pub(super) async fn send_lines(&self, body: &BodySender, is_over: &CancellationToken) {
+        // What the user was last told: whether the log is missing; `None` after a failure.
+        let mut told = None;
+        let mut grown = (0, Instant::now());
+        loop {
+            let (is_last, is_over) = (self.stop.asked.is_cancelled(), is_over.clone());
+            let looked = self.tail.with(move |tail| {
+                // Under the lock, so that no line is taken after the next request has read the history.
+                if is_over.is_cancelled() {
+                    return Ok(None);
+                }
+                let read = if is_last { tail.read_at_once(Instant::now()) } else { tail.read(Instant::now()) };
+                Ok(Some((read?, tail.take_warnings(), tail.is_missing(), tail.next_id())))
+            });
+            let (lines, warnings, is_missing, next_id) = match looked.await {
+                Ok(Some(looked)) => looked,
+                Ok(None) => return,
+                Err(error) => {
+                    let path = self.plan.path.display();
+                    self.tell(News::Stuck(&format!("cannot read {path}, or save its position: {error}; trying again")));
+                    told = None;
+                    sleep(FAILURE_PAUSE).await;
+                    continue;
+                }
+            };
+            warnings.iter().for_each(|warning| self.tell(News::Mishap(warning)));
+            if told.replace(is_missing) != Some(is_missing) {
+                self.tell(if is_missing { News::Missing } else { News::Reading });
+            }
+            let lines = lines.unwrap_or_default();
+            let length = lines.len();
+            if length > 0 && body.send(Ok(Frame::data(lines.into()))).await.is_err() {
+                return;
+            }
+            if is_last && length == 0 {
+                return self.stop.drained.cancel();
+            }
+            if grown.0 != next_id {
+                grown = (next_id, Instant::now());
+            }
+            if length < BUSY_BYTES && !is_last {
+                let pause = if grown.1.elapsed() < IDLE_AFTER { POLL_INTERVAL } else { self.plan.idle_interval };
+                self.stop.asked.run_until_cancelled(sleep(pause)).await;
+            }
+        }
+    }
+}
