@@ -49,6 +49,11 @@ impl Fleet {
             if !mdns {
                 spec.args(&["--no-mdns", "--bootstrap", &network::address(1)]);
             }
+            // Link probes cost megabytes once, at a moment that depends on the machine's load. They would count as whatever is
+            // being measured then.
+            if old(host).is_none() {
+                spec.args(&["--no-probes"]);
+            }
             spec.args(&common.run_args.split_whitespace().collect::<Vec<_>>());
             let mut node = Node::new(spec);
             node.start()?;
