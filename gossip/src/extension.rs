@@ -48,6 +48,8 @@ pub struct RowExtension {
     version: Option<String>,
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
     records: Option<u64>,
+    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
+    publications: Option<u64>,
 }
 
 impl RowExtension {
@@ -229,6 +231,27 @@ impl RowExtension {
         self.records
     }
 
+    /// The same extension with another number of [publications](Self::publications).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_publications(self, publications: Option<u64>) -> Self {
+        Self { publications, ..self }
+    }
+
+    /// The number of publications that the owner has begun since its start, if its row omits tracks. Nodes up to version 0.4.0
+    /// tell none, and would close the link if they were asked for the names.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn publications(&self) -> Option<u64> {
+        self.publications
+    }
+
+    /// Whether two extensions differ only in fields that no tree reads.
+    pub(crate) fn is_same_to_trees(&self, other: &Self) -> bool {
+        let bare = |of: &Self| Self { topics: Vec::new(), records: None, publications: None, ..of.clone() };
+        self == other || bare(self) == bare(other)
+    }
+
     /// The same extension with another [version](Self::version).
     #[must_use]
     pub fn with_version(self, version: Option<&str>) -> Self {
@@ -321,6 +344,7 @@ mod tests {
             .with_uplink_bound(Some(u64::MAX))
             .with_tunnel(true)
             .with_records(Some(u64::MAX))
+            .with_publications(Some(u64::MAX))
             .with_topics(&[7; 200])
             .with_version(Some("10.20.300-beta.4"))
             .encode_with(&row);

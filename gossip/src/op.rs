@@ -198,13 +198,6 @@ impl SignedOp {
         Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into(), extension: OnceLock::new() }))
     }
 
-    /// Wraps a local view of a row, extended by track entries that only this node was told.
-    /// The result is never encoded or sent.
-    pub(crate) fn shown(row: Row) -> Self {
-        let op = Ok(Op::Row(row)).into();
-        Self(Arc::new(Inner { bytes: Box::default(), signature: [0; 64], op, extension: None.into() }))
-    }
-
     /// The decoded op, or the reason why it is malformed or out of bounds. Does not verify the signature.
     pub(crate) fn read(&self) -> Result<&Op, Reason> {
         self.0.op.get_or_init(|| decode(&self.0.bytes)).as_ref().map_err(|reason| *reason)

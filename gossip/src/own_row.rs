@@ -27,7 +27,7 @@ const SPARSE_DELAY: Duration = Duration::from_secs(5);
 const PROMPT_MESH_SIZE: f64 = 24.0;
 
 /// Bytes that each row leaves free for its extension.
-pub(crate) const EXTENSION_BYTES_MAX: usize = 294 + 4 + TOPICS_BYTES_MAX + 3 + VERSION_BYTES_MAX;
+pub(crate) const EXTENSION_BYTES_MAX: usize = 305 + 4 + TOPICS_BYTES_MAX + 3 + VERSION_BYTES_MAX;
 
 /// The part of the own row that the node sets; gossip adds id, version and presence.
 ///

@@ -203,6 +203,13 @@ impl Gossip {
         self.table.take_parts(now, peer, parts);
     }
 
+    /// The changes of the table since the last call; `None` if they were not recorded. The next ones are recorded if
+    /// `keeps_recording`.
+    #[doc(hidden)]
+    pub fn take_changes(&mut self, keeps_recording: bool) -> Option<crate::table::Changes> {
+        self.table.take_changes(keeps_recording)
+    }
+
     /// Like [`Input::Update`], but also sets the row's extension.
     /// Changed depths and counts are published later in a larger mesh, and with `relaxed` some seconds late.
     #[doc(hidden)]

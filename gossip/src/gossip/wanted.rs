@@ -86,7 +86,7 @@ impl Gossip {
         for track in tracks {
             let mut published = self.table.publications(track).filter(|(.., publication)| publication.is_published());
             let Some((_, origin, publication)) = published.next_back() else { continue };
-            let feeders = publication.open_down_to(u8::MAX).map(|row| row.peer).filter(|peer| *peer != origin);
+            let feeders = publication.open_down_to(u8::MAX).copied().filter(|peer| *peer != origin);
             for peer in std::iter::once(origin).chain(feeders.take(PARENT_ROWS_MAX)) {
                 rows.extend(self.table.entry(&peer).and_then(Entry::signed_row).cloned());
             }

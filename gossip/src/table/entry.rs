@@ -1,6 +1,6 @@
 //! The table's entry for one peer, in two machine words: a shared row, and a box for rare fields.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use crate::{
     Presence, Role, Row, TrackEntry, TrackName,
@@ -29,20 +29,16 @@ struct Rare {
     /// Whether the tombstone is too old to be shared.
     silent: bool,
     /// The row, extended by the peer's reported entries for tracks that the signed row does not list.
-    shown: Option<SignedOp>,
+    shown: Option<Arc<Row>>,
 }
 
-/// Maximum number of unlisted tracks that are stored for one peer: about 1 MiB.
-pub(super) const PARTS_MAX: usize = 4096;
+/// Maximum number of unlisted tracks that are stored for one peer: about 4 MiB, with their index.
+pub(super) const PARTS_MAX: usize = 8192;
 
 impl Entry {
     /// The row, including the known entries for tracks that the signed row does not list.
     pub(crate) fn row(&self) -> Option<&Row> {
-        self.shown_row()?.row()
-    }
-
-    fn shown_row(&self) -> Option<&SignedOp> {
-        self.rare.as_ref().and_then(|rare| rare.shown.as_ref()).or(self.row.as_ref())
+        self.rare.as_ref().and_then(|rare| rare.shown.as_deref()).or_else(|| self.row.as_ref()?.row())
     }
 
     /// The row as its owner signed it.
@@ -60,9 +56,9 @@ impl Entry {
         self.row.as_ref().and_then(SignedOp::row).is_some_and(|row| row.tracks.contains_key(track))
     }
 
-    /// The row, if the peer is live.
-    pub(super) fn live_row(&self) -> Option<&SignedOp> {
-        if self.is_live() { self.shown_row() } else { None }
+    /// The row as it was signed and as it is known here, if the peer is live.
+    pub(super) fn live_row(&self) -> Option<(&SignedOp, &Row)> {
+        if self.is_live() { self.signed_row().zip(self.row()) } else { None }
     }
 
     pub(crate) fn row_version(&self) -> (u64, u64) {
@@ -154,29 +150,26 @@ impl Entry {
         kept.take(PARTS_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect()
     }
 
-    /// Stores the entries that the peer reports for unlisted tracks; `None` removes one. Returns whether any was new.
-    pub(super) fn take_parts(&mut self, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
-        let (Some(listed), Some(shown)) = (self.signed_row().and_then(SignedOp::row), self.row()) else {
-            return false;
+    /// Stores the entry that the peer reports for an unlisted track; `None` removes it. If that is a change, returns the
+    /// former entry.
+    pub(super) fn take_part(&mut self, track: &TrackName, part: Option<&TrackEntry>) -> Option<Option<TrackEntry>> {
+        let listed = self.row.as_ref()?.row()?;
+        let known = &self.row()?.tracks;
+        let former = known.get(track);
+        let is_full = former.is_none() && known.len() >= listed.tracks.len() + PARTS_MAX;
+        if former == part || is_full || listed.tracks.contains_key(track) {
+            return None;
+        }
+        let rare = self.rare.get_or_insert_default();
+        let shown = Arc::make_mut(rare.shown.get_or_insert_with(|| Arc::new(listed.clone())));
+        let former = match part {
+            Some(entry) => shown.tracks.insert(track.clone(), entry.clone()),
+            None => shown.tracks.remove(track),
         };
-        let mut unlisted = parts.iter().filter(|(track, _)| !listed.tracks.contains_key(track));
-        let is_news = unlisted.any(|(track, part)| shown.tracks.get(track) != part.as_ref());
-        if !is_news {
-            return false;
+        if shown.tracks.len() == listed.tracks.len() {
+            rare.shown = None;
         }
-        let known = shown.tracks.iter().filter(|(track, _)| !listed.tracks.contains_key(*track));
-        let mut known: BTreeMap<_, _> = known.map(|(track, entry)| (track.clone(), entry.clone())).collect();
-        for (track, part) in parts.iter().filter(|(track, _)| !listed.tracks.contains_key(track)) {
-            match part {
-                Some(entry) if known.len() < PARTS_MAX || known.contains_key(track) => {
-                    known.insert(track.clone(), entry.clone());
-                }
-                Some(_) => {}
-                None => drop(known.remove(track)),
-            }
-        }
-        self.show(known);
-        true
+        Some(former)
     }
 
     /// Overrides the row's entries for the tracks in `parts`, in the local view only.
@@ -195,7 +188,7 @@ impl Entry {
         {
             let mut row = row.clone();
             row.tracks.extend(parts);
-            shown = Some(SignedOp::shown(row));
+            shown = Some(Arc::new(row));
         }
         if shown.is_some() || self.rare.is_some() {
             self.rare.get_or_insert_default().shown = shown;

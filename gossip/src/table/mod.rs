@@ -4,6 +4,7 @@
 //! is commutative, associative and idempotent. A peer has left if its row says so. It is dead if the certificate covers
 //! the row's incarnation, and alive otherwise. Suspicion is local and changes no row.
 
+mod changes;
 mod entry;
 mod sites;
 mod sums;
@@ -17,6 +18,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+#[doc(hidden)]
+pub use self::changes::Changes;
 pub use self::tracks::Publication;
 pub(crate) use self::{entry::Entry, sums::bucket};
 use self::{
@@ -58,6 +61,8 @@ pub struct PeerTable {
     entries: BTreeMap<PeerId, Entry>,
     derived: Derived,
     revision: u64,
+    /// `None` while changes are not recorded.
+    changes: Option<Changes>,
 }
 
 /// A peer's status before and after a merge of its row.
@@ -118,6 +123,11 @@ impl PeerTable {
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The changes since the last call; `None` if they were not recorded. The next ones are recorded if `keeps_recording`.
+    pub(crate) fn take_changes(&mut self, keeps_recording: bool) -> Option<Changes> {
+        std::mem::replace(&mut self.changes, keeps_recording.then(Changes::default))
     }
 
     /// The number of live peers.
@@ -265,7 +275,21 @@ impl PeerTable {
     /// Stores the entries of `peer` for tracks that its row does not list; `None` removes one. The entries must come from
     /// the peer itself. They last until the peer's row is removed or contradicts them. Returns whether any entry was new.
     pub(crate) fn take_parts(&mut self, now: Instant, peer: PeerId, parts: &[(TrackName, Option<TrackEntry>)]) -> bool {
-        self.entries.contains_key(&peer) && self.change(now, peer, |entry| entry.take_parts(parts))
+        let Some(entry) = self.entries.get_mut(&peer) else { return false };
+        let mut changed = false;
+        for (track, part) in parts {
+            let Some(former) = entry.take_part(track, part.as_ref()) else { continue };
+            changed = true;
+            if let Some((signed, _)) = entry.live_row() {
+                self.derived.tracks.replace_part(signed, track, former.as_ref(), part.as_ref());
+            }
+            if let Some(changes) = &mut self.changes {
+                changes.tracks.insert(track.clone());
+            }
+        }
+        entry.settle(now);
+        self.revision += u64::from(changed);
+        changed
     }
 
     /// Merges the row of `peer`, and returns the peer's status before and after.
@@ -312,10 +336,14 @@ impl PeerTable {
     /// Applies `change` to the entry of `peer`, and updates the indexes. Returns whether the entry has changed.
     fn change(&mut self, now: Instant, peer: PeerId, change: impl FnOnce(&mut Entry) -> bool) -> bool {
         let entry = self.entries.entry(peer).or_default();
+        let before = self.changes.is_some().then(|| entry.clone());
         self.derived.subtract(peer, entry);
         let changed = change(entry);
         entry.settle(now);
         self.derived.add(peer, entry);
+        if let (true, Some(changes), Some(before)) = (changed, &mut self.changes, before) {
+            changes.note(peer, &before, entry);
+        }
         self.revision += u64::from(changed);
         changed
     }
@@ -323,6 +351,9 @@ impl PeerTable {
     pub(crate) fn remove(&mut self, peer: &PeerId) {
         if let Some(entry) = self.entries.remove(peer) {
             self.derived.subtract(*peer, &entry);
+            if let Some(changes) = &mut self.changes {
+                changes.note(*peer, &entry, &Entry::default());
+            }
             self.revision += 1;
         }
     }
@@ -393,8 +424,8 @@ struct Derived {
     legacy: usize,
 }
 
-fn has_digest(row: &SignedOp) -> bool {
-    row.row().and_then(|row| row.more.as_ref()).is_some_and(|more| !more.is_empty())
+fn has_digest(row: &Row) -> bool {
+    row.more.as_ref().is_some_and(|more| !more.is_empty())
 }
 
 impl Derived {
@@ -403,8 +434,8 @@ impl Derived {
     }
 
     fn add(&mut self, peer: PeerId, entry: &Entry) {
-        if let Some(row) = entry.live_row() {
-            self.tracks.insert(row);
+        if let Some((signed, row)) = entry.live_row() {
+            self.tracks.insert(signed, row);
             if let Some(site) = entry.extension().and_then(RowExtension::site) {
                 self.sites.insert(site, peer);
             }
@@ -422,8 +453,8 @@ impl Derived {
     }
 
     fn subtract(&mut self, peer: PeerId, entry: &Entry) {
-        if let Some(row) = entry.live_row() {
-            self.tracks.remove(row);
+        if let Some((signed, row)) = entry.live_row() {
+            self.tracks.remove(signed, row);
             if let Some(site) = entry.extension().and_then(RowExtension::site) {
                 self.sites.remove(site, &peer);
             }

@@ -9,7 +9,7 @@
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
+    sync::OnceLock,
 };
 
 use crate::{PeerId, Role, Row, TrackEntry, TrackName, mix::mix_peer, op::SignedOp};
@@ -50,39 +50,67 @@ impl Publication {
 
     /// The rows at `depth` that have a slot for an ordinary join, those with the fewest children first.
     pub fn open_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
-        self.ranks(rank(depth, false, 0, 0)..=rank(depth, false, u16::MAX, u32::MAX))
-    }
-
-    /// The rows that have a slot for an ordinary join, down to depth `deepest`; the shallowest first.
-    #[doc(hidden)]
-    pub fn open_down_to(&self, deepest: u8) -> impl Iterator<Item = &Row> {
-        let depths = std::iter::successors(self.depth_from(0), |depth| self.depth_from(depth.checked_add(1)?));
-        depths.take_while(move |depth| *depth <= deepest).flat_map(|depth| self.open_at(depth))
+        self.at(depth, false).filter_map(Candidate::shown_row)
     }
 
     /// The rows at `depth` whose only free slots are reserved for repairs.
     pub fn reserved_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
-        self.ranks(rank(depth, true, 0, 0)..=rank(depth, true, u16::MAX, u32::MAX))
+        self.at(depth, true).filter_map(Candidate::shown_row)
     }
 
-    fn ranks(&self, ranks: RangeInclusive<u64>) -> impl Iterator<Item = &Row> {
-        let last = *ranks.end();
-        let from = self.candidates.range(Candidate::bound(*ranks.start())..);
-        from.take_while(move |candidate| candidate.rank <= last).filter_map(|candidate| candidate.row.as_ref()?.row())
+    /// The peers of [`Self::reserved_at`] if `is_reserved`, and otherwise those of [`Self::open_at`]. No row is copied for it.
+    #[doc(hidden)]
+    pub fn peers_at(&self, depth: u8, is_reserved: bool) -> impl Iterator<Item = &PeerId> {
+        self.at(depth, is_reserved).filter_map(Candidate::peer)
+    }
+
+    /// The peers that have a slot for an ordinary join, down to depth `deepest`; the shallowest first.
+    #[doc(hidden)]
+    pub fn open_down_to(&self, deepest: u8) -> impl Iterator<Item = &PeerId> {
+        let depths = std::iter::successors(self.depth_from(0), |depth| self.depth_from(depth.checked_add(1)?));
+        depths.take_while(move |depth| *depth <= deepest).flat_map(|depth| self.peers_at(depth, false))
+    }
+
+    fn at(&self, depth: u8, is_reserved: bool) -> impl Iterator<Item = &Candidate> {
+        let last = rank(depth, is_reserved, u16::MAX, u32::MAX);
+        let from = self.candidates.range(Candidate::bound(rank(depth, is_reserved, 0, 0))..);
+        from.take_while(move |candidate| candidate.rank <= last)
     }
 }
 
-/// A row with its sort key. It takes 16 bytes, since the row itself is shared.
+/// A row with its sort key. It takes 24 bytes, since the row itself is shared.
 #[derive(Debug, Clone)]
 struct Candidate {
     rank: u64,
-    /// `None` is a range bound, which sorts before all rows of the same rank.
+    /// The signed row. `None` is a range bound, which sorts before all rows of the same rank.
     row: Option<SignedOp>,
+    unlisted: Option<Box<Unlisted>>,
+}
+
+/// A candidate's entry that its signed row does not list. The index does not share the row that has all such entries, so that
+/// one of them can change without the others.
+#[derive(Debug, Clone)]
+struct Unlisted {
+    track: TrackName,
+    entry: TrackEntry,
+    /// The signed row with this entry, once somebody has asked for it.
+    row: OnceLock<Box<Row>>,
 }
 
 impl Candidate {
     const fn bound(rank: u64) -> Self {
-        Self { rank, row: None }
+        Self { rank, row: None, unlisted: None }
+    }
+
+    /// The row, with its entry for the candidate's track.
+    fn shown_row(&self) -> Option<&Row> {
+        let signed = self.row.as_ref()?.row()?;
+        let Some(unlisted) = &self.unlisted else { return Some(signed) };
+        Some(unlisted.row.get_or_init(|| {
+            let mut row = Box::new(signed.clone());
+            row.tracks.insert(unlisted.track.clone(), unlisted.entry.clone());
+            row
+        }))
     }
 
     const fn depth(&self) -> u8 {
@@ -145,40 +173,62 @@ impl TrackIndex {
         self.publications.get(&(track.clone(), epoch, origin))
     }
 
-    /// Adds a live row to the index.
-    pub(super) fn insert(&mut self, signed: &SignedOp) {
-        for (row, track, entry) in parts(signed) {
-            let Some(origin) = entry.publisher(row.peer) else {
-                continue;
-            };
-            let publication = self.publications.entry((track.clone(), entry.epoch, origin)).or_default();
-            publication.published |= entry.role != Role::Member;
-            publication.attached += usize::from(entry.depth.is_some());
-            if let Some(candidate) = candidate(self.salt, signed, row, entry) {
-                publication.candidates.insert(candidate);
-            }
+    /// Adds a live peer to the index. `shown` is its `signed` row with the unlisted entries.
+    pub(super) fn insert(&mut self, signed: &SignedOp, shown: &Row) {
+        for (track, entry) in &shown.tracks {
+            self.insert_entry(signed, track, entry);
         }
     }
 
     /// Undoes [`TrackIndex::insert`] of the same row.
-    pub(super) fn remove(&mut self, signed: &SignedOp) {
-        for (row, track, entry) in parts(signed) {
-            let Some(origin) = entry.publisher(row.peer) else {
-                continue;
-            };
-            let key = (track.clone(), entry.epoch, origin);
-            let Some(publication) = self.publications.get_mut(&key) else {
-                continue;
-            };
-            // Only the origin's row sets `published`, so only its removal clears the flag.
-            publication.published &= entry.role == Role::Member;
-            publication.attached -= usize::from(entry.depth.is_some());
-            if let Some(candidate) = candidate(self.salt, signed, row, entry) {
-                publication.candidates.remove(&candidate);
+    pub(super) fn remove(&mut self, signed: &SignedOp, shown: &Row) {
+        for (track, entry) in &shown.tracks {
+            self.remove_entry(signed, track, entry);
+        }
+    }
+
+    /// Replaces one unlisted entry of a live peer.
+    pub(super) fn replace_part(
+        &mut self,
+        signed: &SignedOp,
+        track: &TrackName,
+        former: Option<&TrackEntry>,
+        new: Option<&TrackEntry>,
+    ) {
+        if let Some(entry) = former {
+            self.remove_entry(signed, track, entry);
+        }
+        if let Some(entry) = new {
+            self.insert_entry(signed, track, entry);
+        }
+    }
+
+    fn insert_entry(&mut self, signed: &SignedOp, track: &TrackName, entry: &TrackEntry) {
+        let Some((row, origin)) = place(signed, entry) else { return };
+        let publication = self.publications.entry((track.clone(), entry.epoch, origin)).or_default();
+        publication.published |= entry.role != Role::Member;
+        publication.attached += usize::from(entry.depth.is_some());
+        if let Some(mut candidate) = candidate(self.salt, signed, row, entry) {
+            if row.tracks.get(track) != Some(entry) {
+                let unlisted = Unlisted { track: track.clone(), entry: entry.clone(), row: OnceLock::new() };
+                candidate.unlisted = Some(Box::new(unlisted));
             }
-            if !publication.published && publication.attached == 0 {
-                self.publications.remove(&key);
-            }
+            publication.candidates.insert(candidate);
+        }
+    }
+
+    fn remove_entry(&mut self, signed: &SignedOp, track: &TrackName, entry: &TrackEntry) {
+        let Some((row, origin)) = place(signed, entry) else { return };
+        let key = (track.clone(), entry.epoch, origin);
+        let Some(publication) = self.publications.get_mut(&key) else { return };
+        // Only the origin's row sets `published`, so only its removal clears the flag.
+        publication.published &= entry.role == Role::Member;
+        publication.attached -= usize::from(entry.depth.is_some());
+        if let Some(candidate) = candidate(self.salt, signed, row, entry) {
+            publication.candidates.remove(&candidate);
+        }
+        if !publication.published && publication.attached == 0 {
+            self.publications.remove(&key);
         }
     }
 
@@ -188,18 +238,17 @@ impl TrackIndex {
         let mut picture = Vec::new();
         for (key, of) in &self.publications {
             let candidates: Vec<_> =
-                of.candidates.iter().map(|c| (c.rank, c.row.as_ref().expect("a row").clone())).collect();
+                of.candidates.iter().map(|c| (c.rank, c.shown_row().expect("a row").clone())).collect();
             picture.push((key.clone(), of.published, of.attached, candidates));
         }
         picture
     }
 }
 
-/// The entries of a row for the tracks that its owner publishes or is attached to.
-fn parts(signed: &SignedOp) -> impl Iterator<Item = (&Row, &TrackName, &TrackEntry)> {
-    let row = signed.row();
-    let entries = row.into_iter().flat_map(|row| row.tracks.iter().map(move |(track, entry)| (row, track, entry)));
-    entries.filter(|(_, _, entry)| entry.role != Role::Member || entry.depth.is_some())
+/// The row, and the origin of the publication that its `entry` publishes or is attached to.
+fn place<'a>(signed: &'a SignedOp, entry: &TrackEntry) -> Option<(&'a Row, PeerId)> {
+    let row = signed.row()?;
+    if entry.role == Role::Member && entry.depth.is_none() { None } else { Some((row, entry.publisher(row.peer)?)) }
 }
 
 fn candidate(salt: u64, signed: &SignedOp, row: &Row, entry: &TrackEntry) -> Option<Candidate> {
@@ -208,5 +257,5 @@ fn candidate(salt: u64, signed: &SignedOp, row: &Row, entry: &TrackEntry) -> Opt
     // The hash is well mixed, so its low half is enough.
     let tie = mix_peer(salt, &row.peer) as u32;
     let rank = rank(depth, reserved, entry.children, tie);
-    if row.believed_free() > 0 { Some(Candidate { rank, row: Some(signed.clone()) }) } else { None }
+    if row.believed_free() > 0 { Some(Candidate { rank, row: Some(signed.clone()), unlisted: None }) } else { None }
 }

@@ -203,7 +203,7 @@ pub enum NodeError {
     #[error("this node already has that publication of track {0}, so it cannot be resumed here")]
     NotResumable(TrackName),
     /// The node has no room for another track.
-    #[error("too many tracks on this node: the limit is 2,048")]
+    #[error("too many tracks on this node: the limit is 8,192")]
     TooManyTracks,
     /// The object is larger than [`banyan_proto::relay::OBJECT_BYTES_MAX`].
     #[error("object of {0} bytes is over the limit of 16 MiB")]

@@ -218,8 +218,9 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Dr
     let mut next = publication.depth_from(0);
     while let Some(depth) = next.filter(|depth| *depth <= query.deepest) {
         next = depth.checked_add(1).and_then(|deeper| publication.depth_from(deeper));
-        let reserved = if query.repair { Some(publication.reserved_at(depth)) } else { None };
-        for row in publication.open_at(depth).chain(reserved.into_iter().flatten()) {
+        let reserved = if query.repair { Some(publication.peers_at(depth, true)) } else { None };
+        let peers = publication.peers_at(depth, false).chain(reserved.into_iter().flatten());
+        for row in peers.filter_map(|peer| query.peers.live(peer)) {
             if !query.has_room_below(depth) {
                 draw.too_deep = true;
                 return (clean, doubtful);

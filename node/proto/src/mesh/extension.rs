@@ -11,6 +11,7 @@ use super::{
     census::{Question, Returns, inquiry::Statement},
     history::Ages,
     message::{self, ControlError},
+    prefixes::WatchId,
     uplink::probe::ProbeMessage,
 };
 use crate::relay::history::HistoryMessage;
@@ -57,6 +58,13 @@ pub enum Extension {
     /// A message of an idle probe, which measures a link.
     #[serde(rename = "m")]
     Probe(ProbeMessage),
+    /// `(watch, prefix, count)`: asks for the receiver's publications below a prefix, except for the first `count` that it has
+    /// begun. Sent only to a peer whose row has that number.
+    #[serde(rename = "p")]
+    AskNames(WatchId, TrackName, u64),
+    /// The answer, in one or more messages. The last one has the question's count, and the sender's present one.
+    #[serde(rename = "q")]
+    Names(WatchId, Vec<TrackName>, Option<(u64, u64)>),
 }
 
 impl Extension {
@@ -101,6 +109,8 @@ impl Mesh {
             }
             Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
             Extension::Probe(message) => self.on_probe_message(now, from, message),
+            Extension::AskNames(id, prefix, known) => self.on_ask_names(from, id, &prefix, known),
+            Extension::Names(id, names, covers) => self.on_names(now, from, id, &names, covers),
         }
         self.settle(now);
     }

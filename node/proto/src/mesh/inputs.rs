@@ -106,6 +106,7 @@ impl Mesh {
         }
         self.gossip.handle_input(now, banyan_gossip::Input::LinkUp { peer });
         self.on_parts_link_up(now, peer);
+        self.prefixes.wake(now);
         self.all_trees(now, || banyan_tree::Input::LinkUp { peer });
         if probe && !self.links_in_use().contains(&peer) {
             self.send(peer, Control::Release);

@@ -15,7 +15,7 @@ use crate::relay::Terms;
 pub const CAPACITY_CEILING: u16 = 32;
 
 /// Maximum number of tracks that a node takes part in; each costs about 10 KiB plus its buffer of recent objects.
-pub const TRACKS_MAX: usize = 2048;
+pub const TRACKS_MAX: usize = 8192;
 
 /// The settings of a mesh node.
 #[derive(Debug, Clone)]

@@ -21,6 +21,7 @@ mod inputs;
 mod io;
 mod links;
 pub mod message;
+mod prefixes;
 mod replica;
 mod requests;
 mod rows;
@@ -60,6 +61,7 @@ pub use links::{
 };
 use links::{WatchEvent, backpressure::Backpressure, connector::Connector};
 pub use message::{ByeReason, Control};
+use prefixes::Prefixes;
 use rows::{budget::Budget, listing::Listing, parts::Parts, search::Searches};
 use sites::Sites;
 use trees::Trees;
@@ -78,6 +80,7 @@ pub mod unstable {
         },
         extension::Extension,
         history::{Ages, History},
+        prefixes::WatchId,
         replica::{Handed, Replica, Tended},
         sites::Notice,
         uplink::{lag::behind_if_blocked, probe::ProbeMessage},
@@ -97,6 +100,7 @@ pub struct Mesh {
     listing: Listing,
     parts: Parts,
     searches: Searches,
+    prefixes: Prefixes,
     census: Census,
     fairness: Fairness,
     /// The origins' signed proofs of publication, for each track that has a tree.
@@ -130,6 +134,8 @@ pub struct Mesh {
     version: Option<&'static str>,
     close_reasons: BTreeMap<PeerId, &'static str>,
     seen_table_revision: u64,
+    /// The number of free slots when the trees were last told of a change of the table.
+    free_at_table_change: u16,
     row_changed: bool,
     /// When the own row was last rebuilt.
     row_rebuilt_at: Instant,
@@ -173,6 +179,7 @@ impl Mesh {
             listing: Listing::default(),
             parts: Parts::default(),
             searches: Searches::new(now),
+            prefixes: Prefixes::default(),
             census: Census::default(),
             fairness: Fairness::default(),
             deeds: BTreeMap::new(),
@@ -195,6 +202,7 @@ impl Mesh {
             version: None,
             close_reasons: BTreeMap::new(),
             seen_table_revision: 0,
+            free_at_table_change: capacity,
             row_changed: true,
             row_rebuilt_at: now,
             library: None,
@@ -284,6 +292,7 @@ impl Mesh {
             self.leaving,
             self.sites.deadline(),
             self.uplink.deadline(),
+            self.prefixes.at,
         ];
         trees.into_iter().chain(own).flatten().chain([self.next_idle_check]).min()
     }
@@ -312,6 +321,9 @@ impl Mesh {
         }
         if self.parts.at.is_some_and(|at| at <= now) {
             self.exchange_parts(now);
+        }
+        if self.prefixes.at.is_some_and(|at| at <= now) {
+            self.ask_publishers(now);
         }
         if self.census.deadline().is_some_and(|at| at <= now) {
             self.on_census_timeout(now);

@@ -115,6 +115,7 @@ impl Mesh {
         self.open_tree(now, track)?;
         self.sign_deed(now, track, epoch, terms, age);
         self.note_recent(track);
+        self.prefixes.note_publication(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
         self.direct_tree(now, track, Directive::Reliable(terms.mode == Mode::Reliable));
         self.settle(now);
@@ -130,6 +131,7 @@ impl Mesh {
             return false;
         }
         self.sign_deed(now, track, epoch, terms, age);
+        self.prefixes.note_publication(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
         self.end_publish(now, track);
         true

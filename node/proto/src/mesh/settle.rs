@@ -5,13 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Offence, RowBody, TrackName};
-use banyan_tree::{Source, unstable::Directive};
+use banyan_gossip::{Offence, PeerId, RowBody, TrackName};
+use banyan_tree::{Source, State, Tree, unstable::Directive};
 
 use super::{ByeReason, Control, Event, Mesh, Output};
 use crate::relay::Mode;
 
-/// With more tracks than this, the row is rebuilt at most every [`ROW_PAUSE`]: hundreds may change at once.
+/// With more tracks than this, the row is rebuilt at most every [`ROW_PAUSE`]: hundreds may change at once. With fewer, it is
+/// cheaper to tell every tree of a change of the table than to record which tracks the change concerns.
 const FEW_TRACKS: usize = 16;
 /// Minimum interval between row rebuilds with more than [`FEW_TRACKS`] tracks.
 const ROW_PAUSE: Duration = Duration::from_millis(20);
@@ -26,7 +27,8 @@ impl Mesh {
                 self.connector.wake(now + Duration::from_millis(20));
                 self.update_sparse();
                 self.review_links(now);
-                self.all_trees(now, || banyan_tree::Input::TableChanged);
+                self.prefixes.wake(now);
+                self.on_table_changed(now);
             }
             self.collect_trees(now);
             // The number of free slots can change without any tree's entry changing, when a slot is reserved for a repair.
@@ -44,6 +46,8 @@ impl Mesh {
                 extension.with_topics(&self.topics).with_history().with_long_paths().with_version(self.version);
             // Admission is the driver's work. The one that has it, the real node, is the one that tells its version.
             let extension = extension.with_revocation(self.version.is_some()).with_records(self.records);
+            let publications = if self.listing.is_complete() { None } else { Some(self.prefixes.publications) };
+            let extension = extension.with_publications(publications);
             self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
         }
         if let Some(feeders) = self.trees.take_changed_parents() {
@@ -52,6 +56,35 @@ impl Mesh {
         self.links.schedule();
         self.watch_parts(now);
         self.finish_leaving(now);
+    }
+
+    /// Passes a change of the table to the trees and the watches that it concerns.
+    fn on_table_changed(&mut self, now: Instant) {
+        let has_many = self.trees.len() > FEW_TRACKS;
+        let changes = self.gossip.take_changes(has_many || self.prefixes.is_watching());
+        if let Some(changes) = &changes {
+            self.report_published(&changes.tracks);
+        }
+        // Each tree's entry has the free slots, which all trees share.
+        let has_same_slots = std::mem::replace(&mut self.free_at_table_change, self.slots.free()) == self.slots.free();
+        let (true, true, Some(mut changes)) = (has_many, has_same_slots, changes) else {
+            self.trees.note_all_concerned();
+            return self.all_trees(now, || banyan_tree::Input::TableChanged);
+        };
+        if !changes.peers.is_empty() {
+            let dependent = self.trees.iter().filter(|(_, tree)| may_depend_on(tree, &changes.peers));
+            changes.tracks.extend(dependent.map(|(track, _)| track.clone()));
+        }
+        for track in &changes.tracks {
+            self.trees.note_concerned(track);
+            self.tree_input(now, track, banyan_tree::Input::TableChanged);
+        }
+    }
+
+    /// The tracks that changes of the table have concerned since the last call.
+    #[doc(hidden)]
+    pub fn take_concerned(&mut self) -> BTreeSet<TrackName> {
+        self.trees.take_concerned()
     }
 
     /// The time at which the own row must be rebuilt; `None` if it is current.
@@ -126,6 +159,7 @@ impl Mesh {
                 self.trees.remove(&track);
                 self.deeds.remove(&track);
                 self.offload.remove(&track);
+                self.prefixes.published.remove(&track);
                 self.on_part_changed(now, &track);
                 self.outputs.push_back(Output::Event(Event::TrackClosed(track)));
             }
@@ -165,4 +199,11 @@ impl Mesh {
             uplink: self.uplink(),
         }
     }
+}
+
+/// Whether a change of any of `peers` may matter to `tree`, although their rows have no entry for its track.
+fn may_depend_on(tree: &Tree, peers: &BTreeSet<PeerId>) -> bool {
+    // Any peer may become a parent, a backup or a volunteer of such a tree.
+    let is_looking = !matches!(tree.state(), State::Attached | State::Origin) || tree.is_fast();
+    is_looking || tree.root_path().iter().any(|peer| peers.contains(peer)) || !tree.link_peers().is_disjoint(peers)
 }

@@ -17,6 +17,10 @@ pub(super) struct Trees {
     trees: BTreeMap<TrackName, CachedTree>,
     /// Trees that have received an input and may have pending outputs.
     touched: BTreeSet<TrackName>,
+    /// Tracks whose trees have received an input, or were removed, since [`Trees::take_stepped`].
+    stepped: BTreeSet<TrackName>,
+    /// Trees that a change of the table has concerned since [`Trees::take_concerned`].
+    concerned: BTreeSet<TrackName>,
     timeouts: BTreeSet<(Instant, TrackName)>,
     /// This node's parents, each with its number of tracks.
     parents: BTreeMap<PeerId, usize>,
@@ -73,6 +77,34 @@ impl Trees {
         self.trees.iter().map(|(track, cached)| (track, cached.key, &cached.tree))
     }
 
+    /// The tree of `track` with the track's digest key.
+    pub(super) fn get_keyed(&self, track: &TrackName) -> Option<(TrackKey, &Tree)> {
+        self.trees.get(track).map(|cached| (cached.key, &cached.tree))
+    }
+
+    /// The tracks whose trees may have changed since the last call.
+    pub(super) fn take_stepped(&mut self) -> BTreeSet<TrackName> {
+        std::mem::take(&mut self.stepped)
+    }
+
+    /// Records that a change of the table has concerned `track`.
+    pub(super) fn note_concerned(&mut self, track: &TrackName) {
+        if self.trees.contains_key(track) {
+            self.concerned.insert(track.clone());
+        }
+    }
+
+    /// Records that a change of the table has concerned all tracks.
+    pub(super) fn note_all_concerned(&mut self) {
+        if self.concerned.len() < self.trees.len() {
+            self.concerned = self.trees.keys().cloned().collect();
+        }
+    }
+
+    pub(super) fn take_concerned(&mut self) -> BTreeSet<TrackName> {
+        std::mem::take(&mut self.concerned)
+    }
+
     /// A counter that grows whenever a tree is added or removed, or needs different [`Offers`].
     pub(super) const fn revision(&self) -> u64 {
         self.revision
@@ -90,6 +122,8 @@ impl Trees {
             self.revision += 1;
             self.update_indexes(track, (cached.timeout, cached.parent), (None, None));
             self.touched.remove(track);
+            self.concerned.remove(track);
+            self.stepped.insert(track.clone());
         }
     }
 
@@ -125,6 +159,7 @@ impl Trees {
             let before = (std::mem::replace(&mut cached.timeout, now.0), std::mem::replace(&mut cached.parent, now.1));
             let track = self.touched.pop_first().expect("there is one");
             self.update_indexes(&track, before, now);
+            self.stepped.insert(track);
         }
         None
     }

@@ -20,6 +20,7 @@ pub(crate) mod insight;
 mod lag;
 mod links;
 mod mismatches;
+mod prefixes;
 mod probes;
 mod repairs;
 pub(crate) mod review;
@@ -116,6 +117,8 @@ pub(crate) enum Request {
     MayPublish(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
     Follow(TrackName, FollowFrom, oneshot::Sender<Result<Follower, NodeError>>),
+    /// Asks for the names of the tracks that are published below a prefix, now and later.
+    WatchPrefix(TrackName, oneshot::Sender<Option<mpsc::Receiver<TrackName>>>),
     /// Asks for the limits of this node's rings.
     TrackConfig(oneshot::Sender<TrackConfig>),
     Status(oneshot::Sender<Status>),
@@ -266,6 +269,7 @@ pub(crate) struct Core {
     site: OwnSite,
     paths_reviewed: Instant,
     tracks: BTreeMap<TrackName, LocalTrack>,
+    watchers: prefixes::Watchers,
     /// The memory that each track's ring may use.
     shares: Shares,
     /// The further memory that each track may use for kept publications.
@@ -373,6 +377,7 @@ pub(crate) async fn run(parts: Parts) {
         site: OwnSite::new(site),
         paths_reviewed: started,
         tracks: BTreeMap::new(),
+        watchers: BTreeMap::new(),
         shares: Shares::default(),
         history_share: RINGS_BYTES_MAX,
         next_tick: None,
@@ -539,6 +544,7 @@ impl Core {
             }
             Request::Subscribe(track, from, reply) => drop(reply.send(self.subscribe(track, from))),
             Request::Follow(track, from, reply) => drop(reply.send(self.follow(track, from))),
+            Request::WatchPrefix(prefix, reply) => drop(reply.send(self.watch_prefix(prefix))),
             Request::TrackConfig(reply) => drop(reply.send(self.track_config)),
             Request::Status(reply) => drop(reply.send(self.status())),
             Request::Standing(reply) => drop(reply.send(self.standing())),
@@ -655,6 +661,7 @@ impl Core {
         while let Some(notice) = self.mesh.poll_notice() {
             self.on_notice(notice);
         }
+        self.pass_found_tracks();
         self.reply_to_finished_censuses();
         self.silences.clear();
     }
@@ -680,6 +687,7 @@ impl Core {
 
     async fn finish(mut self) {
         self.close_tracks();
+        self.watchers.clear();
         // A task that waits for a link would delay the stop of its door.
         self.holds.clear();
         self.doors.stop().await;

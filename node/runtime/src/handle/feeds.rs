@@ -5,6 +5,7 @@ use banyan_proto::{
     relay::{Mode, Track},
     unstable::history::Keep,
 };
+use tokio::sync::mpsc;
 
 use super::node::Node;
 use crate::{
@@ -37,6 +38,13 @@ impl Node {
     pub async fn follow(&self, track: TrackName, from: impl Into<FollowFrom>) -> Result<Follower, NodeError> {
         let from = from.into();
         self.ask(|reply| Request::Follow(track, from, reply)).await?
+    }
+
+    /// The names of the tracks below `prefix` that have a publisher, now or later; `None` if too many prefixes are watched. A name
+    /// may come more than once. The queue ends when the node stops, or if it is not read.
+    #[doc(hidden)]
+    pub async fn watch_prefix(&self, prefix: TrackName) -> Result<Option<mpsc::Receiver<TrackName>>, NodeError> {
+        self.ask(|reply| Request::WatchPrefix(prefix, reply)).await
     }
 
     /// An empty ring for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.

@@ -61,7 +61,8 @@ const QUIC_KEEP_ALIVE: Duration = Duration::from_millis(200);
 /// streams cannot starve the control stream.
 const QUIC_STREAM_BYTES: u32 = 256 * 1024;
 const QUIC_CONNECTION_BYTES: u32 = 64 * 1024 * 1024;
-/// QUIC: maximum number of streams that the remote may have open.
+/// QUIC: maximum number of streams that the remote may have open. Each takes memory even while it is unused, so there is not
+/// one for every track that a node may have.
 const QUIC_STREAMS_MAX: u32 = 2112;
 
 /// Why a connection is refused during its handshake.

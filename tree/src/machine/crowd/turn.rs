@@ -81,8 +81,8 @@ impl Tree {
     fn listed_free_slots(&self, cx: &Context<'_>) -> u16 {
         let (least, most) = FIRST_DIALS;
         let publication = self.source.and_then(|source| cx.peers.publication(&self.track, source.epoch, source.origin));
-        let rows = publication.into_iter().flat_map(|of| of.open_down_to(u8::MAX));
-        let free = rows.take(usize::from(least)).filter_map(|row| Some(row.tracks.get(&self.track)?.free));
+        let peers = publication.into_iter().flat_map(|of| of.open_down_to(u8::MAX));
+        let free = peers.take(usize::from(least)).filter_map(|peer| Some(self.listed(cx, peer)?.free));
         free.fold(0, u16::saturating_add).clamp(least, most)
     }
 }

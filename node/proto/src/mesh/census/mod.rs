@@ -351,7 +351,21 @@ impl Mesh {
         if self.census.results.len() >= CENSUSES_MAX {
             self.census.results.pop_last();
         }
+        let is_of_tracks = question == Question::Tracks;
         self.census.results.insert(question, CachedResult { returns, fresh_until: now + reuse });
+        if is_of_tracks {
+            self.report_census_of_tracks();
+        }
+    }
+
+    /// Passes the publications that the last census has found to the watches of prefixes.
+    pub(super) fn report_census_of_tracks(&mut self) {
+        let Some(result) = self.census.results.get(&Question::Tracks).filter(|_| self.prefixes.is_watching()) else {
+            return;
+        };
+        for (origin, track, _) in result.returns.places.clone() {
+            self.report_claimed(&origin, &track);
+        }
     }
 
     fn own_returns(&self, question: &Question) -> Returns {

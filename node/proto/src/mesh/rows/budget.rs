@@ -72,6 +72,8 @@ pub(in crate::mesh) struct Budget {
     roll_calls: BTreeMap<TrackName, (Source, Instant)>,
     /// The number of free slots that the row advertises.
     free: u16,
+    /// Whether the row was sparse, and the numbers of all live peers and of those of version 0.1.0, when `listed` was computed.
+    basis: (bool, usize, usize),
 }
 
 impl Budget {
@@ -138,7 +140,12 @@ impl Mesh {
     }
 
     /// Recomputes which member entries are listed. Returns when to call again; also call it after each change of the table.
-    pub(in crate::mesh) fn update_listed_tracks(&mut self, now: Instant) -> Option<Instant> {
+    /// `stepped` has the tracks whose trees may have changed since the last call.
+    pub(in crate::mesh) fn update_listed_tracks(
+        &mut self,
+        now: Instant,
+        stepped: &BTreeSet<TrackName>,
+    ) -> Option<Instant> {
         let trees = &self.trees;
         let calls = self.budget.roll_calls.len();
         self.budget
@@ -146,10 +153,20 @@ impl Mesh {
             .retain(|track, (source, _)| trees.get(track).is_some_and(|of| is_origin_of(of, *source)));
         let mut listed = BTreeMap::new();
         let mut pending = BTreeMap::new();
+        let basis = (self.budget.sparse, self.table().live_len(), self.table().legacy_len());
+        let has_same_basis = std::mem::replace(&mut self.budget.basis, basis) == basis;
         let legacy = self.legacy_tracks();
-        let members = self.trees.keyed().filter(|(.., tree)| self.budget.sparse && tree.state() != State::Origin);
+        let tracks: BTreeSet<&TrackName> = if has_same_basis && self.table().legacy_len() == 0 {
+            stepped.iter().chain(self.budget.listed.keys()).chain(self.budget.pending.keys()).collect()
+        } else {
+            self.trees.keys().collect()
+        };
         let mut rng = self.rng.clone();
-        for (track, key, tree) in members {
+        for track in tracks {
+            let Some((key, tree)) = self.trees.get_keyed(track) else { continue };
+            if !self.budget.sparse || tree.state() == State::Origin {
+                continue;
+            }
             let Some(reason) = self.reason_to_list(track, key, tree, &legacy) else { continue };
             let due = match self.budget.pending.get(track) {
                 _ if matches!(reason, Reason::Demanded | Reason::Entry)
@@ -205,16 +222,15 @@ impl Mesh {
     fn lacks_slots(&self, track: &TrackName, source: Source, deepest: u8) -> bool {
         let table = self.table();
         let Some(publication) = table.publication(track, source.epoch, source.origin) else { return false };
-        if !publication.is_published() || publication.open_at(0).next().is_some() {
+        if !publication.is_published() || publication.peers_at(0, false).next().is_some() {
             return false;
         }
         let fed = table.live(&source.origin).and_then(|row| row.tracks.get(track)).map_or(0, |entry| entry.children);
         let wanted = table.live_len().saturating_sub(1 + usize::from(fed)).min(ADVERTISED_SLOTS);
-        let listed =
-            publication.open_down_to(deepest).filter(|row| row.peer != self.me && table.lists(&row.peer, track));
+        let listed = publication.open_down_to(deepest).filter(|peer| **peer != self.me && table.lists(peer, track));
         let free: Vec<usize> = listed
             .take(ADVERTISERS_MAX)
-            .map(|row| row.tracks.get(track).map_or(0, |entry| usize::from(entry.free)))
+            .filter_map(|peer| Some(usize::from(table.live(peer)?.tracks.get(track)?.free)))
             .collect();
         free.len() < ADVERTISERS_MAX && free.iter().sum::<usize>() < wanted
     }

@@ -13,21 +13,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName, table::PeerTable, unstable::sort};
+use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::sort};
 use banyan_tree::{
     State, Tree,
     unstable::{Directive, Offers},
 };
 
 use super::search::has_digest;
-use crate::mesh::{Control, Mesh};
+use crate::mesh::{Control, Mesh, TRACKS_MAX};
 
 /// Minimum interval between rounds of queries and responses; changes in between are batched.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before a change is sent, so that further changes are batched with it.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Maximum number of tracks that one linked peer may ask about. Storing that many takes roughly 400 KiB.
-const QUERIED_TRACKS_MAX: usize = 2048;
+/// Maximum number of tracks that one linked peer may ask about. Storing that many takes roughly 1.6 MiB.
+const QUERIED_TRACKS_MAX: usize = TRACKS_MAX;
+/// That limit at a node of version 0.4.0 or older, which ignores further queries.
+const QUERIED_TRACKS_MAX_OLD: usize = 2048;
 /// Maximum number of tracks in a message. With the longest names, such a message takes roughly 150 KiB.
 pub(in crate::mesh) const MESSAGE_TRACKS: usize = 512;
 /// Number of linked peers that are asked about a track that needs [`Offers::Few`]. The oldest links are used, because they are
@@ -44,6 +46,8 @@ pub(in crate::mesh) struct Parts {
     links: BTreeMap<PeerId, Exchange>,
     /// Tracks whose local entries have changed since the last round.
     changed_tracks: BTreeSet<TrackName>,
+    /// Tracks that a user has begun to look for since the last round.
+    new_lookups: BTreeSet<TrackName>,
     /// This node's entries as last sent to peers.
     last_sent: BTreeMap<TrackName, TrackEntry>,
     /// Incarnation and version of the own row at the last round.
@@ -63,9 +67,11 @@ struct Exchange {
     own_queries: BTreeMap<TrackName, Option<Option<TrackEntry>>>,
     /// The tracks that the peer has asked about.
     peer_queries: BTreeSet<TrackName>,
-    /// The inputs from which the queries were last computed: the peer's row version, the trees' revision, and whether the link
-    /// was among the `FEW_LINKS` oldest.
-    query_inputs: Option<((u64, u64), u64, bool)>,
+    /// The peer's row version, and whether the link was among the `FEW_LINKS` oldest, when all queries were last computed.
+    /// While they stay the same, a query changes only with its track.
+    query_inputs: Option<((u64, u64), bool)>,
+    /// Whether some queries were left out for the limit.
+    is_full: bool,
 }
 
 impl Parts {
@@ -80,11 +86,9 @@ impl Parts {
         self.schedule_round(now + BATCH_DELAY);
     }
 
-    /// Schedules a round in which the queries on all links are recomputed.
-    pub(in crate::mesh) fn recompute_queries(&mut self, now: Instant) {
-        for link in self.links.values_mut() {
-            link.query_inputs = None;
-        }
+    /// Schedules a round that asks about a track which a user has begun to look for.
+    pub(in crate::mesh) fn note_lookup(&mut self, now: Instant, track: &TrackName) {
+        self.new_lookups.insert(track.clone());
         self.schedule_round(now);
     }
 
@@ -161,12 +165,20 @@ impl Mesh {
         self.parts.at = None;
         self.parts.last_round = Some(now);
         self.send_changed_parts(now);
-        self.searches.lookups.retain(|_, (_, until)| *until > now);
-        self.update_queries(now);
+        let mut stepped = self.trees.take_stepped();
+        stepped.append(&mut self.parts.new_lookups);
+        self.searches.lookups.retain(|track, (_, until)| {
+            if *until <= now {
+                stepped.insert(track.clone());
+            }
+            *until > now
+        });
+        self.update_queries(now, &stepped);
         self.parts.seen_revisions = (self.table().revision(), self.trees.revision());
         // A peer of an older version may now need a track that the row does not list.
         self.row_changed |= !self.listing.is_complete() && self.table().iter_live().any(|row| row.more.is_none());
-        for at in [self.update_listed_tracks(now), self.search(now), self.request_slot(now)].into_iter().flatten() {
+        let listing_at = self.update_listed_tracks(now, &stepped);
+        for at in [listing_at, self.search(now), self.request_slot(now)].into_iter().flatten() {
             self.parts.schedule_round(at);
         }
     }
@@ -304,42 +316,70 @@ impl Mesh {
         }
     }
 
-    /// Updates the queries on each link.
-    fn update_queries(&mut self, now: Instant) {
+    /// Updates the queries on each link. Only the trees and lookups of the tracks in `stepped` may have changed.
+    fn update_queries(&mut self, now: Instant, stepped: &BTreeSet<TrackName>) {
+        let stepped: Vec<(&TrackName, Option<TrackKey>)> = stepped
+            .iter()
+            .map(|track| {
+                let of_lookup = || self.searches.lookups.get(track).map(|(key, _)| *key);
+                (track, self.trees.get_keyed(track).map(|(key, _)| key).or_else(of_lookup))
+            })
+            .collect();
         let mut sparse: Vec<_> = self.links.iter().filter(|(peer, _)| self.table().is_sparse(peer)).collect();
         sort::by_key(&mut sparse, |(_, link)| link.since);
         let few: BTreeSet<PeerId> = sparse.into_iter().take(FEW_LINKS).map(|(peer, _)| *peer).collect();
         for peer in self.parts.links.keys().copied().collect::<Vec<_>>() {
-            self.update_link_queries(now, peer, few.contains(&peer));
+            self.update_link_queries(now, peer, few.contains(&peer), &stepped);
         }
     }
 
-    fn update_link_queries(&mut self, now: Instant, peer: PeerId, is_of_few: bool) {
+    /// `stepped` has a key for each track that still has a tree or a lookup.
+    fn update_link_queries(
+        &mut self,
+        now: Instant,
+        peer: PeerId,
+        is_of_few: bool,
+        stepped: &[(&TrackName, Option<TrackKey>)],
+    ) {
         let table = self.gossip.table();
         let Some(link) = self.parts.links.get_mut(&peer) else { return };
-        if link.lacks_query_support {
-            return;
-        }
-        let Some(row) = table.live(&peer) else { return };
         let is_sparse = table.is_sparse(&peer);
-        let stamp = ((row.incarnation, row.version), self.trees.revision(), is_of_few);
-        if !is_sparse && !has_digest(row) && link.own_queries.is_empty() || link.query_inputs == Some(stamp) {
+        let row = table.live(&peer).filter(|row| is_sparse || has_digest(row) || !link.own_queries.is_empty());
+        let (Some(row), false) = (row, link.lacks_query_support) else {
+            link.query_inputs = None;
             return;
+        };
+        let stamp = ((row.incarnation, row.version), is_of_few);
+        let former = link.query_inputs.replace(stamp);
+        let is_new_row = former.is_some_and(|former| former.0 != stamp.0);
+        let is_wanted = |key: TrackKey, tree: Option<&Tree>| {
+            let offers = tree.map_or(Offers::None, |tree| offers_wanted(table, &self.me, &peer, tree));
+            is_sparse && (offers == Offers::All || offers == Offers::Few && is_of_few) || row.may_say(key, Said::Here)
+        };
+        let mut wanted: BTreeMap<&TrackName, TrackKey> = BTreeMap::new();
+        let less: Vec<TrackName> = if former == Some(stamp) && !link.is_full {
+            let keyed = stepped.iter().filter_map(|(track, key)| Some((*track, (*key)?)));
+            wanted.extend(keyed.filter(|(track, key)| is_wanted(*key, self.trees.get(track))));
+            let unwanted = stepped.iter().map(|(track, _)| *track).filter(|track| !wanted.contains_key(track));
+            unwanted.filter(|track| link.own_queries.contains_key(*track)).cloned().collect()
+        } else {
+            let lookups = self.searches.lookups.iter().map(|(track, (key, _))| (track, *key, None));
+            let all = lookups.chain(self.trees.keyed().map(|(track, key, tree)| (track, key, Some(tree))));
+            wanted = all.filter(|(_, key, tree)| is_wanted(*key, *tree)).map(|(track, key, _)| (track, key)).collect();
+            link.own_queries.keys().filter(|track| !wanted.contains_key(track)).cloned().collect()
+        };
+        for track in &less {
+            link.own_queries.remove(track);
         }
-        let is_new_row = link.query_inputs.replace(stamp).is_some_and(|before| before.0 != stamp.0);
-        let lookups = self.searches.lookups.iter().map(|(track, (key, _))| (track, *key, Offers::None));
-        let wanted = lookups.chain(
-            self.trees.keyed().map(|(track, key, tree)| (track, key, offers_wanted(table, &self.me, &peer, tree))),
-        );
-        let named = wanted.filter(|(_, key, offers)| {
-            is_sparse && (*offers == Offers::All || *offers == Offers::Few && is_of_few)
-                || row.may_say(*key, Said::Here)
-        });
-        let named: BTreeSet<&TrackName> = named.take(QUERIED_TRACKS_MAX).map(|(track, ..)| track).collect();
-        let less: Vec<TrackName> = link.own_queries.keys().filter(|track| !named.contains(track)).cloned().collect();
-        link.own_queries.retain(|track, _| named.contains(track));
-        let more: Vec<TrackName> =
-            named.into_iter().filter(|track| !link.own_queries.contains_key(*track)).cloned().collect();
+        let mut more: Vec<_> = wanted.into_iter().filter(|(track, _)| !link.own_queries.contains_key(*track)).collect();
+        let takes_many = table.extension(&peer).is_some_and(|of| of.publications().is_some());
+        let most = if takes_many { QUERIED_TRACKS_MAX } else { QUERIED_TRACKS_MAX_OLD };
+        let room = most.saturating_sub(link.own_queries.len());
+        link.is_full = more.len() > room;
+        if link.is_full {
+            sort::by_key(&mut more, |(_, key)| !row.may_say(*key, Said::Published));
+        }
+        let more: Vec<TrackName> = more.into_iter().take(room).map(|(track, _)| track.clone()).collect();
         link.own_queries.extend(more.iter().map(|track| (track.clone(), None)));
         if is_new_row && is_sparse {
             // Add the responses to the table again. The peer's previous row may have overridden some of them.

@@ -75,9 +75,9 @@ impl Mesh {
         let unlisted = self.table().digests() > 0 && !self.trees.contains_key(&track);
         if unlisted && (known || self.searches.lookups.len() < TRACKS_MAX) {
             let key = TrackKey::of(&track);
-            self.searches.lookups.insert(track, (key, now + LOOKUP_LIFETIME));
+            self.searches.lookups.insert(track.clone(), (key, now + LOOKUP_LIFETIME));
             if !known {
-                self.parts.recompute_queries(now);
+                self.parts.note_lookup(now, &track);
             }
         }
     }

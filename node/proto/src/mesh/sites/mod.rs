@@ -246,7 +246,7 @@ impl Mesh {
         for action in std::mem::take(&mut self.sites.actions) {
             match action {
                 Action::Send(to, message) => self.send_extension(to, message),
-                Action::Dial(peer) => self.dial_for_measurement(now, peer),
+                Action::Dial(peer) => self.dial_briefly(now, peer),
                 Action::Announce => {
                     self.row_changed = true;
                     self.uplink.on_site_changed();

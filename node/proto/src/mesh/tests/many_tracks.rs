@@ -181,8 +181,8 @@ fn what_has_ended_makes_room_for_what_begins() {
         world.mesh(0).publish(now, &name(index), Terms::default()).expect("publishes");
         world.mesh(0).end_publish(now, &name(index));
     }
-    publish(&mut world, 0, 5000..5000 + TRACKS_MAX);
-    assert_eq!(world.mesh(0).publish(now, &name(4000), Terms::default()), Err(RequestError::TooManyTracks));
+    publish(&mut world, 0, 3 * TRACKS_MAX..4 * TRACKS_MAX);
+    assert_eq!(world.mesh(0).publish(now, &name(2 * TRACKS_MAX), Terms::default()), Err(RequestError::TooManyTracks));
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn questions_about_tracks_are_bounded() {
     world.run(Duration::from_secs(2));
     let (from, now) = (world.order[1], world.now);
     let mut answered = 0;
-    for message in 0..8 {
+    for message in 0..TRACKS_MAX / 512 + 4 {
         // One track too many in each message, and four messages too many.
         let more = (message * 1000..message * 1000 + 513).map(name).collect();
         let mesh = world.mesh(0);
@@ -222,7 +222,7 @@ fn questions_about_tracks_are_bounded() {
             }
         }
     }
-    assert_eq!(answered, 2048);
+    assert_eq!(answered, TRACKS_MAX);
 }
 
 fn is_question(what: &super::Do, by: &PeerId) -> bool {

@@ -294,7 +294,7 @@ impl Mesh {
 
     fn carry_out(&mut self, now: Instant, action: Action) {
         match action {
-            Action::Dial(peer) => self.dial_for_measurement(now, peer),
+            Action::Dial(peer) => self.dial_briefly(now, peer),
             Action::Extension(to, message) => self.send_extension(to, message),
             Action::Event(event) => self.outputs.push_back(Output::Event(event)),
             Action::Notice(notice) => self.sites.notify(notice),

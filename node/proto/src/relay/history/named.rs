@@ -27,6 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct NamedFollowers {
     tracks: BTreeMap<TrackName, BTreeMap<Label, Entry>>,
+    /// The number of all entries.
+    count: usize,
 }
 
 #[derive(Debug)]
@@ -147,18 +149,18 @@ impl NamedFollowers {
             entry.digest = digest.or(entry.digest);
             return former != entry.digest.map(|digest| digest.epoch);
         }
-        let all: usize = self.tracks.values().map(BTreeMap::len).sum();
-        if all >= NAMES_MAX || self.tracks.get(track).is_some_and(|names| names.len() >= OF_TRACK_MAX) {
+        if self.count >= NAMES_MAX || self.tracks.get(track).is_some_and(|names| names.len() >= OF_TRACK_MAX) {
             return false;
         }
         self.tracks.entry(track.clone()).or_default().insert(name, Entry { position, digest, progress_at: now });
+        self.count += 1;
         true
     }
 
     /// Forgets a follower on all tracks.
     pub fn forget(&mut self, name: &Label) {
         self.tracks.retain(|_, names| {
-            names.remove(name);
+            self.count -= usize::from(names.remove(name).is_some());
             !names.is_empty()
         });
     }

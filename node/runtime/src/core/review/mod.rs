@@ -46,6 +46,7 @@ impl Core {
         };
         company.judge(&self.problems);
         self.review_tracks(now);
+        self.end_abandoned_watches();
         self.problems.tend();
     }
 

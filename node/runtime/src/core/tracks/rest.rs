@@ -17,25 +17,22 @@ pub(super) struct IdleState {
     until: Instant,
     line: Option<Arc<Line>>,
     signals: u64,
-    table_revision: u64,
 }
 
 impl IdleState {
     /// Snapshots a track's state. Call it before the visit, so that changes during the visit are noticed.
-    pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack, table_revision: u64) -> Self {
+    pub(super) fn begin(now: Instant, silent_since: Instant, shared: &SharedTrack) -> Self {
         // Read the change counter before the line. If a new epoch begins in between, it then shows up as a change.
         let changes = shared.changed.times();
         let line = shared.line();
         let until =
             now + now.saturating_duration_since(silent_since).clamp(IDLE_VISIT_INTERVAL.0, IDLE_VISIT_INTERVAL.1);
-        Self { until, signals: changes + signals(line.as_deref()), line, table_revision }
+        Self { until, signals: changes + signals(line.as_deref()), line }
     }
 
-    /// Whether the track is still idle: no visit is due, and neither the track nor the peer table has changed.
-    pub(super) fn is_still_idle(&self, now: Instant, shared: &SharedTrack, table_revision: u64) -> bool {
-        now < self.until
-            && table_revision == self.table_revision
-            && shared.changed.times() + signals(self.line.as_deref()) == self.signals
+    /// Whether the track is still idle: no visit is due, and the track has not changed.
+    pub(super) fn is_still_idle(&self, now: Instant, shared: &SharedTrack) -> bool {
+        now < self.until && shared.changed.times() + signals(self.line.as_deref()) == self.signals
     }
 }
 

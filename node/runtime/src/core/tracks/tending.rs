@@ -55,16 +55,16 @@ impl Core {
     /// Visits every track that is not idle: reports the rings' bounds to the trees, evicts old objects, and detects
     /// dropped publishers and subscribers.
     pub(in crate::core) fn tend_tracks(&mut self, now: Instant) {
-        let revision = self.mesh.table().revision();
-        let rests = |local: &LocalTrack| {
-            local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared, revision))
-        };
+        for track in self.mesh.take_concerned() {
+            self.wake_track(&track);
+        }
+        let rests = |local: &LocalTrack| local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared));
         let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
         // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
         let silent_since =
             |local: &LocalTrack| if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
         let awake: Vec<_> = awake
-            .map(|(track, local)| (track.clone(), IdleState::begin(now, silent_since(local), &local.shared, revision)))
+            .map(|(track, local)| (track.clone(), IdleState::begin(now, silent_since(local), &local.shared)))
             .collect();
         self.announce_next_track();
         if !awake.is_empty() {

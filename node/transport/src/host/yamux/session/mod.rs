@@ -16,14 +16,14 @@ use bytes::{Buf, BytesMut};
 use super::header::{ACK, BadHeader, FIN, HEADER_BYTES, Header, Kind, RST, SYN};
 
 /// Maximum number of streams of a connection: the data streams of both directions, one per track, and some for libp2p.
-pub(super) const STREAMS_MAX: usize = 2112;
+pub(super) const STREAMS_MAX: usize = banyan_proto::mesh::TRACKS_MAX + 64;
 /// Maximum number of inbound streams that are not yet accepted; more are reset.
 pub(super) const BACKLOG_MAX: usize = 1024;
 /// The initial window of a stream, in each direction.
 pub(super) const WINDOW_BYTES: u32 = 256 * 1024;
-/// The limit on the sum of a connection's receive windows. The initial windows of all streams take 528 MiB, and the rest
+/// The limit on the sum of a connection's receive windows. The initial windows of all streams take 2,064 MiB, and the rest
 /// is for growth. This is a connection's worst-case memory, reached only if no stream is read.
-pub(super) const WINDOWS_BYTES: usize = 544 * 1024 * 1024;
+pub(super) const WINDOWS_BYTES: usize = STREAMS_MAX * WINDOW_BYTES as usize + 16 * 1024 * 1024;
 /// The limit on queued control frames, in bytes. It is reached only if the remote triggers responses and does not read them.
 const OUT_BYTES_MAX: usize = 64 * 1024;
 /// The round trip is measured this often.

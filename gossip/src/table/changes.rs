@@ -1,0 +1,48 @@
+//! What has changed in the table, so that a node with many tracks need not look at all of them.
+
+use std::collections::BTreeSet;
+
+use super::Entry;
+use crate::{PeerId, Row, TrackName};
+
+/// The changes of a table since they were last taken.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// The tracks whose entry in some live row has changed, and all tracks in the rows of `peers`.
+    pub tracks: BTreeSet<TrackName>,
+    /// The peers whose status has changed, or any field of their row by which a tree judges them.
+    pub peers: BTreeSet<PeerId>,
+}
+
+impl Changes {
+    /// Records the difference between two states of the entry of `peer`.
+    pub(super) fn note(&mut self, peer: PeerId, before: &Entry, after: &Entry) {
+        let is_same_peer = is_same_to_trees(before, after);
+        if !is_same_peer {
+            self.peers.insert(peer);
+        }
+        for (one, other) in [(before, after), (after, before)] {
+            let Some(row) = one.row() else { continue };
+            for (track, entry) in &row.tracks {
+                if !is_same_peer || other.row().and_then(|row| row.tracks.get(track)) != Some(entry) {
+                    self.tracks.insert(track.clone());
+                }
+            }
+        }
+    }
+}
+
+/// Whether two states of an entry are the same to a tree whose track has the same entry in both.
+fn is_same_to_trees(before: &Entry, after: &Entry) -> bool {
+    let offer = |row: &Row| (row.incarnation, row.capacity, row.free, row.relay, row.uplink);
+    let (Some(old), Some(new)) = (before.row(), after.row()) else { return false };
+    let is_same_extension = match (before.extension(), after.extension()) {
+        (Some(old), Some(new)) => old.is_same_to_trees(new),
+        (old, new) => old == new,
+    };
+    before.status() == after.status()
+        && offer(old) == offer(new)
+        && old.tags == new.tags
+        && old.addresses == new.addresses
+        && is_same_extension
+}
