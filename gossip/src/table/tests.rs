@@ -56,6 +56,11 @@ fn random_death(rng: &mut fastrand::Rng, index: u8) -> SignedOp {
 
 /// A table after random changes.
 fn random_table(seed: u64) -> PeerTable {
+    change_at_random(seed, |_| {})
+}
+
+/// Makes a table by random changes, and calls `look` after each.
+fn change_at_random(seed: u64, mut look: impl FnMut(&mut PeerTable)) -> PeerTable {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut now = Instant::now();
     let mut table = PeerTable::new(seed);
@@ -77,11 +82,29 @@ fn random_table(seed: u64) -> PeerTable {
             }
             _ => drop(table.merge_row(now, random_row(&mut rng, index))),
         }
+        look(&mut table);
     }
     table
 }
 
 proptest! {
+    #[test]
+    fn every_change_of_an_entry_or_a_status_is_recorded(seed in any::<u64>()) {
+        let mut before = PeerTable::default();
+        change_at_random(seed, |table| {
+            if let Some(changes) = table.take_changes(true) {
+                for (_, row) in before.iter().chain(table.iter()) {
+                    assert!(before.status(&row.peer) == table.status(&row.peer) || changes.peers.contains(&row.peer));
+                    for track in row.tracks.keys() {
+                        let entry = |of: &PeerTable| of.live(&row.peer)?.tracks.get(track).cloned();
+                        assert!(entry(&before) == entry(table) || changes.tracks.contains(track));
+                    }
+                }
+            }
+            before = table.clone();
+        });
+    }
+
     #[test]
     fn index_sums_and_tombstones_are_those_of_the_entries(seed in any::<u64>()) {
         let table = random_table(seed);

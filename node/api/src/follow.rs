@@ -41,7 +41,8 @@ pub(super) trait Format: Send + 'static {
     fn put_notice(&mut self, batch: &mut Batch, kind: NoticeKind, position: Position);
 }
 
-struct Records;
+/// The format of [`records`](super::records).
+pub(super) struct Records;
 
 impl Format for Records {
     fn put_object(&mut self, batch: &mut Batch, id: u64, payload: Rope) {
@@ -88,65 +89,67 @@ pub(super) async fn chunks<F: Format>(
     request: Body,
     pace: Pace,
     naming: Naming,
-    mut format: F,
+    format: F,
 ) -> Result<impl Stream<Item = Bytes> + use<F>, ApiError> {
     let is_named = naming != Naming::Nameless;
     let (from, mut name) = query::follow(uri, is_named)?;
     if is_named && name.is_none() {
-        let status = node.status().await?;
-        name = Some(Label::new(&status.label.unwrap_or(status.peer_id))?);
+        name = Some(default_name(node).await?);
     }
-    let mut follower = node.follow(track, from).await?;
     let digest = match naming {
-        Naming::Named { digest: Some(digest), .. } => digest,
-        Naming::Named { digest: None, .. } | Naming::Nameless => Digest::at(follower.position()),
+        Naming::Named { digest, .. } => digest,
+        Naming::Nameless => None,
     };
+    let mut follower = node.follow(track, from).await?;
     if matches!(naming, Naming::Named { begins_in_store: true, .. }) {
         follower.begin_in_store();
     }
-    let mut progress = None;
-    if let Some(name) = name {
-        follower.set_name(name);
-        progress = Some(Arc::new(Progress::new(&follower, digest)));
-    }
-    follower.need_confirmation();
-    let gone = CancellationToken::new();
     let (confirm, confirmations) = mpsc::channel(1);
-    banyan_system::spawn(read_confirmations(request, follower.written(), progress.clone(), confirm, gone.clone()));
-    let mut batch = Batch::default();
-    format.put_notice(&mut batch, NoticeKind::Start, follower.position());
-    let feed =
-        Feed { format, batch, follower, pace, progress, digest, confirmations, gone: gone.clone(), is_at_end: false };
+    let feed = Feed::new(format, follower, name, digest, pace, confirmations);
+    let gone = feed.gone.clone();
+    banyan_system::spawn(read_confirmations(request, feed.receipts(), confirm, gone.clone()));
     let chunks = stream::unfold(feed, async |mut feed| Some((feed.next_chunk().await?, feed)));
     Ok(chunks.take_until(gone.cancelled_owned()))
 }
 
+/// The name of a follower whose client gives none.
+pub(super) async fn default_name(node: &Node) -> Result<Label, ApiError> {
+    let status = node.status().await?;
+    Ok(Label::new(&status.label.unwrap_or(status.peer_id))?)
+}
+
 /// Passes on each chunk of `request` as a confirmation. Cancels `gone` if the body breaks off.
-async fn read_confirmations(
-    mut request: Body,
-    written: Written,
-    progress: Option<Arc<Progress>>,
-    confirm: mpsc::Sender<()>,
-    gone: CancellationToken,
-) {
-    let advance = |objects| {
-        if let Some(progress) = &progress {
-            progress.change(|unwritten| unwritten.confirm(objects));
-        }
-    };
+async fn read_confirmations(mut request: Body, receipts: Receipts, confirm: mpsc::Sender<()>, gone: CancellationToken) {
     while let Some(frame) = request.frame().await {
         let Ok(frame) = frame else { return gone.cancel() };
         match written_objects(&frame) {
-            Some(objects) => {
-                written.set(objects);
-                advance(objects);
-            }
+            Some(objects) => receipts.set_written(objects),
             // Only one end is unanswered at a time.
             None => drop(confirm.try_send(())),
         }
     }
     // A client without an open body has what it is given.
-    advance(u64::MAX);
+    receipts.advance(u64::MAX);
+}
+
+/// Takes what a client says about its progress.
+pub(super) struct Receipts {
+    written: Written,
+    progress: Option<Arc<Progress>>,
+}
+
+impl Receipts {
+    /// Records that the client has written so many objects of this feed.
+    pub(super) fn set_written(&self, objects: u64) {
+        self.written.set(objects);
+        self.advance(objects);
+    }
+
+    fn advance(&self, objects: u64) {
+        if let Some(progress) = &self.progress {
+            progress.change(|unwritten| unwritten.confirm(objects));
+        }
+    }
 }
 
 /// How far the client of a named follower has written.
@@ -174,9 +177,10 @@ impl Progress {
     }
 }
 
-struct Feed<F> {
+/// The output for one follower.
+pub(super) struct Feed<F> {
     format: F,
-    batch: Batch,
+    pub(super) batch: Batch,
     follower: Follower,
     pace: Pace,
     progress: Option<Arc<Progress>>,
@@ -187,9 +191,46 @@ struct Feed<F> {
     gone: CancellationToken,
     /// Whether the last batch has told the end of a publication.
     is_at_end: bool,
+    /// The number of objects in all batches so far.
+    given: u64,
 }
 
 impl<F: Format> Feed<F> {
+    /// A feed whose batch has the start. `digest` covers what a follower with a `name` has got in earlier requests.
+    pub(super) fn new(
+        mut format: F,
+        mut follower: Follower,
+        name: Option<Label>,
+        digest: Option<Digest>,
+        pace: Pace,
+        confirmations: mpsc::Receiver<()>,
+    ) -> Self {
+        let digest = digest.unwrap_or_else(|| Digest::at(follower.position()));
+        let mut progress = None;
+        if let Some(name) = name {
+            follower.set_name(name);
+            progress = Some(Arc::new(Progress::new(&follower, digest)));
+        }
+        follower.need_confirmation();
+        let mut batch = Batch::default();
+        format.put_notice(&mut batch, NoticeKind::Start, follower.position());
+        let gone = CancellationToken::new();
+        Self { format, batch, follower, pace, progress, digest, confirmations, gone, is_at_end: false, given: 0 }
+    }
+
+    pub(super) fn receipts(&self) -> Receipts {
+        Receipts { written: self.follower.written(), progress: self.progress.clone() }
+    }
+
+    pub(super) const fn given(&self) -> u64 {
+        self.given
+    }
+
+    /// Whether the follower skips objects if it falls behind.
+    pub(super) fn may_skip(&self) -> bool {
+        self.follower.max_delay().is_some()
+    }
+
     /// The next bytes; `None` if the node shuts down or the client is gone.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
@@ -201,7 +242,7 @@ impl<F: Format> Feed<F> {
     }
 
     /// Takes the items that are available, at least one.
-    async fn fill_batch(&mut self) -> Option<()> {
+    pub(super) async fn fill_batch(&mut self) -> Option<()> {
         if self.is_at_end {
             if self.confirmations.recv().await.is_none() && self.gone.is_cancelled() {
                 return None;
@@ -230,6 +271,7 @@ impl<F: Format> Feed<F> {
         let object = match taken {
             Taken::Object(id, payload) => {
                 self.pace.count();
+                self.given += 1;
                 if self.progress.is_some() {
                     self.digest.add_pieces(position.epoch(), id, payload.pieces());
                 }

@@ -31,6 +31,7 @@
 //! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=&keep=&reconnect=` | the body becomes the track |
 //! | `POST /v1/tracks/{track}/publish?parts=true`, then `?upload=&offset=&end=` | the same through a proxy, with the body in parts |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
+//! | `POST /v1/tracks/{prefix}/follow?below=true` | [all tracks below a prefix](below) |
 //! | `GET /v1/tracks/{track}/follow?from=&position=`, or `POST` with `name=` | the objects of all publications, with notices between them; with `GET` also as server-sent events |
 //! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
 //! | `POST /v1/topics?wait=&timeout=` | writes many messages: `{"messages":[…]}` |
@@ -67,6 +68,7 @@
 
 mod access;
 mod batch;
+pub mod below;
 mod body;
 mod bookmark;
 pub mod clients;
@@ -256,6 +258,9 @@ async fn track(
         }
         (Action::Follow, Method::GET) => {
             follow::follow(&shared.node, track, &uri, body, pace, follow::Naming::Nameless, heartbeat).await
+        }
+        (Action::Follow, Method::POST) if uri.query() == Some("below=true") => {
+            below::follow_below(&shared.node, track, body, heartbeat).await
         }
         (Action::Follow, Method::POST) => {
             let digest = query::header(&headers, &subscribe::DIGEST_HEADER)?;

@@ -240,6 +240,7 @@ pub(crate) const ROUTES: &[Route] = &[
         ("from", "latest, newest, oldest or an object id"),
         ("position", "the offset at which an earlier subscriber stopped: EPOCH:ID"),
         ("name", "the durable subscriber's name; the default is the node's name"),
+        ("below", "true, and no other parameter: names the tracks below this prefix, and follows those that the body asks for"),
     ])
     .needs(Right::Use),
     post(

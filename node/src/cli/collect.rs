@@ -1,36 +1,50 @@
 //! `banyan subscribe PREFIX/`: all tracks below a prefix, into a folder or into one stream.
 //!
-//! Each track has a [follower](super::follow) of its own, so none holds up another.
+//! Each track has a [follower](super::follow) of its own, so none holds up another. They share one [connection](Below) to the
+//! node, and a fixed number of [threads](Pool).
 
-use std::{cmp::Reverse, collections::BTreeSet, fs, io::Read, path::Path, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::BTreeSet,
+    fs,
+    io::Read,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use banyan_api::framing::Framing;
 use banyan_gossip::{TrackName, unstable::sort};
 use banyan_runtime::logfile::track_of_position;
 use banyan_system::platform::{files::open_plain, process};
-use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep};
+use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::Client,
+    client::{
+        Client,
+        below::{Below, News, name_below},
+    },
     exit::{Exit, Failure, Outcome},
     follow::{Follower, Stops},
-    output::{FileTarget, Output, StdoutTarget, file_stem},
+    output::{FileOptions, FileTarget, Output, Pool, StdoutTarget, Work, file_stem, no_thread},
     position::{PositionFile, cannot_use},
     reconnect::Absence,
     subscribe::Subscribe,
     troubles::Troubles,
 };
-use crate::views::Tracks;
 
-/// The interval at which the node's list of tracks is read, and at which the node asks the mesh for those that no row lists.
-const LOOK_INTERVAL: Duration = Duration::from_millis(400);
-const ASK_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of tracks. Each takes one of the connections of the node's socket, and other commands need some too.
-const TRACKS_MAX: usize = 1024;
-/// Maximum number of tracks that are followed only for their position file. Retired machines must leave room for new ones.
-const REMEMBERED_MAX: usize = TRACKS_MAX / 2;
+/// Maximum number of tracks. The node needs room for those of its other users.
+const TRACKS_MAX: usize = banyan_proto::mesh::TRACKS_MAX / 4 * 3;
+/// That limit at an old node, where each track takes one of the connections of the socket.
+const TRACKS_MAX_OLD: usize = 1024;
+/// The pause before the files of a refused track are tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The user is told after this time if the prefix has no tracks.
+const EMPTY_AFTER: Duration = Duration::from_secs(10);
 /// A position file of either form names its track within so many bytes.
 const POSITION_BYTES_MAX: u64 = 16 * 1024;
 
@@ -42,58 +56,197 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
         fs::create_dir_all(folder).map_err(|error| cannot_use(folder, "a folder", &error))?;
     }
     let end = CancellationToken::new();
-    let mut stops = Stops::new(args, &end)?;
-    let troubles = Troubles::new(client);
-    let mut finder = Finder::new(client, prefix, remembered(args, prefix));
-    let mut followed = BTreeSet::new();
-    let mut refused = BTreeSet::new();
-    let mut followers = FuturesUnordered::new();
-    let mut outcome = 'collecting: loop {
-        let found = tokio::select! {
-            biased;
-            () = stops.next(None) => break Ok(()),
-            Some(outcome) = followers.next() => break outcome,
-            found = finder.next() => found,
-        };
-        let found = match found {
-            Ok(found) => found,
-            Err(failure) => break Err(failure),
-        };
-        for track in found {
-            if followed.contains(&track) {
-                continue;
-            }
-            match open(args, client, &troubles, prefix, &track, followed.len()) {
-                Ok(follower) => match Stops::new(args, &end) {
-                    Ok(stops) => {
-                        troubles.end(&track);
-                        followers.push(follower.run(stops));
-                        followed.insert(track);
-                    }
-                    Err(failure) => break 'collecting Err(failure),
-                },
-                // Two collectors in one folder would share the tracks between them by chance.
-                Err(failure) if failure.exit == Exit::Conflict => break 'collecting Err(failure),
-                Err(failure) => {
-                    if refused.len() < TRACKS_MAX && refused.insert(track.clone()) {
-                        let text = format!("{track} is paused for now: {}", failure.view.message);
-                        troubles.stuck(&track, &text, "check the folder and its disk; the track will be retried");
-                    }
-                }
-            }
-        }
+    let stops = Stops::new(args, &end)?;
+    let (below, news) = Below::start(client, prefix);
+    let shared = Shared {
+        args,
+        client,
+        prefix,
+        below,
+        troubles: Troubles::new(client),
+        pool: Pool::start().map_err(|error| no_thread(&error))?,
+        first_names: args.output.as_deref().and_then(names_in),
+        end,
     };
-    end.cancel();
+    let mut collector = Collector::new(&shared);
+    let mut outcome = collector.run(news, stops).await;
+    let Collector { mut followers, refused, openings, .. } = collector;
+    drop(openings);
+    shared.end.cancel();
     while let Some(ended) = followers.next().await {
         outcome = outcome.and(ended);
     }
     outcome?;
-    match refused.difference(&followed).next() {
+    match refused.first() {
         Some(track) => {
             Err(Failure::new(Exit::Partial, format!("{track} was not followed"), "the warnings above say why"))
         }
-        None => troubles.verdict(args.strict),
+        None => shared.troubles.verdict(args.strict),
     }
+}
+
+/// What the followers of all tracks share.
+struct Shared<'a> {
+    args: &'a Subscribe,
+    client: &'a Client,
+    prefix: &'a TrackName,
+    below: Below,
+    troubles: Troubles,
+    pool: Pool,
+    /// The names in the output folder when the command began, if it could be listed.
+    first_names: Option<BTreeSet<String>>,
+    end: CancellationToken,
+}
+
+/// Starts a follower for each track that is found.
+struct Collector<'a> {
+    shared: &'a Shared<'a>,
+    /// The tracks that are being opened or followed.
+    taken: BTreeSet<TrackName>,
+    tracks_max: usize,
+    /// The tracks whose last opening has failed, and when they are tried again.
+    refused: BTreeSet<TrackName>,
+    retry_at: Option<Instant>,
+    openings: FuturesUnordered<LocalBoxFuture<'a, (TrackName, Outcome<Follower<'a>>)>>,
+    followers: FuturesUnordered<LocalBoxFuture<'a, Outcome>>,
+}
+
+impl<'a> Collector<'a> {
+    fn new(shared: &'a Shared<'a>) -> Self {
+        Self {
+            shared,
+            taken: BTreeSet::new(),
+            tracks_max: TRACKS_MAX,
+            refused: BTreeSet::new(),
+            retry_at: None,
+            openings: FuturesUnordered::new(),
+            followers: FuturesUnordered::new(),
+        }
+    }
+
+    /// Returns when a signal has come, or one follower has ended.
+    async fn run(&mut self, mut news: mpsc::Receiver<News>, mut stops: Stops) -> Outcome {
+        let Shared { args, prefix, .. } = *self.shared;
+        let mut remembered = remembered(args, prefix);
+        let mut absence = Absence::default();
+        let empty_at = Instant::now() + EMPTY_AFTER;
+        let mut may_be_empty = true;
+        loop {
+            tokio::select! {
+                () = stops.next(None) => return Ok(()),
+                Some(outcome) = self.followers.next() => return outcome,
+                Some((track, opened)) = self.openings.next() => self.on_opened(track, opened)?,
+                Some(news) = news.recv() => match news {
+                    News::Connected { is_old } => {
+                        absence.end();
+                        self.tracks_max = if is_old { TRACKS_MAX_OLD } else { TRACKS_MAX };
+                        // Retired machines must leave room for new ones.
+                        for track in std::mem::take(&mut remembered).into_iter().take(self.tracks_max / 2) {
+                            self.open(track);
+                        }
+                    }
+                    News::Track(track) if self.refused.contains(&track) => {}
+                    News::Track(track) => self.open(track),
+                    News::Away(failure) => absence.begin(&failure),
+                    News::Failed(failure) => return Err(failure),
+                },
+                () = sleep_until(self.retry_at.unwrap_or(empty_at)), if self.retry_at.is_some() => {
+                    self.retry_at = None;
+                    for track in self.refused.clone() {
+                        self.open(track);
+                    }
+                }
+                () = sleep_until(empty_at), if may_be_empty && !absence.is_away() => {
+                    may_be_empty = false;
+                    if self.taken.is_empty() && self.refused.is_empty() {
+                        eprintln!("waiting for tracks below {prefix}/, which nobody publishes yet");
+                    }
+                }
+            }
+        }
+    }
+
+    fn open(&mut self, track: TrackName) {
+        if self.taken.contains(&track) {
+            return;
+        }
+        if self.taken.len() >= self.tracks_max {
+            let message = format!("a subscriber follows at most {} tracks", self.tracks_max);
+            return self.refuse(track, &Failure::usage(message, "use longer prefixes"));
+        }
+        self.taken.insert(track.clone());
+        let shared = self.shared;
+        self.openings.push(Box::pin(async move {
+            let opened = shared.open(&track).await;
+            (track, opened)
+        }));
+    }
+
+    fn on_opened(&mut self, track: TrackName, opened: Outcome<Follower<'a>>) -> Outcome {
+        match opened {
+            Ok(follower) => {
+                self.refused.remove(&track);
+                self.shared.troubles.end(&track);
+                self.followers.push(Box::pin(follower.run(Stops::new(self.shared.args, &self.shared.end)?)));
+            }
+            // Two collectors in one folder would share the tracks between them by chance.
+            Err(failure) if failure.exit == Exit::Conflict => return Err(failure),
+            Err(failure) => {
+                self.taken.remove(&track);
+                self.refuse(track, &failure);
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse(&mut self, track: TrackName, failure: &Failure) {
+        self.retry_at.get_or_insert(Instant::now() + RETRY_PAUSE);
+        if self.refused.len() < TRACKS_MAX && self.refused.insert(track.clone()) {
+            let text = format!("{track} is paused for now: {}", failure.view.message);
+            self.shared.troubles.stuck(&track, &text, "check the folder and its disk; the track will be retried");
+        }
+    }
+}
+
+impl Shared<'_> {
+    /// Opens the files of `track`.
+    async fn open(&self, track: &TrackName) -> Outcome<Follower<'_>> {
+        let Self { args, troubles, pool, .. } = self;
+        let stem = file_stem(name_below(self.prefix, track.as_str()).unwrap_or(track.as_str()));
+        let position = args.position.as_ref().map(|folder| folder.join(format!("{stem}.position")));
+        let (output, position) = match args.output.clone() {
+            Some(folder) => {
+                let mut options = FileOptions::of(args);
+                options.may_be_rotated = self.first_names.as_ref().is_none_or(|names| has_files_of(names, &stem));
+                let (track, troubles) = (track.clone(), troubles.clone());
+                let open = move || {
+                    FileTarget::open(&output_path(&folder, &stem)?, position.as_deref(), &track, options, &troubles)
+                };
+                let (target, position) = pool.turn(Work::Sync).await.run(open).await?;
+                (Output::pooled(args.framing(), target, pool)?, position)
+            }
+            None => {
+                let (file, position) = PositionFile::open_if_named(position.as_deref(), track, troubles)?;
+                let output = Output::pooled(Framing::Lines, StdoutTarget::new(file, true)?, pool)?;
+                (output.labelled(format!("{track} ")), position)
+            }
+        };
+        Ok(Follower::new(args, self.client, troubles, track.clone(), output, position).one_of(&self.below))
+    }
+}
+
+fn names_in(folder: &Path) -> Option<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for entry in fs::read_dir(folder).ok()? {
+        names.extend(entry.ok()?.file_name().into_string());
+    }
+    Some(names)
+}
+
+/// Whether any of `names` may be the output with this `stem`, or a rotated file of it.
+fn has_files_of(names: &BTreeSet<String>, stem: &str) -> bool {
+    let mut rests = names.range(stem.to_owned()..).map_while(|name| name.strip_prefix(stem));
+    rests.any(|rest| rest.starts_with(['.', '-', '_']))
 }
 
 /// The tracks that have a position file, the most recent first. Another member may have their last lines, though no publisher.
@@ -114,7 +267,7 @@ fn remembered(args: &Subscribe, prefix: &TrackName) -> Vec<TrackName> {
         }
     }
     sort::ascending(&mut found);
-    found.into_iter().take(REMEMBERED_MAX).map(|(_, track)| track).collect()
+    found.into_iter().map(|(_, track)| track).collect()
 }
 
 /// Whether the file at `path` names `track`. A collector of another prefix may share the folder.
@@ -138,96 +291,11 @@ fn check(args: &Subscribe) -> Outcome {
     Ok(())
 }
 
-/// Opens the files of `track`, beside which `others` are followed.
-fn open<'a>(
-    args: &'a Subscribe,
-    client: &'a Client,
-    troubles: &'a Troubles,
-    prefix: &TrackName,
-    track: &TrackName,
-    others: usize,
-) -> Outcome<Follower<'a>> {
-    if others >= TRACKS_MAX {
-        return Err(Failure::usage(format!("a subscriber follows at most {TRACKS_MAX} tracks"), "use longer prefixes"));
-    }
-    let stem = file_stem(below(prefix, track.as_str()).unwrap_or(track.as_str()));
-    let position = args.position.as_ref().map(|folder| folder.join(format!("{stem}.position")));
-    let (output, position) = match &args.output {
-        Some(folder) => {
-            let path = output_path(folder, &stem)?;
-            let (target, position) = FileTarget::open(&path, position.as_deref(), track, args, troubles)?;
-            (Output::new(args.framing(), target)?, position)
-        }
-        None => {
-            let (file, position) = PositionFile::open_if_named(position.as_deref(), track, troubles)?;
-            let output = Output::new(Framing::Lines, StdoutTarget::new(file, true)?)?;
-            (output.labelled(format!("{track} ")), position)
-        }
-    };
-    Ok(Follower::new(args, client, troubles, track.clone(), output, position).one_of_many())
-}
-
 /// The file of a track in `folder`. A link is refused: whoever names the track would choose where it leads.
-fn output_path(folder: &Path, stem: &str) -> Outcome<std::path::PathBuf> {
+fn output_path(folder: &Path, stem: &str) -> Outcome<PathBuf> {
     let path = folder.join(format!("{stem}.log"));
     if path.is_symlink() {
         return Err(Failure::usage(format!("{} is a link", path.display()), "remove it"));
     }
     Ok(path)
-}
-
-/// What `track` has after `prefix` and a slash.
-fn below<'a>(prefix: &TrackName, track: &'a str) -> Option<&'a str> {
-    track.strip_prefix(prefix.as_str())?.strip_prefix('/')
-}
-
-/// Looks for tracks, on one node after the other.
-struct Finder<'a> {
-    client: &'a Client,
-    prefix: &'a TrackName,
-    remembered: Vec<TrackName>,
-    absence: Absence,
-    /// When the mesh was last asked; `None` before the first look.
-    asked: Option<Instant>,
-    is_empty_told: bool,
-}
-
-impl<'a> Finder<'a> {
-    fn new(client: &'a Client, prefix: &'a TrackName, remembered: Vec<TrackName>) -> Self {
-        Self { client, prefix, remembered, absence: Absence::default(), asked: None, is_empty_told: false }
-    }
-
-    /// The tracks below the prefix that have had a publisher, at the next look.
-    async fn next(&mut self) -> Outcome<Vec<TrackName>> {
-        if self.asked.is_some() {
-            sleep(LOOK_INTERVAL).await;
-        }
-        let is_due = self.asked.get_or_insert_with(Instant::now).elapsed() >= ASK_INTERVAL;
-        let tracks =
-            if is_due { self.client.view::<Tracks>("/v1/tracks").await } else { self.client.known_tracks().await };
-        if is_due {
-            self.asked = Some(Instant::now());
-        }
-        let tracks = match tracks {
-            Ok(tracks) => tracks.tracks,
-            Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Timeout) => {
-                self.absence.begin(&failure);
-                return Ok(Vec::new());
-            }
-            Err(failure) => return Err(failure),
-        };
-        self.absence.end();
-        let mut found = Vec::new();
-        // A name for which somebody merely waits may be a typing error, and gets no file.
-        for track in
-            tracks.iter().filter(|track| track.state != "waiting" && below(self.prefix, &track.track).is_some())
-        {
-            found.extend(TrackName::new(&track.track));
-        }
-        found.extend_from_slice(&self.remembered);
-        if (is_due || !found.is_empty()) && !std::mem::replace(&mut self.is_empty_told, true) && found.is_empty() {
-            eprintln!("waiting for tracks below {}/, which nobody publishes yet", self.prefix);
-        }
-        Ok(found)
-    }
 }

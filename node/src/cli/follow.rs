@@ -2,11 +2,15 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use banyan_api::records::{Notice, NoticeKind, Record, RecordReader};
+use banyan_api::{
+    below::Wish,
+    records::{Notice, NoticeKind, Record, RecordReader},
+};
 use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::{Digest, Step};
 use banyan_runtime::{ending::sleep_until_deadline, logfile::Overlap};
 use banyan_system::platform::Signal;
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
 use tokio::{
@@ -16,11 +20,11 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    client::{Client, Progress},
+    client::{Client, Progress, Streamed, below::Below},
     ending::nothing_came,
     exit::{Exit, Failure, Outcome},
     notices::Notices,
-    output::{FileTarget, Output, ProgramTarget, Reopener, StdoutTarget},
+    output::{FileOptions, FileTarget, Output, ProgramTarget, Reopener, StdoutTarget},
     position::PositionFile,
     reconnect::Absence,
     signals::Signals,
@@ -40,7 +44,8 @@ pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName)
     let troubles = Troubles::new(client);
     let (output, position) = match &args.output {
         Some(path) => {
-            let (target, position) = FileTarget::open(path, args.position.as_deref(), track, args, &troubles)?;
+            let (target, position) =
+                FileTarget::open(path, args.position.as_deref(), track, FileOptions::of(args), &troubles)?;
             (Output::new(framing, target)?, position)
         }
         None => {
@@ -88,11 +93,33 @@ impl Stops {
     }
 }
 
+/// The records of a track.
+enum Chunks {
+    Own(Streamed),
+    Shared(mpsc::UnboundedReceiver<Outcome<Bytes>>),
+}
+
+impl Chunks {
+    /// Cancel-safe.
+    async fn next(&mut self, client: &Client) -> Outcome<Bytes> {
+        let chunk = match self {
+            Self::Own(stream) => stream.body.frame().await.map(|frame| match frame {
+                Ok(frame) => Ok(frame.into_data().unwrap_or_default()),
+                Err(error) => Err(client.connection_lost(&error)),
+            }),
+            Self::Shared(chunks) => chunks.recv().await,
+        };
+        chunk.unwrap_or_else(|| Err(Failure::new(Exit::Unreachable, "the node is shutting down", "start it again")))
+    }
+}
+
 /// Follows one track into an output.
 pub(super) struct Follower<'a> {
     args: &'a Subscribe,
     client: &'a Client,
     troubles: &'a Troubles,
+    /// Set if the track is one of those below a prefix.
+    below: Option<&'a Below>,
     track: TrackName,
     /// The position to continue from; `None` as long as `from` says where to begin.
     position: Option<Position>,
@@ -131,6 +158,7 @@ impl<'a> Follower<'a> {
             args,
             client,
             troubles,
+            below: None,
             is_new_file,
             position,
             from,
@@ -147,9 +175,9 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// The same follower, whose command tells by itself when the node is away.
-    pub(super) fn one_of_many(self) -> Self {
-        Self { absence: Absence::silent(), ..self }
+    /// The same follower, as one of the tracks of `below`. Its command tells by itself when the node is away.
+    pub(super) fn one_of(self, below: &'a Below) -> Self {
+        Self { below: Some(below), absence: Absence::silent(), ..self }
     }
 
     /// Follows the track to the command's end, and returns the verdict.
@@ -217,6 +245,16 @@ impl Follower<'_> {
     }
 
     async fn follow_node(&mut self) -> Outcome {
+        let connection = match self.below {
+            Some(below) => loop {
+                tokio::select! {
+                    connection = below.connection() => break connection,
+                    () = self.notices.say_when_due() => {}
+                    () = self.output.failed() => return Ok(()),
+                }
+            },
+            None => None,
+        };
         // The next node takes all before the position for written.
         if self.args.output.is_some() {
             self.output.written().await;
@@ -228,29 +266,26 @@ impl Follower<'_> {
         if let Some(name) = &self.args.name {
             write!(query, "&name={name}").expect("a string takes everything");
         }
-        let method = if self.is_named() { Method::POST } else { Method::GET };
-        let path = format!("/v1/tracks/{}/follow?{query}", self.track);
-        let progress = Progress::new(self.output.progress());
         let (confirm, confirmations) = mpsc::channel(1);
-        let mut stream = tokio::select! {
-            biased;
-            stream = self.client.stream_with_confirmations(method, &path, (self.digest, self.is_new_file), confirmations, progress) => stream.map_err(name_old_node)?,
-            () = sleep_until_deadline(self.deadline()), if !self.absence.is_away() => return Err(nothing_came()),
+        let mut chunks = if let Some(connection) = connection {
+            let digest = Some(self.digest.to_string());
+            let wish = Wish { track: self.track.clone(), query, durable: self.is_named(), digest, store: self.is_new_file };
+            Chunks::Shared(connection.follow(wish, confirmations, self.output.progress()))
+        } else {
+            Chunks::Own(self.request(&query, confirmations).await?)
         };
         self.absence.end();
         let mut records = RecordReader::default();
         loop {
             let deadline = self.deadline();
-            let frame = tokio::select! {
+            let chunk = tokio::select! {
                 biased;
-                frame = stream.body.frame() => frame,
+                chunk = chunks.next(self.client) => chunk?,
                 () = self.notices.say_when_due() => continue,
                 () = self.output.failed() => return Ok(()),
                 () = sleep_until_deadline(deadline) => return Err(nothing_came()),
             };
-            let frame =
-                frame.ok_or_else(|| Failure::new(Exit::Unreachable, "the node is shutting down", "start it again"))?;
-            records.push(frame.map_err(|error| self.client.connection_lost(&error))?.into_data().unwrap_or_default());
+            records.push(chunk);
             let mut has_objects = false;
             while let Some(record) = records.next_record().map_err(|_| self.client.not_understood())? {
                 has_objects |= matches!(record, Record::Object { .. });
@@ -269,6 +304,18 @@ impl Follower<'_> {
                 self.last_object_at = Instant::now();
                 self.hint = None;
             }
+        }
+    }
+
+    /// Follows the track on a connection of its own.
+    async fn request(&self, query: &str, confirmations: mpsc::Receiver<()>) -> Outcome<Streamed> {
+        let method = if self.is_named() { Method::POST } else { Method::GET };
+        let path = format!("/v1/tracks/{}/follow?{query}", self.track);
+        let progress = Progress::new(self.output.progress());
+        tokio::select! {
+            biased;
+            stream = self.client.stream_with_confirmations(method, &path, (self.digest, self.is_new_file), confirmations, progress) => stream.map_err(name_old_node),
+            () = sleep_until_deadline(self.deadline()), if !self.absence.is_away() => Err(nothing_came()),
         }
     }
 

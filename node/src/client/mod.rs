@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`connection`], [`failure`] | requests on the node's socket, and why they fail |
 //! | [`events`], [`lines`], [`ending`] | read streaming responses |
+//! | [`below`] | finds and follows the tracks below a prefix |
 //! | [`publication`] | one request that publishes a track |
 //! | [`reconnect`] | continues a publication on the next node |
 //! | [`log`] | publishes a log file |
@@ -12,6 +13,7 @@
 //! | [`dialogue`] | hands a transfer to the node, and reads files for it |
 //! | [`pipe`], [`signals`] | the process's standard input and output, and the requests to end it |
 
+pub(crate) mod below;
 #[cfg(feature = "video")]
 pub(crate) mod cast;
 mod connection;

@@ -54,6 +54,28 @@ pub struct OutputFile<D: Folder> {
 impl<D: Folder> OutputFile<D> {
     /// Opens the output `name` with its `position` file, and removes a torn end. With `has_lines` each object ends with a newline.
     pub fn open(folder: D, name: &str, position: D::File, track: &TrackName, has_lines: bool) -> io::Result<Self> {
+        Self::open_with(folder, name, position, track, has_lines, true)
+    }
+
+    /// As [`OutputFile::open`], for an output that is known to have no rotated files. A large folder is then not listed.
+    pub fn open_unrotated(
+        folder: D,
+        name: &str,
+        position: D::File,
+        track: &TrackName,
+        has_lines: bool,
+    ) -> io::Result<Self> {
+        Self::open_with(folder, name, position, track, has_lines, false)
+    }
+
+    fn open_with(
+        folder: D,
+        name: &str,
+        position: D::File,
+        track: &TrackName,
+        has_lines: bool,
+        may_be_rotated: bool,
+    ) -> io::Result<Self> {
         let (notes, found) = Notes::open::<Note>(position, track)?;
         let file = folder.create(name)?;
         let length = file.about()?.length;
@@ -79,7 +101,7 @@ impl<D: Folder> OutputFile<D> {
             }
             Found::Plain(position) => output.position = Some(position),
             Found::Nothing | Found::Damage(_) => {
-                if has_lines {
+                if has_lines && (may_be_rotated || length > 0) {
                     output.drift = Drift::read(&output.folder, &output.name)?;
                 }
                 if let Found::Damage(copy) = found {
@@ -240,10 +262,15 @@ impl<D: Folder> OutputFile<D> {
 
     /// Whether the note should not wait. An empty file has no print by which a later run would find it after a rotation.
     pub fn is_note_due(&self) -> bool {
-        match self.noted_length {
-            Some(0) => self.length > 0,
-            Some(noted) => self.length.saturating_sub(noted) >= UNNOTED_BYTES_MAX,
-            None => false,
+        self.noted_length.is_some() && self.is_note_due_after(0)
+    }
+
+    /// Whether the note is due once so many more `bytes` are appended.
+    pub fn is_note_due_after(&self, bytes: usize) -> bool {
+        let length = self.length + bytes as u64;
+        match self.noted_length.unwrap_or(self.length) {
+            0 => length > 0,
+            noted => length.saturating_sub(noted) >= UNNOTED_BYTES_MAX,
         }
     }
 

@@ -21,6 +21,21 @@ use crate::{
     },
 };
 
+/// How an output file is opened.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli) struct FileOptions {
+    has_lines: bool,
+    start: From,
+    /// `false` if the folder is known to have no rotated files of this output.
+    pub(in crate::cli) may_be_rotated: bool,
+}
+
+impl FileOptions {
+    pub(in crate::cli) fn of(args: &Subscribe) -> Self {
+        Self { has_lines: args.framing() == Framing::Lines, start: args.start(), may_be_rotated: true }
+    }
+}
+
 /// Appends to a file, and waits while its disk is full.
 pub(in crate::cli) struct FileTarget {
     file: OutputFile<DiskFolder>,
@@ -37,7 +52,7 @@ impl FileTarget {
         path: &Path,
         position: Option<&Path>,
         track: &TrackName,
-        args: &Subscribe,
+        options: FileOptions,
         troubles: &Troubles,
     ) -> Outcome<(Self, Option<Position>)> {
         let unusable = |error: io::Error| cannot_use(path, "an output", &error);
@@ -52,14 +67,14 @@ impl FileTarget {
             io::ErrorKind::WouldBlock => in_use(&position),
             _ => cannot_use(&position, "a position file", &error),
         })?;
-        let mut file =
-            OutputFile::open(folder, &name, notes, track, args.framing() == Framing::Lines).map_err(|error| {
-                cannot_use(path, &format!("an output with the position {}", position.display()), &error)
-            })?;
+        let open = if options.may_be_rotated { OutputFile::open } else { OutputFile::open_unrotated };
+        let mut file = open(folder, &name, notes, track, options.has_lines).map_err(|error| {
+            cannot_use(path, &format!("an output with the position {}", position.display()), &error)
+        })?;
         let mut start = file.position();
         if let Some(copy) = file.damaged_copy() {
             start = Some(after_damage(&position, Path::new(copy), track, troubles));
-        } else if args.start() != From::Oldest {
+        } else if options.start != From::Oldest {
             file.expect_only_new().map_err(unusable)?;
         } else if file.is_adrift() {
             let (path, position) = (path.display(), position.display());
@@ -128,6 +143,10 @@ impl Target for FileTarget {
         Ok(true)
     }
 
+    fn settles_after(&self, batch: &Batch) -> bool {
+        self.file.is_note_due_after(batch.bytes.len())
+    }
+
     fn is_unsettled(&self) -> bool {
         self.file.is_unnoted()
     }
@@ -142,10 +161,12 @@ impl Target for FileTarget {
     }
 
     fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
-        result.and_then(|()| self.file.note()).map(|()| true).map_err(|error| {
-            let message = format!("cannot write {}: {error}", self.path.display());
-            Failure::internal(message, "the next run resumes where the file ends")
-        })
+        result.and_then(|()| if self.file.is_unnoted() { self.file.note() } else { Ok(()) }).map(|()| true).map_err(
+            |error| {
+                let message = format!("cannot write {}: {error}", self.path.display());
+                Failure::internal(message, "the next run resumes where the file ends")
+            },
+        )
     }
 }
 

@@ -5,9 +5,9 @@ mod program;
 mod stdout;
 
 pub(super) use self::{
-    file::{FileTarget, file_stem},
+    file::{FileOptions, FileTarget, file_stem},
     program::ProgramTarget,
     stdout::StdoutTarget,
 };
 use crate::client::output::{Batch, Reports, Target, Writes};
-pub(super) use crate::client::output::{Output, Reopener};
+pub(super) use crate::client::output::{Output, Pool, Reopener, Work, no_thread};

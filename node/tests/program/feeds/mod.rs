@@ -7,6 +7,8 @@ mod gaps;
 mod heirs;
 #[cfg(target_os = "linux")]
 mod logs;
+#[cfg(target_os = "linux")]
+mod prefixes;
 mod publishers;
 mod restarts;
 

@@ -50,6 +50,39 @@ fn five_hundred_tracks_of_one_node_are_followed_by_another_over_one_link() {
 }
 
 #[test]
+fn a_change_of_the_table_concerns_only_the_tracks_that_it_is_about() {
+    let mut world = World::new(4, |_| {});
+    world.run(Duration::from_secs(2));
+    publish(&mut world, 1, 0..100);
+    publish(&mut world, 2, 100..200);
+    subscribe(&mut world, 3, 0..200);
+    world.run(Duration::from_secs(20));
+    world.mesh(3).take_concerned();
+
+    publish(&mut world, 1, 200..201);
+    subscribe(&mut world, 3, 200..201);
+    world.run(Duration::from_secs(5));
+    assert_eq!(fed(&mut world, 3, 0..201), 201);
+    let concerned = world.mesh(3).take_concerned();
+    assert!(concerned.contains(&name(200)) && concerned.len() <= 2, "{concerned:?}");
+
+    let now = world.now;
+    world.mesh(2).set_tags(now, [("rack".to_owned(), "7".to_owned())].into());
+    world.run(Duration::from_secs(5));
+    assert_eq!(world.mesh(3).take_concerned(), (100..200).map(name).collect());
+}
+
+#[test]
+fn more_tracks_of_one_node_are_followed_than_an_old_node_would_answer_for() {
+    let mut world = World::new(2, |_| {});
+    world.run(Duration::from_secs(2));
+    publish(&mut world, 0, 0..2500);
+    subscribe(&mut world, 1, 0..2500);
+    world.run(Duration::from_secs(2));
+    assert_eq!(fed(&mut world, 1, 0..2500), 2500);
+}
+
+#[test]
 fn an_heir_joins_a_track_only_if_it_relays_and_keeps_room_for_its_own_users() {
     let mut world = World::new(2, |_| {});
     let stopping = world.mesh(1).me();

@@ -5,6 +5,7 @@ mod bounds;
 mod crowd;
 mod many_tracks;
 mod power_cut;
+mod prefixes;
 mod receipts;
 mod volunteers;
 mod watched_paths;

@@ -1,6 +1,9 @@
 //! The output of a subscription: objects in the chosen framing, and the position that they have reached.
 //!
-//! A [`Target`] may block, so each output has a thread of its own.
+//! A [`Target`] may block, so an output has a thread of its own, or shares those of a [`Pool`].
+
+mod pool;
+mod writer;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
@@ -11,10 +14,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::{
     runtime::Handle,
     sync::{Mutex, mpsc, oneshot, watch},
-    time::{Instant, timeout, timeout_at},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::pool::{Pool, Work};
+use self::writer::Writer;
 use super::{Failure, Outcome};
 use crate::Position;
 
@@ -29,9 +34,6 @@ const VECTORED_WRITE_BYTES: usize = 512 * 1024;
 /// The number of writes that may wait for the thread, and the number if they are vectored.
 const QUEUED_MAX: usize = 8;
 const VECTORED_QUEUED_MAX: usize = 4;
-/// How long what is written may wait until it is [settled](Target::settle), and the pause before a failed write is repeated.
-const SETTLE_DELAY: Duration = Duration::from_secs(1);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// One write.
 #[derive(Debug, Default)]
@@ -98,6 +100,11 @@ pub(crate) trait Target: Send + 'static {
 
     /// Writes a batch. Returns `false` if nothing was written, and the write is to be repeated later.
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool>;
+
+    /// Whether the write of this batch will also wait until it is safe.
+    fn settles_after(&self, _: &Batch) -> bool {
+        false
+    }
 
     /// Whether [`Target::settle`] should be called soon.
     fn is_unsettled(&self) -> bool {
@@ -176,23 +183,31 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn new(framing: Framing, mut target: impl Target) -> Outcome<Self> {
+    /// An output with a thread of its own.
+    pub(crate) fn new(framing: Framing, target: impl Target) -> Outcome<Self> {
+        Self::start(framing, target, None)
+    }
+
+    /// An output that shares the threads of `pool`.
+    pub(crate) fn pooled(framing: Framing, target: impl Target, pool: &Pool) -> Outcome<Self> {
+        Self::start(framing, target, Some(pool))
+    }
+
+    fn start(framing: Framing, target: impl Target, pool: Option<&Pool>) -> Outcome<Self> {
         let writes = target.writes();
         let (orders, queue) = mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
         let (finished, outcome) = oneshot::channel();
         let reports = Reports { written: watch::Sender::new(0), ended: CancellationToken::new() };
         let valve = Valve(Arc::new(Mutex::new(true)));
         let digest = target.digest();
-        let writer = Writer { queue, reports: reports.clone(), valve: valve.clone(), runtime: Handle::current() };
-        let ended = reports.ended.clone();
-        let run = move || {
-            let result = writer.run(&mut target);
-            ended.cancel();
-            let _ = finished.send(target.finish(result));
-        };
-        thread::Builder::new().spawn(run).map_err(|error| {
-            Failure::internal(format!("cannot start to write: {error}"), "are there too many processes?")
-        })?;
+        let writer = Writer::new(target, reports.clone(), valve.clone(), pool.cloned());
+        let run = async move { drop(finished.send(writer.run(queue).await)) };
+        if pool.is_some() {
+            banyan_system::spawn(run);
+        } else {
+            let runtime = Handle::current();
+            thread::Builder::new().spawn(move || runtime.block_on(run)).map_err(|error| no_thread(&error))?;
+        }
         Ok(Self {
             orders,
             outcome,
@@ -345,64 +360,9 @@ impl Output {
     }
 }
 
-/// The thread of an output.
-struct Writer {
-    queue: mpsc::Receiver<Order>,
-    reports: Reports,
-    valve: Valve,
-    runtime: Handle,
-}
-
-impl Writer {
-    fn run(mut self, target: &mut impl Target) -> io::Result<()> {
-        target.begin(&self.reports);
-        let mut settle_at = None;
-        loop {
-            settle_at = if target.is_unsettled() { settle_at.or(Some(Instant::now() + SETTLE_DELAY)) } else { None };
-            let order = match settle_at {
-                Some(at) if Instant::now() >= at => {
-                    target.settle()?;
-                    settle_at = None;
-                    continue;
-                }
-                Some(at) => match self.runtime.block_on(async { timeout_at(at, self.queue.recv()).await }) {
-                    Ok(order) => order,
-                    Err(_) => continue,
-                },
-                None => self.queue.blocking_recv(),
-            };
-            match order {
-                Some(Order::Write(batch)) => {
-                    if !self.write(target, &batch)? {
-                        return Ok(());
-                    }
-                }
-                Some(Order::Settle(waiter)) => {
-                    target.settle()?;
-                    // A signal may have ended the wait.
-                    let _ = waiter.send(());
-                }
-                Some(Order::Overlap(count, reply)) => drop(reply.send(target.overlap(count))),
-                Some(Order::Reopen) => target.reopen()?,
-                None => return Ok(()),
-            }
-        }
-    }
-
-    /// Returns `false` if the valve is closed.
-    fn write(&self, target: &mut impl Target, batch: &Batch) -> io::Result<bool> {
-        loop {
-            if !batch.bytes.is_empty() {
-                target.wait_for_room();
-            }
-            let is_open = self.valve.0.blocking_lock();
-            if !*is_open || target.write(batch, &self.reports)? {
-                return Ok(*is_open);
-            }
-            drop(is_open);
-            thread::park_timeout(RETRY_PAUSE);
-        }
-    }
+/// The failure for a thread that cannot be started.
+pub(crate) fn no_thread(error: &io::Error) -> Failure {
+    Failure::internal(format!("cannot start to write: {error}"), "are there too many processes?")
 }
 
 #[cfg(test)]
@@ -473,6 +433,57 @@ mod tests {
                 assert!(writes.len() <= 2 + expected.len() / VECTORED_WRITE_BYTES, "seed {seed}");
             }
         }
+    }
+
+    /// Tells of each sync, which never ends.
+    struct Syncing(mpsc::Sender<()>, Receiver<()>);
+
+    impl Target for Syncing {
+        fn writes(&self) -> Writes {
+            Writes::Whole
+        }
+
+        fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
+            reports.written.send_replace(batch.objects);
+            Ok(true)
+        }
+
+        fn is_unsettled(&self) -> bool {
+            true
+        }
+
+        fn settle(&mut self) -> io::Result<()> {
+            self.0.try_send(()).map_err(io::Error::other)?;
+            self.1.recv().map_err(io::Error::other)
+        }
+
+        fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
+            Ok(result.is_ok())
+        }
+    }
+
+    #[tokio::test]
+    async fn writes_go_on_while_other_outputs_take_all_threads_for_syncs() {
+        use banyan_testkit::asynchronous::within;
+        let pool = Pool::start().expect("it starts");
+        let (told, mut syncs) = mpsc::channel(100);
+        let start = || {
+            let (release, released) = channel();
+            (Output::pooled(Framing::Lines, Syncing(told.clone(), released), &pool).expect("it starts"), release)
+        };
+        let _stuck: Vec<_> = (0..2 * pool::SYNC_THREADS).map(|_| start()).collect();
+        for _ in 0..pool::SYNC_THREADS {
+            within("a sync begins", syncs.recv()).await;
+        }
+        let (mut output, _release) = start();
+        // Its own sync becomes due meanwhile.
+        let end = tokio::time::Instant::now() + writer::SETTLE_DELAY * 3 / 2;
+        while tokio::time::Instant::now() < end {
+            output.write(0, "line".into()).await;
+            output.flush().await;
+            within("it is written", output.written()).await;
+        }
+        assert!(syncs.is_empty() && !output.reports.ended.is_cancelled());
     }
 
     #[tokio::test]

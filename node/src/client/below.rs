@@ -1,0 +1,259 @@
+//! Finds and follows the tracks below a prefix, on one node after the other.
+//!
+//! All tracks share [one request](banyan_api::below). A node of version 0.4.0 or older knows no such request. It is polled for
+//! its tracks, and each track then needs a connection of its own.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use banyan_api::{
+    below::{Command, REPORTS, Report, Wish},
+    records::{Record, RecordReader},
+};
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::Step;
+use banyan_system::lock;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use tokio::{
+    sync::{mpsc, watch},
+    time::{Instant, sleep},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Client, Exit, Failure, Outcome};
+use crate::views::Tracks;
+
+/// The interval at which an old node's list of tracks is read, and at which it asks the mesh for those that no row lists.
+const LOOK_INTERVAL: Duration = Duration::from_millis(400);
+const ASK_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of commands that may wait for the connection, and of news that may wait for the caller.
+const QUEUED_MAX: usize = 1024;
+
+/// What the search for tracks has to tell.
+#[derive(Debug)]
+pub(crate) enum News {
+    /// A node answers. `is_old` means that each track takes one of its connections.
+    Connected { is_old: bool },
+    /// A track has a publisher. This may be said more than once.
+    Track(TrackName),
+    /// The node is away, and is waited for.
+    Away(Failure),
+    /// The search is over.
+    Failed(Failure),
+}
+
+/// How tracks are followed at the present node.
+#[derive(Debug, Clone)]
+enum Way {
+    NoNode,
+    Shared(Arc<Connection>),
+    Separate,
+}
+
+/// The search for the tracks below a prefix, and the connection that they share. Dropping it ends both.
+#[derive(Debug)]
+pub(crate) struct Below {
+    way: watch::Receiver<Way>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Below {
+    /// The caller must keep taking the news, or no track makes progress.
+    pub(crate) fn start(client: &Client, prefix: &TrackName) -> (Self, mpsc::Receiver<News>) {
+        let (news, queue) = mpsc::channel(QUEUED_MAX);
+        let (set_way, way) = watch::channel(Way::NoNode);
+        let search = Search { client: client.clone(), prefix: prefix.clone(), way: set_way, news };
+        (Self { way, _task: AbortOnDropHandle::new(banyan_system::spawn(search.run())) }, queue)
+    }
+
+    /// Waits for a node. Returns the connection to it; `None` if the node is old. Cancel-safe.
+    pub(crate) async fn connection(&self) -> Option<Arc<Connection>> {
+        let mut way = self.way.clone();
+        loop {
+            match &*way.borrow_and_update() {
+                Way::Shared(connection) => return Some(Arc::clone(connection)),
+                Way::Separate => return None,
+                Way::NoNode => {}
+            }
+            if way.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+}
+
+/// The request that the tracks share.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    commands: mpsc::Sender<Bytes>,
+    channels: Mutex<Channels>,
+}
+
+#[derive(Debug, Default)]
+struct Channels {
+    /// The queues need no bound: the node sends a channel only a few batches until they are written.
+    open: BTreeMap<u64, mpsc::UnboundedSender<Outcome<Bytes>>>,
+    last: u64,
+    is_closed: bool,
+}
+
+impl Connection {
+    /// Follows a track until the sender of `confirmations` is dropped. Each of them says that a publication was written to its
+    /// end. `progress` has the number of objects that the output had before, and the number of those that it has written.
+    /// Returns the chunks of the track's records, which end with the connection.
+    pub(crate) fn follow(
+        self: Arc<Self>,
+        wish: Wish,
+        mut confirmations: mpsc::Receiver<()>,
+        (before, mut written): (u64, watch::Receiver<u64>),
+    ) -> mpsc::UnboundedReceiver<Outcome<Bytes>> {
+        let (sender, chunks) = mpsc::unbounded_channel();
+        let mut channels = lock(&self.channels);
+        if channels.is_closed {
+            return chunks;
+        }
+        channels.last += 1;
+        let channel = channels.last;
+        channels.open.insert(channel, sender);
+        drop(channels);
+        banyan_system::spawn(async move {
+            self.send(&Command::Follow { channel, wish }).await;
+            loop {
+                let command = tokio::select! {
+                    biased;
+                    Ok(()) = written.changed() => {
+                        Command::Written { channel, objects: written.borrow_and_update().saturating_sub(before) }
+                    }
+                    confirmation = confirmations.recv() => match confirmation {
+                        Some(()) => Command::Confirm { channel },
+                        None => break,
+                    },
+                };
+                self.send(&command).await;
+            }
+            lock(&self.channels).open.remove(&channel);
+            self.send(&Command::Close { channel }).await;
+        });
+        chunks
+    }
+
+    async fn send(&self, command: &Command) {
+        let mut line = serde_json::to_vec(command).expect("a command has text keys");
+        line.push(b'\n');
+        // The reader of the response notices a lost connection.
+        let _ = self.commands.send(line.into()).await;
+    }
+
+    fn deliver(&self, channel: u64, chunk: Outcome<Bytes>) {
+        if let Some(reader) = lock(&self.channels).open.get(&channel) {
+            // A reader that has gone is about to close its channel.
+            let _ = reader.send(chunk);
+        }
+    }
+
+    fn close(&self) {
+        let mut channels = lock(&self.channels);
+        channels.is_closed = true;
+        channels.open.clear();
+    }
+}
+
+struct Search {
+    client: Client,
+    prefix: TrackName,
+    way: watch::Sender<Way>,
+    news: mpsc::Sender<News>,
+}
+
+impl Search {
+    async fn run(self) {
+        loop {
+            let Err(failure) = self.search_node().await;
+            if let Way::Shared(connection) = self.way.send_replace(Way::NoNode) {
+                connection.close();
+            }
+            if !matches!(failure.exit, Exit::Unreachable | Exit::Timeout) {
+                return self.tell(News::Failed(failure)).await;
+            }
+            self.tell(News::Away(failure)).await;
+            sleep(Step::WaitForNode.pause()).await;
+        }
+    }
+
+    async fn tell(&self, news: News) {
+        let _ = self.news.send(news).await;
+    }
+
+    async fn search_node(&self) -> Outcome<Infallible> {
+        let (commands, body) = mpsc::channel(QUEUED_MAX);
+        let path = format!("/v1/tracks/{}/follow?below=true", self.prefix);
+        let mut response = match self.client.converse(&path, body).await {
+            Err(failure) if is_unknown_request(&failure) => return self.poll_old_node().await,
+            response => response?,
+        };
+        let connection = Arc::new(Connection { commands, channels: Mutex::default() });
+        self.way.send_replace(Way::Shared(Arc::clone(&connection)));
+        self.tell(News::Connected { is_old: false }).await;
+        let mut records = RecordReader::default();
+        loop {
+            let frame = response.body.frame().await;
+            let frame = frame.ok_or_else(|| self.client.connection_lost(&io::Error::other("it is shutting down")))?;
+            records.push(frame.map_err(|error| self.client.connection_lost(&error))?.into_data().unwrap_or_default());
+            while let Some(record) = records.next_record().map_err(|_| self.client.not_understood())? {
+                match record {
+                    Record::Object { id: REPORTS, payload } => self.on_report(&connection, &payload).await?,
+                    Record::Object { id, payload } => connection.deliver(id, Ok(payload)),
+                    Record::Notice(_) => {}
+                }
+            }
+        }
+    }
+
+    async fn on_report(&self, connection: &Connection, json: &[u8]) -> Outcome {
+        match serde_json::from_slice(json).map_err(|_| self.client.not_understood())? {
+            Report::Track { track } => self.tell(News::Track(track)).await,
+            Report::Closed { channel: REPORTS, error } => return Err(error.into()),
+            Report::Closed { channel, error } => connection.deliver(channel, Err(error.into())),
+            Report::Unknown => {}
+        }
+        Ok(())
+    }
+
+    async fn poll_old_node(&self) -> Outcome<Infallible> {
+        self.way.send_replace(Way::Separate);
+        self.tell(News::Connected { is_old: true }).await;
+        let mut asked_at = Instant::now();
+        loop {
+            let known = if asked_at.elapsed() >= ASK_INTERVAL {
+                asked_at = Instant::now();
+                self.client.view::<Tracks>("/v1/tracks").await?
+            } else {
+                self.client.known_tracks().await?
+            };
+            // A name for which somebody merely waits may be a typing error.
+            for view in known.tracks.iter().filter(|view| view.state != "waiting") {
+                if name_below(&self.prefix, &view.track).is_some()
+                    && let Ok(track) = TrackName::new(&view.track)
+                {
+                    self.tell(News::Track(track)).await;
+                }
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+}
+
+fn is_unknown_request(failure: &Failure) -> bool {
+    matches!(failure.view.code.as_str(), "invalid_argument" | "unknown_route" | "method_not_allowed")
+}
+
+/// What `track` has after `prefix` and a slash.
+pub(crate) fn name_below<'a>(prefix: &TrackName, track: &'a str) -> Option<&'a str> {
+    track.strip_prefix(prefix.as_str())?.strip_prefix('/')
+}
