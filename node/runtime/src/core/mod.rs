@@ -275,6 +275,8 @@ pub(crate) struct Core {
     /// The further memory that each track may use for kept publications.
     history_share: usize,
     next_tick: Option<Instant>,
+    /// The track with which the next tick begins, if the last one had no time for it.
+    next_visit: Option<TrackName>,
     traffic_sampled: Instant,
     spares: Spares,
     /// Counts the children's streams whose opening message is pending: each such stream holds one clone.
@@ -381,6 +383,7 @@ pub(crate) async fn run(parts: Parts) {
         shares: Shares::default(),
         history_share: RINGS_BYTES_MAX,
         next_tick: None,
+        next_visit: None,
         traffic_sampled: started,
         spares: Spares::default(),
         pending_openings: Arc::new(()),

@@ -169,7 +169,7 @@ impl Mesh {
     }
 
     fn widen_trees(&mut self, now: Instant, tracks: &[TrackName]) {
-        let awaited: Vec<TrackName> = tracks.iter().filter(|track| self.lacks_places(track)).cloned().collect();
+        let awaited = tracks.iter().filter(|track| self.lacks_places(track)).cloned().collect();
         self.step_uplink(now, |uplink, cx| uplink.widen_trees(now, cx, tracks, &awaited));
     }
 

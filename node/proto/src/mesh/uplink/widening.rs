@@ -4,7 +4,7 @@
 //! place at all, each full node offers one more.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -99,7 +99,13 @@ impl Uplink {
     }
 
     /// Tells the trees of `tracks` how many children they may admit. The tracks in `awaited` have a subscriber without a place.
-    pub(super) fn widen_trees(&mut self, now: Instant, cx: &Context<'_>, tracks: &[TrackName], awaited: &[TrackName]) {
+    pub(super) fn widen_trees(
+        &mut self,
+        now: Instant,
+        cx: &Context<'_>,
+        tracks: &[TrackName],
+        awaited: &BTreeSet<TrackName>,
+    ) {
         let uses = self.uses(now, cx, tracks);
         let mut before = std::mem::take(&mut self.widening.unplaced);
         for ((track, tree), demand) in cx.trees.of(tracks).zip(uses) {

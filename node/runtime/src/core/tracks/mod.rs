@@ -258,6 +258,11 @@ impl Core {
         local
     }
 
+    /// Makes the next tick a fast one. It is never postponed, or a series of publications would hold up all periodic work.
+    fn tick_soon(&mut self, now: Instant) {
+        self.next_tick = Some(self.next_tick.map_or(now + TRACK_TICK, |at| at.min(now + TRACK_TICK)));
+    }
+
     /// Includes `track` in the periodic work of the next tick, even if the track is idle.
     pub(super) fn wake_track(&mut self, track: &TrackName) {
         if let Some(local) = self.tracks.get_mut(track) {
@@ -326,7 +331,7 @@ impl Core {
             None => local.shared.begin(now, &line),
         }
         local.set_published(&line, age.map(|_| now), is_resumable);
-        self.next_tick = Some(now + TRACK_TICK);
+        self.tick_soon(now);
         Ok(Publisher::new(track, line, sealer, self.canvasser.clone()).resumable(is_resumable))
     }
 
@@ -356,7 +361,7 @@ impl Core {
         let local = self.local_track(&track);
         local.set_published(&line, Some(now), true);
         local.shared.set_origin_lost(false);
-        self.next_tick = Some(now + TRACK_TICK);
+        self.tick_soon(now);
         Ok(Publisher::new(track, line, None, self.canvasser.clone()).resumable(true))
     }
 

@@ -40,6 +40,11 @@ const REPORT_INTERVAL_LIGHT: Duration = Duration::from_secs(10);
 /// A track that receives this many bytes between two ticks counts as heavy, regardless of the origin's measurement.
 const BURST_BYTES: u64 = 128 * 1024;
 
+/// The visits of one tick end after this time, and the next tick, which continues them, is at least [`TICK_PAUSE_MIN`] later.
+/// Otherwise thousands of tracks that wait for a parent would keep the core task from reading the answers that they wait for.
+const VISITS_TIME_MAX: Duration = Duration::from_millis(10);
+const TICK_PAUSE_MIN: Duration = Duration::from_millis(30);
+
 /// How soon a track needs its next visit (its periodic work).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) enum Urgency {
@@ -59,19 +64,27 @@ impl Core {
             self.wake_track(&track);
         }
         let rests = |local: &LocalTrack| local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared));
-        let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
-        // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
-        let silent_since =
-            |local: &LocalTrack| if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
-        let awake: Vec<_> = awake
-            .map(|(track, local)| (track.clone(), IdleState::begin(now, silent_since(local), &local.shared)))
-            .collect();
+        let mut awake: Vec<TrackName> =
+            self.tracks.iter().filter(|(_, local)| !rests(local)).map(|(track, _)| track.clone()).collect();
+        if let Some(first) = self.next_visit.take() {
+            let visited = awake.partition_point(|track| *track < first);
+            awake.rotate_left(visited);
+        }
         self.announce_next_track();
         if !awake.is_empty() {
             self.share_memory();
         }
         let (mut most, mut all_slow) = (Urgency::Quiet, self.mesh.table().is_sparse(&self.mesh.me()));
-        for (track, rest) in awake {
+        let visits_end = Instant::now() + VISITS_TIME_MAX;
+        for (index, track) in awake.into_iter().enumerate() {
+            if index > 0 && Instant::now() >= visits_end {
+                self.next_visit = Some(track);
+                break;
+            }
+            let Some(local) = self.tracks.get(&track) else { continue };
+            // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
+            let silent_since = if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
+            let rest = IdleState::begin(now, silent_since, &local.shared);
             let need = self.tend_track(now, &track);
             most = most.max(need);
             all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_crowd(&track);
@@ -87,8 +100,8 @@ impl Core {
         self.judge_followers(now, false);
         self.tend_spares(now);
         self.leave_if_handed_over();
-        self.next_tick =
-            (!self.tracks.is_empty()).then(|| now + if most < Urgency::Soon { QUIET_TICK } else { TRACK_TICK });
+        let interval = if most < Urgency::Soon && self.next_visit.is_none() { QUIET_TICK } else { TRACK_TICK };
+        self.next_tick = (!self.tracks.is_empty()).then(|| (now + interval).max(Instant::now() + TICK_PAUSE_MIN));
     }
 
     /// Divides the memory budget for rings among all tracks.
