@@ -177,8 +177,9 @@ impl Mesh {
                     continue;
                 };
                 let publisher = watch.peers.entry(row.peer).or_default();
-                if publisher.incarnation != row.incarnation {
-                    *publisher = Publisher { incarnation: row.incarnation, ..Publisher::default() };
+                // The attempts go on counting: a failed dial makes a suspect, which then takes a new incarnation.
+                if std::mem::replace(&mut publisher.incarnation, row.incarnation) != row.incarnation {
+                    publisher.known = 0;
                 }
                 if publisher.known >= publications {
                     continue;

@@ -691,7 +691,7 @@ fn a_track_that_is_published_elsewhere_or_one_too_many_is_refused() {
     world.run(Duration::from_secs(1));
     let (origin, now) = (world.order[1], world.now);
     assert_eq!(world.mesh(2).publish(now, &track(), Terms::default()), Err(super::RequestError::PublishedBy(origin)));
-    let names = (0..5000).map(|index| TrackName::new(&format!("track-{index}")).expect("valid"));
+    let names = (0..2 * super::TRACKS_MAX).map(|index| TrackName::new(&format!("track-{index}")).expect("valid"));
     let taken = names.take_while(|name| world.mesh(2).subscribe(now, name).is_ok()).count();
     assert_eq!(taken, super::TRACKS_MAX);
 }
