@@ -96,7 +96,7 @@ impl Stops {
 /// The records of a track.
 enum Chunks {
     Own(Streamed),
-    Shared(mpsc::UnboundedReceiver<Outcome<Bytes>>),
+    Shared(mpsc::Receiver<Outcome<Bytes>>),
 }
 
 impl Chunks {

@@ -34,6 +34,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(400);
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of commands that may wait for the connection, and of news that may wait for the caller.
 const QUEUED_MAX: usize = 1024;
+/// Maximum number of records that wait for the reader of a channel. The node sends only a few batches until they are written.
+const CHANNEL_RECORDS_MAX: usize = 65_536;
 
 /// What the search for tracks has to tell.
 #[derive(Debug)]
@@ -97,8 +99,7 @@ pub(crate) struct Connection {
 
 #[derive(Debug, Default)]
 struct Channels {
-    /// The queues need no bound: the node sends a channel only a few batches until they are written.
-    open: BTreeMap<u64, mpsc::UnboundedSender<Outcome<Bytes>>>,
+    open: BTreeMap<u64, mpsc::Sender<Outcome<Bytes>>>,
     last: u64,
     is_closed: bool,
 }
@@ -112,8 +113,8 @@ impl Connection {
         wish: Wish,
         mut confirmations: mpsc::Receiver<()>,
         (before, mut written): (u64, watch::Receiver<u64>),
-    ) -> mpsc::UnboundedReceiver<Outcome<Bytes>> {
-        let (sender, chunks) = mpsc::unbounded_channel();
+    ) -> mpsc::Receiver<Outcome<Bytes>> {
+        let (sender, chunks) = mpsc::channel(CHANNEL_RECORDS_MAX);
         let mut channels = lock(&self.channels);
         if channels.is_closed {
             return chunks;
@@ -150,10 +151,11 @@ impl Connection {
         let _ = self.commands.send(line.into()).await;
     }
 
+    /// Passes a chunk to the reader of `channel`. One that is too far behind is cut off, and resumes from its position.
     fn deliver(&self, channel: u64, chunk: Outcome<Bytes>) {
-        if let Some(reader) = lock(&self.channels).open.get(&channel) {
-            // A reader that has gone is about to close its channel.
-            let _ = reader.send(chunk);
+        let open = &mut lock(&self.channels).open;
+        if open.get(&channel).is_some_and(|reader| reader.try_send(chunk).is_err()) {
+            open.remove(&channel);
         }
     }
 
