@@ -8,23 +8,30 @@
 //! track that cannot be written holds up no other.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     convert::Infallible,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use axum::{body::Body, http::StatusCode, response::Response};
 use banyan_gossip::{Label, TrackName};
 use banyan_proto::{mesh::TRACKS_MAX, views::ErrorView};
 use banyan_runtime::Node;
+use banyan_system::lock;
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, future::poll_immediate, stream};
+use futures::{
+    StreamExt,
+    future::{join, poll_immediate},
+    stream,
+};
 use http_body_util::BodyExt;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::{AbortHandle, JoinSet},
+    time::timeout,
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -48,6 +55,12 @@ const SHARED_BATCHES: usize = 256;
 const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// The number of records that may wait for the connection.
 const QUEUED_MAX: usize = 64;
+/// Maximum number of channels that have subscribed and are not fed yet. If thousands of tracks sought a parent at once, their
+/// requests would time out in the queues of the nodes.
+const STARTING_MAX: usize = 384;
+/// For how long a channel counts as starting: if its track has a publisher, and if none is known.
+const START_TIME: Duration = Duration::from_secs(2);
+const START_TIME_UNPUBLISHED: Duration = Duration::from_millis(200);
 /// Maximum length of a command, in bytes.
 const COMMAND_BYTES_MAX: usize = 1024;
 
@@ -96,6 +109,9 @@ pub struct Wish {
     /// The value of the header `banyan-digest`.
     #[serde(default)]
     pub digest: Option<String>,
+    /// Whether a durable follower begins in a log's files, as with the header `banyan-store`.
+    #[serde(default)]
+    pub store: bool,
 }
 
 /// What the node says besides the tracks' records.
@@ -136,6 +152,8 @@ pub(super) async fn follow_below(
         default_name: follow::default_name(node).await?,
         records,
         window: Arc::new(Semaphore::new(SHARED_BATCHES)),
+        starting: Semaphore::new(STARTING_MAX),
+        published: Mutex::default(),
     };
     let mut session = Session { shared: Arc::new(shared), channels: BTreeMap::new(), tasks: JoinSet::new() };
     session.tasks.spawn(Arc::clone(&session.shared).report_tracks(prefix, found));
@@ -253,6 +271,10 @@ struct Shared {
     records: mpsc::Sender<(u64, Bytes)>,
     /// Has a permit for each of the [`SHARED_BATCHES`].
     window: Arc<Semaphore>,
+    /// Has a permit for each of the [`STARTING_MAX`] channels.
+    starting: Semaphore,
+    /// The tracks that were reported and have no channel yet, up to [`TRACKS_MAX`].
+    published: Mutex<BTreeSet<TrackName>>,
 }
 
 impl Shared {
@@ -271,11 +293,19 @@ impl Shared {
     async fn report_tracks(self: Arc<Self>, prefix: TrackName, mut found: mpsc::Receiver<TrackName>) -> u64 {
         loop {
             while let Some(track) = found.recv().await {
+                self.note_published(&track);
                 self.report(&Report::Track { track }).await;
             }
             // The node also ends a watch that has fallen far behind.
             let Ok(Some(anew)) = self.node.watch_prefix(prefix.clone()).await else { return REPORTS };
             found = anew;
+        }
+    }
+
+    fn note_published(&self, track: &TrackName) {
+        let mut published = lock(&self.published);
+        if published.len() < TRACKS_MAX {
+            published.insert(track.clone());
         }
     }
 
@@ -292,11 +322,21 @@ impl Shared {
         let digest = digest.map_err(|_| bad_command("its digest cannot be read"))?;
         let (from, name) = query::follow(&uri, wish.durable)?;
         let name = if wish.durable { name.or_else(|| Some(self.default_name.clone())) } else { None };
-        let follower = self.node.follow(wish.track, from).await?;
+        let starting = self.starting.acquire().await.expect("nobody closes the semaphore");
+        let start_time = if lock(&self.published).remove(&wish.track) { START_TIME } else { START_TIME_UNPUBLISHED };
+        let mut follower = self.node.follow(wish.track, from).await?;
+        if wish.durable && wish.store {
+            follower.begin_in_store();
+        }
+        let fed = follower.until_fed();
         let feed = Feed::new(Records, follower, name, digest, Pace::new(None), confirmations);
         let receipts = feed.receipts();
+        let start = async {
+            let _ = timeout(start_time, fed).await;
+            drop(starting);
+        };
         tokio::select! {
-            () = enter_receipts(receipts, written.clone()) => {}
+            _ = join(start, enter_receipts(receipts, written.clone())) => {}
             _ = self.send_batches(channel, feed, written) => {}
         }
         Err(banyan_runtime::NodeError::Shutdown.into())

@@ -160,6 +160,21 @@ impl Follower {
         self.follow.begin_in_store();
     }
 
+    /// Waits until this node has a publication of the track, from a parent or of its own.
+    #[doc(hidden)]
+    pub fn until_fed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let shared = Arc::clone(&self.shared);
+        async move {
+            loop {
+                let changed = shared.changed.times();
+                if shared.line().is_some() {
+                    return;
+                }
+                shared.changed.rung_since(changed).await;
+            }
+        }
+    }
+
     /// Makes each publication count as undelivered until [`Follower::confirm`] is called after its end.
     #[doc(hidden)]
     pub const fn need_confirmation(&mut self) {

@@ -269,7 +269,8 @@ impl Follower<'_> {
         let (confirm, confirmations) = mpsc::channel(1);
         let mut chunks = if let Some(connection) = connection {
             let digest = Some(self.digest.to_string());
-            let wish = Wish { track: self.track.clone(), query, durable: self.is_named(), digest, store: self.is_new_file };
+            let wish =
+                Wish { track: self.track.clone(), query, durable: self.is_named(), digest, store: self.is_new_file };
             Chunks::Shared(connection.follow(wish, confirmations, self.output.progress()))
         } else {
             Chunks::Own(self.request(&query, confirmations).await?)

@@ -159,8 +159,8 @@ impl Mesh {
                 self.trees.remove(&track);
                 self.deeds.remove(&track);
                 self.offload.remove(&track);
-                self.prefixes.published.remove(&track);
                 self.on_part_changed(now, &track);
+                self.prefixes.published.remove(&track);
                 self.outputs.push_back(Output::Event(Event::TrackClosed(track)));
             }
         }
@@ -168,7 +168,8 @@ impl Mesh {
 
     /// Records a change of this node's entry for `track`, for the row and for peers that have asked about the track.
     fn on_part_changed(&mut self, now: Instant, track: &TrackName) {
-        self.row_changed = true;
+        let is_omitted = self.budget.omits_member(track) && !self.prefixes.published.contains_key(track);
+        self.row_changed |= !is_omitted || self.trees.len() <= FEW_TRACKS;
         self.parts.note_change(now, track);
     }
 

@@ -278,6 +278,8 @@ pub(crate) struct Core {
     /// The track with which the next tick begins, if the last one had no time for it.
     next_visit: Option<TrackName>,
     traffic_sampled: Instant,
+    /// The number of tracks in the last sample of the traffic.
+    sampled_tracks: usize,
     spares: Spares,
     /// Counts the children's streams whose opening message is pending: each such stream holds one clone.
     pending_openings: Arc<()>,
@@ -385,6 +387,7 @@ pub(crate) async fn run(parts: Parts) {
         next_tick: None,
         next_visit: None,
         traffic_sampled: started,
+        sampled_tracks: 0,
         spares: Spares::default(),
         pending_openings: Arc::new(()),
         doors,

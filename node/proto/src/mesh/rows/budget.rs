@@ -81,6 +81,11 @@ impl Budget {
         self.sparse
     }
 
+    /// Whether the row has no entry for `track`, provided that this node only follows it.
+    pub(in crate::mesh) fn omits_member(&self, track: &TrackName) -> bool {
+        self.sparse && !self.listed.contains_key(track)
+    }
+
     /// Whether row updates that only change depths and counts may be delayed by seconds.
     pub(in crate::mesh) fn may_delay_row_updates(&self) -> bool {
         self.sparse && self.roll_calls.is_empty() && !self.listed.values().any(|reason| *reason == Reason::Demanded)

@@ -11,6 +11,10 @@ use crate::data::line::{Line, SharedTrack};
 /// track's idle time. A *visit* is the periodic work that evicts old objects and detects the track's end.
 const IDLE_VISIT_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
+/// With more tracks than this, a track that has nothing yet counts as idle while it waits. Its tree and its peers' messages wake
+/// it, and only its timers are coarser.
+pub(super) const MANY_TRACKS: usize = 64;
+
 /// A snapshot of an idle track, used to detect when the track needs a visit again.
 #[derive(Debug)]
 pub(super) struct IdleState {
@@ -28,6 +32,11 @@ impl IdleState {
         let until =
             now + now.saturating_duration_since(silent_since).clamp(IDLE_VISIT_INTERVAL.0, IDLE_VISIT_INTERVAL.1);
         Self { until, signals: changes + signals(line.as_deref()), line }
+    }
+
+    /// Makes the next visit due after the shortest interval.
+    pub(super) fn end_soon(&mut self, now: Instant) {
+        self.until = now + IDLE_VISIT_INTERVAL.0;
     }
 
     /// Whether the track is still idle: no visit is due, and the track has not changed.

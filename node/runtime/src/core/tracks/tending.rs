@@ -19,7 +19,9 @@ use banyan_proto::{
 use banyan_system::logging;
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair, followers::Stop};
+use super::{
+    GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair, followers::Stop, rest::MANY_TRACKS,
+};
 use crate::{
     core::{Core, QUIET_TICK, TRACK_TICK},
     data::line::Line,
@@ -84,8 +86,12 @@ impl Core {
             let Some(local) = self.tracks.get(&track) else { continue };
             // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
             let silent_since = if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
-            let rest = IdleState::begin(now, silent_since, &local.shared);
-            let need = self.tend_track(now, &track);
+            let mut rest = IdleState::begin(now, silent_since, &local.shared);
+            let mut need = self.tend_track(now, &track);
+            if need != Urgency::Quiet && self.tracks.len() > MANY_TRACKS && self.line_of(&track).is_none() {
+                need = Urgency::Quiet;
+                rest.end_soon(now);
+            }
             most = most.max(need);
             all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_crowd(&track);
             // A heavy track never counts as idle: even during a pause its traffic is sampled.

@@ -10,27 +10,39 @@ use banyan_proto::mesh::{
 };
 use banyan_tree::Tree;
 
-use super::{Core, LocalTrack};
+use super::{Core, LocalTrack, rest::MANY_TRACKS};
 
 /// A light track is omitted from the samples once it has been idle for this long.
 const IDLE_SAMPLE_TIME: Duration = Duration::from_millis(2_500);
 /// Interval between samples while the mesh is large, all tracks have a low rate, and no connection is blocked.
 const SLOW_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between samples grows by [`SAMPLE_EVERY`] for each so many tracks in a sample, but only twice. The mesh would take
+/// a longer interval for a pause of this node.
+const TRACKS_PER_INTERVAL: usize = 200;
 
 impl Core {
     /// Takes a sample if one is due.
     pub(super) fn sample_traffic(&mut self, now: Instant, all_slow: bool) {
         let is_blocked =
             |local: &LocalTrack| local.rest.is_none() && local.sent.values().any(|sent| sent.blocked.is_running());
-        let interval =
-            if all_slow && !self.tracks.values().any(is_blocked) { SLOW_SAMPLE_INTERVAL } else { SAMPLE_EVERY };
-        if now.saturating_duration_since(self.traffic_sampled) >= interval {
+        let passed = now.saturating_duration_since(self.traffic_sampled);
+        if passed >= SLOW_SAMPLE_INTERVAL
+            || passed >= SAMPLE_EVERY + self.sample_pause() && (!all_slow || self.tracks.values().any(is_blocked))
+        {
             self.sample_now(now);
         }
     }
 
+    /// The least time between two samples. It is zero unless they have hundreds of tracks.
+    fn sample_pause(&self) -> Duration {
+        SAMPLE_EVERY * (self.sampled_tracks / TRACKS_PER_INTERVAL).min(2) as u32
+    }
+
     /// Before a peer's request for `track` is judged: samples the objects that the mesh has not been told of.
     pub(in crate::core) fn weigh(&mut self, track: &TrackName) {
+        if self.traffic_sampled.elapsed() < self.sample_pause() {
+            return;
+        }
         let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
         if local.published.as_ref().is_some_and(|line| line.lock().weighed_bytes() != local.sampled.1) {
             local.rest = None;
@@ -41,15 +53,17 @@ impl Core {
     fn sample_now(&mut self, now: Instant) {
         let period = now.saturating_duration_since(std::mem::replace(&mut self.traffic_sampled, now));
         let mesh = &self.mesh;
+        let has_many = self.tracks.len() > MANY_TRACKS;
         let busy =
             self.tracks.iter_mut().filter(|(_, local)| local.rest.is_none() || now < local.active.0 + IDLE_SAMPLE_TIME);
         let mut tracks: Vec<Carried> = Vec::new();
-        for (track, local) in busy {
+        for (track, local) in busy.filter(|(_, local)| !has_many || local.shared.line().is_some()) {
             tracks.push(local.sample(now, period, track, mesh.tree(track)));
             for (child, sent) in &local.sent {
                 sent.limit(mesh.rate_max_for(now, track, child));
             }
         }
+        self.sampled_tracks = tracks.len();
         self.meters.track_egress.inc_by(tracks.iter().map(|carried| self.bytes_to_other_sites(carried)).sum());
         let packages = self.bulk_pace.take_sent();
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));
