@@ -3,6 +3,7 @@
 
     tests/loopback/logs.py BANYAN speed [--lines 2000000]            one log at full speed, beside rsyslog
     tests/loopback/logs.py BANYAN hosts [--hosts 40] [--seconds 30]  three logs on each host, to two collectors
+    tests/loopback/logs.py BANYAN many [--logs 1020]                 the logs of six hosts begin at once, for two collectors
 
 `speed` needs rsyslog, rsyslog-relp and openssl. Exits with 1 unless every output equals its log.
 """
@@ -11,6 +12,7 @@ import argparse
 import contextlib
 import filecmp
 import os
+import resource
 import shutil
 import socket
 import subprocess
@@ -193,14 +195,46 @@ def hosts(banyan: Path, count: int, seconds: int) -> bool:
         return is_whole
 
 
+def many(banyan: Path, count: int) -> bool:
+    """Each log is a request to its node, and has one line. The collector is then measured for 10 s."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65536), hard))
+    with laboratory(banyan) as lab, contextlib.ExitStack() as requests:
+        names, collectors = [f"h{number}" for number in range(6)], ["c1", "c2"]
+        node = lab.mesh(collectors + names)[0]
+        commands = [lab.at(collector, "subscribe", "logs/", "--output", collector) for collector in collectors]
+        wait_for("the collectors", lambda: all((lab.work / collector).exists() for collector in collectors))
+        outputs = [lab.work / collector / f"{number}.log" for number in range(count) for collector in collectors]
+        began = time.monotonic()
+        for number in range(count):
+            request = requests.enter_context(socket.socket(socket.AF_UNIX))
+            request.connect(str(lab.work / f"{names[number % len(names)]}.sock"))
+            head = f"PUT /v1/tracks/logs/{number}/publish?framing=lines&mode=reliable&keep=32MB HTTP/1.1\r\nHost: banyan"
+            request.sendall(f"{head}\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nfirst\n\r\n".encode())
+        for output in outputs:
+            wait_for(f"{output.name} has its line", lambda: size(output) > 0)
+        slowest, costly = time.monotonic() - began, [node, commands[0]]
+        used = processor_s(costly)
+        time.sleep(10)
+        share = (processor_s(costly) - used) / 10
+        threads = sum(len(os.listdir(f"/proc/{process.pid}/task")) for process in costly)
+        is_whole = all(output.read_text() == "first\n" for output in outputs)
+        print(f"{count} logs; whole: {is_whole}; all first lines after {slowest:.1f} s")
+        print(f"a collector: {used:.2f} s of a processor until then; idle: {share:.1%}, {peak_mib(costly):.0f} MiB, {threads} threads")
+        return is_whole
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("banyan", type=lambda path: Path(path).resolve())
-    parser.add_argument("case", choices=["speed", "hosts"])
+    parser.add_argument("case", choices=["speed", "hosts", "many"])
     parser.add_argument("--lines", type=int, default=2_000_000)
     parser.add_argument("--hosts", type=int, default=40)
     parser.add_argument("--seconds", type=int, default=30)
+    parser.add_argument("--logs", type=int, default=1020)
     args = parser.parse_args()
+    if args.case == "many":
+        sys.exit(0 if many(args.banyan, args.logs) else 1)
     is_whole = speed(args.banyan, args.lines) if args.case == "speed" else hosts(args.banyan, args.hosts, args.seconds)
     sys.exit(0 if is_whole else 1)
 
