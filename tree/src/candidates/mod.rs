@@ -157,7 +157,7 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     });
     // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
-    if enters_site || origin_has_room_for_all(query) {
+    if enters_site || origin_has_room_for_all(query) || origin_feeds_many(query) {
         keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
     }
     draw.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
@@ -170,6 +170,15 @@ fn origin_has_room_for_all(query: &Query<'_>) -> bool {
     let entry = query.peers.live(&query.source.origin).and_then(|row| row.tracks.get(query.track));
     let slots = entry.map_or(0, |entry| usize::from(entry.free) + usize::from(entry.children));
     !query.repair && query.peers.live_len() <= slots + 1
+}
+
+/// Whether the origin has more tracks than its row lists, feeds this node another one, and has room on this one. A detour would
+/// only cost a move for each track later.
+fn origin_feeds_many(query: &Query<'_>) -> bool {
+    let Some(row) = query.peers.live(&query.source.origin) else { return false };
+    row.more.as_ref().is_some_and(|more| !more.is_empty())
+        && query.links.feeders().contains(&row.peer)
+        && row.tracks.get(query.track).is_some_and(|entry| entry.free > 0)
 }
 
 /// Draws up to `count` candidates uniformly, so that nodes do not all choose the same few. Each has a free slot and a
