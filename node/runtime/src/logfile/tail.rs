@@ -549,7 +549,11 @@ impl<D: Folder> Tail<D> {
         if files.len() == HISTORY_FILES_MAX || self.sightings.get(&stretch.file).is_none_or(|it| it.named.is_none()) {
             return Ok(false);
         }
-        let Some(mut file) = self.open_by_name(stretch.file)? else {
+        let opened = match self.open_by_name(stretch.file) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(false),
+            opened => opened?,
+        };
+        let Some(mut file) = opened else {
             return if self.surveyed.is_some() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
         };
         let is_usable = stretch.end.is_in(&mut file);

@@ -83,7 +83,7 @@ impl Log {
                     cursors.drain(..cursors.len().saturating_sub(CURSORS_MAX));
                     return Ok((first, lines));
                 }
-                Ok(None) if is_fresh => return Ok((first, Vec::new())),
+                Ok(None) if is_fresh => return Ok((first.max(wanted.saturating_add(1)), Vec::new())),
                 // A truncation looks like this too, so only a fresh look counts.
                 Err(error) if is_fresh && error.kind() == io::ErrorKind::InvalidData => {
                     let text = format!("earlier lines of {} cannot be read again: {error}", self.plan.path.display());

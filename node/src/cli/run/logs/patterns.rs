@@ -43,12 +43,20 @@ pub(super) fn search(pattern: &str) -> (Logs, Option<String>) {
             }
         };
         match (log_of(&path), path.to_str()) {
+            // A collector on this machine would get its own output again, without end.
+            (Some((log, _)), _) if is_collected(&log) || is_collected(&path) => {}
             (Some((log, name)), Some(_)) if path.is_file() => drop(logs.entry(log).or_default().insert(name)),
             (_, None) => obstacle = Some(format!("the name of {} is not UTF-8", path.display())),
             _ => {}
         }
     }
     (logs, obstacle)
+}
+
+/// Whether a collector writes the log at `path`, as its position file shows.
+fn is_collected(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.position")).exists()
 }
 
 /// The log to which the file at `path` belongs by its name, and that name. `None` for an archive that cannot be read.
@@ -93,7 +101,17 @@ mod tests {
     #[test]
     fn dated_and_rotated_files_are_one_log() {
         let folder = tempfile::tempdir().expect("a folder");
-        for name in ["a.log", "a.log.1", "a.log.2.gz", "a.log.3.xz", "b-2027-01-03.log", "b-2027-01-04.log", ".c"] {
+        for name in [
+            "a.log",
+            "a.log.1",
+            "a.log.2.gz",
+            "a.log.3.xz",
+            "b-2027-01-03.log",
+            "b-2027-01-04.log",
+            ".c",
+            "d.log",
+            ".d.log.position",
+        ] {
             std::fs::write(folder.path().join(name), "").expect("it is written");
         }
         let (logs, obstacle) = search(&format!("{}/*", folder.path().display()));
