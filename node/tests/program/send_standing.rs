@@ -86,6 +86,30 @@ fn a_withdrawal_reaches_a_node_that_was_off_and_spares_the_users_files() {
 }
 
 #[test]
+fn a_withdrawal_ends_a_resumed_download_that_has_no_source() {
+    let mut cluster = Cluster::of(&["admin", "gpu1"]);
+    cluster.write_model(1);
+    cluster.run("admin", SEND, 0);
+    fs::write(cluster.model("gpu1").join("notes"), "mine").expect("it is written");
+    fs::write(cluster.path("model/large"), (0..4_000_000).map(|_| fastrand::u8(..)).collect::<Vec<u8>>())
+        .expect("it is written");
+    let mut command = cluster.command("admin", &format!("{SEND} --rate 500K"));
+    let mut sending = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
+    until("the download is under way", || {
+        let jobs = cluster.nodes["gpu1"].json(&["library", "jobs"]).unwrap_or_default();
+        jobs["jobs"][0]["state"] == "running" && jobs["jobs"][0]["bytes"].as_u64() > Some(0)
+    });
+    cluster.nodes.remove("gpu1");
+    cluster.nodes.remove("admin");
+    sending.wait().expect("it is ours");
+
+    cluster.start("gpu1");
+    cluster.nodes["gpu1"].run(&["transfers", "withdraw", "model", "--delete"]);
+    until("gpu1 has deleted it", || !cluster.model("gpu1").join("blobs").exists());
+    assert!(cluster.model("gpu1").join("notes").exists());
+}
+
+#[test]
 fn a_node_that_cannot_comply_says_why_and_recovers() {
     let mut cluster = Cluster::of(&["admin", "gpu1"]);
     cluster.write_model(1);

@@ -62,6 +62,14 @@ impl Receiver {
         }
     }
 
+    /// Stops the download on `subject` if it waits for a source. It may be of an earlier revision, which all sources have
+    /// replaced or deleted.
+    fn stop_waiting_download(&self, subject: &Subject) {
+        if let Some(earlier) = self.jobs.on_subject(subject).filter(|job| job.kind != Kind::Push && job.is_waiting()) {
+            earlier.withdraw();
+        }
+    }
+
     /// Fetches the transfer of `record` as if its sender pushed it.
     async fn fetch_recorded(
         self: &Arc<Self>,
@@ -80,10 +88,7 @@ impl Receiver {
         let heading =
             Heading { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
         let subject = Subject::Sending(heading);
-        // The download of an earlier revision may wait for sources that have all moved on.
-        if let Some(earlier) = self.jobs.on_subject(&subject).filter(|job| job.kind != Kind::Push && job.is_waiting()) {
-            earlier.withdraw();
-        }
+        self.stop_waiting_download(&subject);
         let job = self.jobs.begin(Kind::Update, description.package, subject, None)?;
         job.wishes.get_or_init(|| description.wishes.clone());
         job.recorded.get_or_init(|| Recorded { sender: record.signer, description, permits });
@@ -144,6 +149,7 @@ impl Receiver {
         let Some((root, mirror)) = found else { return Ok(()) };
         let Some(title) = &mirror.receipt.title else { return Ok(()) };
         let subject = Subject::of_title(&title.name, &title.version);
+        self.stop_waiting_download(&subject);
         let job = self.jobs.begin(Kind::Remove, mirror.receipt.manifest.id(), subject, None)?;
         let delete = async {
             let _turn = self.turn_for(&job, (&root, &mirror.site.top)).await?;
