@@ -76,14 +76,14 @@ fn print_news(args: &Publish, path: &Path, troubles: &Troubles) -> Tell {
         match news {
             News::NodeAway(failure) => absence.begin(failure),
             News::StandingBy(failure) => standby.begin(failure),
-            News::Accepted => {
+            News::Accepted { .. } => {
                 absence.end();
                 standby.end();
             }
             News::Missing if !std::mem::replace(is_missing, true) => {
                 troubles.missing(&track, &format!("waiting for {}, which does not exist yet", path.display()));
             }
-            News::Missing => {}
+            News::Missing | News::Refused(_) => {}
             News::Reading => {
                 *is_missing = false;
                 troubles.end(&track);

@@ -37,6 +37,8 @@ pub(super) struct Journal {
     pub(super) current: Option<FileId>,
     /// Until the folder was first surveyed: the files that were last written by this time precede the publication.
     pub(super) earlier_until_ns: Option<u64>,
+    /// The date of the newest rotated file that preceded the publication. Nobody need be told if such a file cannot be read.
+    pub(super) earlier_ns: u64,
     /// The date of the newest rotated file at the last survey.
     pub(super) rotated_ns: u64,
     /// The paths beside which the log's files have been found, apart from its own: a link's target, or logrotate's `olddir`.

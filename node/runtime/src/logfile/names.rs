@@ -52,9 +52,10 @@ fn is_count(text: &str) -> bool {
 #[must_use]
 pub fn log_name(file: &str) -> String {
     let mut name = unpacked(file);
-    // `10.0.0.7` keeps its last number.
+    // `10.0.0.7` and `redis.6379` keep their last number.
     if let Some((rest, count)) = name.rsplit_once('.')
         && is_count(count)
+        && count.len() <= 3
         && !rest.ends_with(|c: char| c.is_ascii_digit())
     {
         name = rest;

@@ -12,7 +12,7 @@ use std::{
 use banyan_gossip::unstable::sort;
 
 use super::{
-    About, File, Folder, Print,
+    About, File, FileId, Folder, Print,
     journal::{Journal, Known, Role},
     lines, names,
     rotated::{self, Rotated},
@@ -20,6 +20,8 @@ use super::{
 
 /// A new file is known by its content up to this offset, so that it need not be decompressed to its end.
 const SAMPLE_BYTES: u64 = 64 * 1024;
+/// So many of the last bytes that were read show that a new file is an edited version of the log.
+const COMPARED_BYTES: u64 = 256;
 /// Maximum number of places, and of shapes, that are remembered.
 const LEARNED_MAX: usize = 8;
 /// Maximum number of folders in which a file is sought that has left the log's folder.
@@ -32,6 +34,8 @@ pub struct Start {
     pub at_end: bool,
     /// The names of the files beside the log that are read before it. Other rotated files are skipped.
     pub with: BTreeSet<String>,
+    /// Reads all rotated files instead.
+    pub with_rotated: bool,
 }
 
 /// What this process has seen of a known file.
@@ -55,6 +59,10 @@ pub(super) struct Findings {
     pub(super) gone: Vec<Known>,
     /// Whether a file still exists that had been rotated by the last survey.
     pub(super) has_old_file: bool,
+    /// The rotated files that may have lines for the publication, and that this user may not read.
+    pub(super) unreadable: Vec<(String, FileId)>,
+    /// Whether a new file under the log's name has lines that were read from the former one.
+    pub(super) is_replaced: bool,
 }
 
 /// A file on the disk.
@@ -130,14 +138,28 @@ impl<'a, D: Folder> Survey<'a, D> {
         }
         let current = self.candidates.last().filter(|it| it.is_current).map(|it| it.about.id);
         self.journal.current = current.or(self.journal.current);
-        self.journal.earlier_until_ns = None;
+        if let Some(until) = self.journal.earlier_until_ns.take() {
+            let earlier =
+                (0..self.candidates.len()).filter(|at| !self.candidates[*at].is_current && !self.is_wanted(*at));
+            self.journal.earlier_ns =
+                earlier.map(|at| self.candidates[at].about.modified_ns).max().unwrap_or(0).min(until);
+        }
+        let (unreadable, is_replaced) = (self.unreadable(), self.is_replaced()?);
         self.journal.prune();
         let rotated = self.candidates.iter().enumerate().filter(|(at, _)| self.rank(*at) <= Rank::Usual);
         let dates: Vec<u64> = rotated.map(|(_, it)| it.about.modified_ns).collect();
         let has_old_file = dates.iter().any(|date| *date <= self.before.rotated_ns);
         self.journal.rotated_ns = dates.into_iter().max().unwrap_or(0);
         let named = self.candidates.into_iter().filter_map(|it| Some((it.key?, (it.path, it.about)))).collect();
-        Ok(Some(Findings { journal: self.journal, named, stale: self.stale, gone, has_old_file }))
+        Ok(Some(Findings {
+            journal: self.journal,
+            named,
+            stale: self.stale,
+            gone,
+            has_old_file,
+            unreadable,
+            is_replaced,
+        }))
     }
 
     /// The files in all places, the oldest first, without the one that has the log's name.
@@ -451,7 +473,7 @@ impl<'a, D: Folder> Survey<'a, D> {
     fn judge(&self, at: usize, first_rotated: Option<usize>, is_rotated: bool) -> Kind {
         let candidate = &self.candidates[at];
         let is_first_survey = self.journal.earlier_until_ns.is_some();
-        if candidate.is_current || is_first_survey && self.start.with.contains(&candidate.path) {
+        if candidate.is_current || is_first_survey && self.is_wanted(at) {
             return if is_first_survey && self.start.at_end { Kind::Past } else { Kind::Unread };
         }
         let rank = self.rank(at);
@@ -474,6 +496,42 @@ impl<'a, D: Folder> Survey<'a, D> {
             None => (candidate.is_in_new_place || has_new_shape) && is_before_known.unwrap_or(true),
         };
         if is_past { Kind::Past } else { Kind::Unread }
+    }
+
+    /// Whether a publisher without a position is to read this rotated file.
+    fn is_wanted(&self, at: usize) -> bool {
+        let candidate = &self.candidates[at];
+        self.start.with.contains(&candidate.path) || self.start.with_rotated && candidate.rank == Rank::Usual
+    }
+
+    /// See [`Findings::unreadable`].
+    fn unreadable(&self) -> Vec<(String, FileId)> {
+        let unknown =
+            self.candidates.iter().enumerate().filter(|(at, it)| it.key.is_none() && self.rank(*at) <= Rank::Usual);
+        let new = unknown
+            .map(|(_, it)| it)
+            .filter(|it| it.about.length > 0 && it.about.modified_ns > self.journal.earlier_ns);
+        new.filter(|it| self.folder.open(&it.path).is_err()).map(|it| (it.path.clone(), it.about.id)).collect()
+    }
+
+    /// See [`Findings::is_replaced`]. An editor keeps the last lines, so these are compared.
+    fn is_replaced(&mut self) -> io::Result<bool> {
+        let is_new = |it: &Candidate| it.is_current && it.key.is_some_and(|key| key > self.before.entered);
+        let former = self
+            .before
+            .files
+            .last()
+            .filter(|it| !it.is_vague() && self.place_of(it.key).is_none() && self.is_open(it.key));
+        let (Some(former), Some(at)) = (former, self.candidates.iter().position(is_new)) else { return Ok(false) };
+        let (Some(mut new), Some(old)) =
+            (self.open(at)?, self.sightings.get_mut(&former.key).and_then(|it| it.open.as_mut()))
+        else {
+            return Ok(false);
+        };
+        let start = former.end.end().saturating_sub(COMPARED_BYTES);
+        let last = old.read_at(start, (former.end.end() - start) as usize)?;
+        let tail = new.read_at(self.candidates[at].about.length.saturating_sub(SAMPLE_BYTES), SAMPLE_BYTES as usize)?;
+        Ok(!last.is_empty() && tail.windows(last.len()).any(|bytes| bytes == last))
     }
 
     /// Whether a part of the log begins with all of `file`.

@@ -17,7 +17,7 @@ use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::Position;
 
 use super::{
-    About, File, Folder, History,
+    About, File, FileId, Folder, History,
     journal::{Journal, JournalFile, Known, Publication, Role, Stretch},
     lines::{self, Lines, Next},
     names,
@@ -82,6 +82,8 @@ pub struct Tail<D: Folder> {
     watched_at: Option<Instant>,
     /// Since when every survey has met a rotation.
     unsettled_since: Option<Instant>,
+    /// The files of which the user knows that they cannot be read.
+    unreadable: Vec<FileId>,
     warnings: Vec<String>,
 }
 
@@ -124,6 +126,7 @@ impl<D: Folder> Tail<D> {
             surveyed: None,
             watched_at: None,
             unsettled_since: None,
+            unreadable: Vec::new(),
             warnings,
         };
         if start.is_some() {
@@ -431,6 +434,7 @@ impl<D: Folder> Tail<D> {
             Survey::new((&self.folder, &self.name), &self.journal, &mut self.sightings, is_watched, &self.start);
         let Some(findings) = survey.run()? else { return Ok(false) };
         self.report_losses(&findings);
+        self.report_skips(&findings);
         let Findings { journal, mut named, stale, gone, .. } = findings;
         for key in &stale {
             self.close(*key)?;
@@ -459,6 +463,19 @@ impl<D: Folder> Tail<D> {
         Ok(true)
     }
 
+    /// Warns once of each file that cannot be read, and of a log that is read again.
+    fn report_skips(&mut self, findings: &Findings) {
+        for (path, _) in findings.unreadable.iter().filter(|(_, id)| !self.unreadable.contains(id)) {
+            self.warnings
+                .push(format!("{path} may not be read; its lines are missing until it may, and then come late"));
+        }
+        self.unreadable = findings.unreadable.iter().map(|(_, id)| *id).collect();
+        if findings.is_replaced {
+            self.warnings
+                .push(format!("{} was replaced by an edited version, whose lines are published again", self.name));
+        }
+    }
+
     /// Warns if a file is gone that may have had unread lines, or that unseen files may have followed.
     fn report_losses(&mut self, Findings { gone, named, stale, has_old_file, .. }: &Findings) {
         let was_unread = |known: &Known| match self.readings.get(&known.key) {
@@ -484,7 +501,7 @@ impl<D: Folder> Tail<D> {
         if is_trail_lost || gone.iter().any(was_unread) {
             let name = &self.name;
             self.warnings.push(format!(
-                "{name} was rotated or replaced, and the former file is gone or cannot be read; lines may be missing"
+                "{name} was rotated or replaced, and the former file is gone or cannot be read; lines may be missing or duplicated"
             ));
         }
     }

@@ -60,9 +60,14 @@ pub(crate) type Tell = Arc<dyn Fn(News<'_>) + Send + Sync>;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum News<'a> {
     NodeAway(&'a Failure),
-    /// The track has another publisher.
+    /// The track has another publisher, for whose end a standby waits.
     StandingBy(&'a Failure),
-    Accepted,
+    /// The track has another publisher, or the node does not know yet that this one's former process has ended.
+    Refused(&'a Failure),
+    /// The node has accepted a publication, which `is_new` or resumed.
+    Accepted {
+        is_new: bool,
+    },
     /// The log is being read.
     Reading,
     /// The log does not exist.
@@ -192,11 +197,15 @@ impl Log {
                     let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
                     self.with_tail(move |tail| tail.give_up(Instant::now(), taken.unwrap_or(u64::MAX))).await?;
                 }
-                Step::WaitForTrack => {}
+                Step::WaitForTrack => self.tell(News::Refused(&failure)),
                 Step::StandBy => {
                     has_stood_by = true;
                     self.tell(News::StandingBy(&failure));
                     self.stop.asked.run_until_cancelled(self.client.wait_until_unpublished(&self.plan.track)).await;
+                }
+                Step::GiveUp if failure.exit == Exit::Conflict => {
+                    self.tell(News::Refused(&failure));
+                    return Err(failure);
                 }
                 Step::GiveUp => return Err(failure),
             }
@@ -246,7 +255,7 @@ impl Log {
         }
         *has_stood_by = false;
         resume.on_accepted();
-        self.tell(News::Accepted);
+        self.tell(News::Accepted { is_new: publication.is_none() });
         let is_over = self.stop.over.child_token();
         let _guard = is_over.clone().drop_guard();
         let sending = async {

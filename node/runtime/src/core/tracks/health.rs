@@ -128,7 +128,7 @@ impl Core {
             return self.problems.raise(SKIPPING, skipping(track, lately));
         }
         let text = format!("{track}: objects are missing, {} so far", local.shared.losses().total());
-        let remedy = "`banyan events --since all` lists their ids; a longer --keep covers longer outages";
+        let remedy = "`banyan events --since all` lists their ids; a longer --keep, or more rotated files of a log, cover longer outages";
         self.problems.raise(OBJECTS_MISSING, Report::new(track, text, remedy));
     }
 

@@ -30,6 +30,8 @@ struct Content {
 #[derive(Debug, Clone, Default)]
 struct Disk {
     files: Rc<RefCell<BTreeMap<String, Handle>>>,
+    /// The names that may not be opened.
+    forbidden: Rc<RefCell<Vec<String>>>,
     clock: Rc<Cell<u64>>,
     is_full: Rc<Cell<bool>>,
 }
@@ -45,6 +47,9 @@ impl Folder for Disk {
     type File = Handle;
 
     fn open(&self, name: &str) -> io::Result<Option<Handle>> {
+        if self.forbidden.borrow().iter().any(|it| it == name) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         Ok(self.files.borrow().get(name).cloned())
     }
 
@@ -56,7 +61,7 @@ impl Folder for Disk {
     }
 
     fn about(&self, name: &str) -> io::Result<Option<About>> {
-        self.open(name)?.map(|file| file.about()).transpose()
+        self.files.borrow().get(name).map(File::about).transpose()
     }
 
     fn files(&self, path: &str) -> io::Result<Vec<String>> {
@@ -620,4 +625,51 @@ fn a_torn_attachment_leaves_the_position_before() {
     disk.file("position").write_at(3 * 8192, b"torn").expect("it is written");
     let (notes, note::Found::Note(note)) = open() else { panic!("it is lost") };
     assert_eq!((note["n"], notes.attachment().last()), (2, Some(&2)));
+}
+
+#[test]
+fn a_new_file_that_may_not_be_read_is_told_once_and_read_when_it_may() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    disk.append("log-20270101", b"earlier\n");
+    disk.append("log", b"1\n");
+    disk.forbidden.replace(vec!["log-20270101".to_owned(), "log-20270102".to_owned()]);
+    let mut tail = open_tail(&disk, 1 << 20);
+    assert_eq!((drain(&mut tail, &mut now).len(), tail.take_warnings().len()), (1, 0));
+    disk.append("log-20270102", b"2\n");
+    for told in [1, 0] {
+        assert_eq!((drain(&mut tail, &mut now).len(), tail.take_warnings().len()), (0, told));
+    }
+    disk.forbidden.borrow_mut().pop();
+    assert_eq!(drain(&mut tail, &mut now), [b"2\n"]);
+}
+
+#[test]
+fn a_log_that_is_replaced_by_an_edited_version_is_told() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    let text = |first: u32| (first..500).map(|number| format!("{number}\n")).collect::<String>();
+    disk.append("log", text(0).as_bytes());
+    let mut tail = open_tail(&disk, 1 << 20);
+    drain(&mut tail, &mut now);
+    disk.files.borrow_mut().remove("log");
+    disk.append("log", text(400).as_bytes());
+    assert_eq!((drain(&mut tail, &mut now).len(), tail.take_warnings().len()), (100, 1));
+}
+
+#[test]
+fn files_that_are_named_by_date_are_one_log_and_may_expire() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    let name = |day: u32| format!("log-2027010{day}");
+    let write = |day: u32| disk.append(&name(day), format!("{day} a\n{day} b\n").as_bytes());
+    (1..=3).for_each(write);
+    let start = Start { with_rotated: true, ..Start::default() };
+    let mut tail =
+        Tail::open(now, (disk.clone(), "log"), disk.file("position"), &track(), 1 << 20, start).expect("it opens");
+    assert_eq!(drain(&mut tail, &mut now).len(), 6);
+    disk.append("log-20270102.gz", b"2 a\n2 b\n");
+    disk.files.borrow_mut().retain(|it, _| *it != name(1) && *it != name(2));
+    assert_eq!((drain(&mut tail, &mut now).len(), tail.take_warnings()), (0, Vec::new()));
+    disk.files.borrow_mut().remove("log-20270102.gz");
+    write(4);
+    let mut tail = open_tail(&disk, 1 << 20);
+    assert_eq!((drain(&mut tail, &mut now).concat(), tail.take_warnings()), (b"4 a\n4 b\n".to_vec(), Vec::new()));
 }

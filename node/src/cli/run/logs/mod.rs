@@ -6,7 +6,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -28,7 +31,7 @@ use self::patterns::Logs;
 use crate::{
     Keep, Node,
     client::{
-        Client,
+        Client, Failure,
         log::{self, News, Plan, SharedTail, Tell},
     },
 };
@@ -78,6 +81,11 @@ struct Index {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     pattern: String,
+    /// Whether the log's rotated files are read too if it has no position. They are skipped if the log has been there since
+    /// the pattern's first use, and could be opened at once.
+    with_rotated: bool,
+    /// Whether the log begins at its end. That holds only for the first attempt, or lines written since would be skipped.
+    #[serde(skip)]
     at_end: bool,
 }
 
@@ -142,6 +150,7 @@ struct Shipper {
 /// A problem that a search has found.
 type Found = (banyan_system::problems::Kind, String, String, &'static str);
 
+const LABEL_REMEDY: &str = "give each node a label of its own, and check that no command publishes this log too";
 const ACCESS_REMEDY: &str = "give the node's user read access, for example with the group adm or with setfacl";
 
 impl Shipper {
@@ -169,8 +178,11 @@ impl Shipper {
                 found.push((FEED_STUCK, entry.pattern, text, "use narrower patterns, or delete old logs"));
                 continue;
             }
-            let at_end = index.logs.entry(path.clone()).or_insert(entry).at_end;
-            if let Err(error) = self.start(&path, Start { at_end, with: files.clone() }) {
+            let start = Start { at_end: entry.at_end, with: files.clone(), with_rotated: entry.with_rotated };
+            let started = self.start(&path, start);
+            let with_rotated = entry.with_rotated || started.is_err();
+            index.logs.insert(path.clone(), Entry { with_rotated, at_end: false, ..entry });
+            if let Err(error) = started {
                 let text = format!("{} is not published: {error}", path.display());
                 found.push((FEED_STUCK, self.track(&path).to_string(), text, ACCESS_REMEDY));
                 if files.is_empty() {
@@ -194,7 +206,8 @@ impl Shipper {
         let (mut matched, mut wanted) = (Logs::new(), index.logs.clone());
         for pattern in &self.args.logs {
             let (logs, obstacle) = patterns::search(pattern);
-            let at_end = self.args.logs_from == LogsFrom::End && !index.patterns.contains(pattern);
+            let with_rotated = index.patterns.contains(pattern);
+            let at_end = self.args.logs_from == LogsFrom::End && !with_rotated;
             let mut own =
                 self.running.iter().filter(|(path, _)| index.logs.get(*path).is_some_and(|it| it.pattern == *pattern));
             if let Some(obstacle) = obstacle {
@@ -208,7 +221,7 @@ impl Shipper {
                 index.patterns.insert(pattern.clone());
             }
             for (path, files) in logs {
-                wanted.entry(path.clone()).or_insert_with(|| Entry { pattern: pattern.clone(), at_end });
+                wanted.entry(path.clone()).or_insert_with(|| Entry { pattern: pattern.clone(), with_rotated, at_end });
                 matched.entry(path).or_default().extend(files);
             }
         }
@@ -242,7 +255,7 @@ impl Shipper {
         let stuck = Arc::new(self.problems.alarm(FEED_STUCK, &track));
         let plan = Plan {
             target: format!("/v1/tracks/{track}/publish?mode=reliable&framing=lines&stored=true"),
-            tell: self.tell(&track, Arc::clone(&stuck)),
+            tell: self.tell(&track, path, Arc::clone(&stuck)),
             track,
             path: path.to_owned(),
             is_standby: false,
@@ -255,20 +268,30 @@ impl Shipper {
         Ok(())
     }
 
-    fn tell(&self, track: &TrackName, stuck: Arc<Alarm>) -> Tell {
+    fn tell(&self, track: &TrackName, path: &Path, stuck: Arc<Alarm>) -> Tell {
         let (problems, track) = (self.problems.clone(), track.clone());
+        let mishap = move |text: &str| {
+            let remedy = "compare the collected lines with the log";
+            problems.raise(FEED_MISHAP, Report::new(&track, format!("{track}: {text}"), remedy));
+        };
+        let (path, was_refused) = (path.to_owned(), AtomicBool::new(false));
         Arc::new(move |news| match news {
             News::Stuck(text) => stuck.raise(text, "check the log's permissions, and the data directory's disk"),
-            News::Mishap(text) => {
-                let remedy = "compare the collected lines with the log";
-                problems.raise(FEED_MISHAP, Report::new(&track, format!("{track}: {text}"), remedy));
-            }
+            News::Mishap(text) => mishap(text),
             // A log that is gone is a problem only if its pattern matches no other.
             News::Reading | News::Missing => stuck.clear(),
-            News::NodeAway(failure) => {
-                stuck.raise(format!("{track} is not published: {}", failure.view.message), "see the node's log")
+            News::NodeAway(failure) => stuck.raise(not_published(&path, failure), "see the node's log"),
+            News::Refused(failure) => {
+                was_refused.store(true, Ordering::Relaxed);
+                stuck.raise(not_published(&path, failure), LABEL_REMEDY);
             }
-            News::StandingBy(_) | News::Accepted => {}
+            News::Accepted { is_new: true } if was_refused.swap(false, Ordering::Relaxed) => {
+                mishap(
+                    "this node has taken the track over from another publisher, so collectors have the lines of both in one file",
+                );
+            }
+            News::Accepted { .. } => was_refused.store(false, Ordering::Relaxed),
+            News::StandingBy(_) => {}
         })
     }
 
@@ -313,14 +336,18 @@ impl Shipper {
 async fn keep_publishing(client: Client, plan: Plan, tail: SharedTail, stuck: Arc<Alarm>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         match log::publish(client.clone(), plan.clone(), tail.clone(), stop.clone()).await {
-            Ok(Some(lacking)) => tracing::info!("{lacking}; they remain in {} for the next start", plan.path.display()),
+            Ok(Some(lacking)) => {
+                tracing::info!("{lacking}; the next start sends those that the log's files still have")
+            }
             Ok(None) => {}
             Err(failure) => {
-                let text = format!("{} is not published: {}", plan.path.display(), failure.view.message);
-                stuck
-                    .raise(text, "give each node a label of its own, and check that no command publishes this log too");
+                stuck.raise(not_published(&plan.path, &failure), LABEL_REMEDY);
                 stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
             }
         }
     }
+}
+
+fn not_published(path: &Path, failure: &Failure) -> String {
+    format!("{} is not published: {}", path.display(), failure.view.message)
 }
