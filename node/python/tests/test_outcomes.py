@@ -5,6 +5,7 @@ import itertools
 import pickle
 import random
 import signal
+import traceback
 from typing import Any
 
 import banyan
@@ -82,6 +83,16 @@ def test_a_refusal_reaches_only_the_call_that_caused_it(mesh: Mesh, caplog: pyte
         with pytest.raises(banyan.Error, match="2 messages to closed/2, closed/3 were not written"):
             node.flush()
     assert a.written("open") == ["1", "2", "3", "4"]
+
+
+def test_errors_have_public_names_and_a_client_explains_that_it_cannot_be_pickled(mesh: Mesh) -> None:
+    with banyan.Node(mesh.folder / "absent.sock") as node:
+        with pytest.raises(banyan.Timeout) as late:
+            node.put("t", "1", timeout=0.1)
+        assert traceback.format_exception_only(late.value)[0].startswith("banyan.Timeout: ")
+        assert isinstance(pickle.loads(pickle.dumps(late.value)), banyan.Unreachable)
+        with pytest.raises(TypeError, match="create a Node in the other process"):
+            pickle.dumps(node)
 
 
 def test_the_package_and_the_node_agree_on_valid_topics(mesh: Mesh, rng: random.Random) -> None:

@@ -45,9 +45,9 @@ def test_a_web_service_delivers_through_restarts_and_tells_what_it_could_not(mes
             opener.open(f"http://127.0.0.1:{port}/orders", b"%d" % number, PATIENCE_S).close()
             accepted.add(str(number))
 
-    def orders() -> None:
+    def orders(count: int = 20) -> None:
         with ThreadPoolExecutor(4) as pool:
-            list(pool.map(order, [next(numbers) for _ in range(20)]))
+            list(pool.map(order, [next(numbers) for _ in range(count)]))
 
     with banyan.Node(b.socket) as node, node.listen("orders/new", on_gap=print, timeout=PATIENCE_S) as messages:
         heard: set[str] = set()
@@ -57,7 +57,8 @@ def test_a_web_service_delivers_through_restarts_and_tells_what_it_could_not(mes
             while not accepted <= heard:
                 heard.add(next(messages).text)
             if kill is not None:
-                a.restart(kill, meanwhile=orders)
+                # The threads of a preloaded worker do not queue, so each of these waits for its timeout.
+                a.restart(kill, meanwhile=lambda: orders(2 if server == "preload" else 20))
                 orders()
     a.process.kill()
     a.process.wait()

@@ -37,6 +37,10 @@ def test_send_has_progress_and_a_result_for_each_node(mesh: Mesh) -> None:
         with pytest.raises(banyan.Error, match="missing"):
             node.send(mesh.folder / "missing")
 
+        with pytest.raises(banyan.Error, match="standing=True") as unknown:
+            node.send(folder, to="nobody")
+        assert "--" not in str(unknown.value)
+
         (folder / "weights").unlink()
         assert node.send(folder, to="b", delete=False).receivers[0].ok
         assert (mesh.folder / "b.library/model/weights").exists()

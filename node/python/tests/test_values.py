@@ -1,6 +1,7 @@
 """Values that are larger than an object."""
 
 import random
+import signal
 import threading
 
 import banyan
@@ -58,6 +59,21 @@ def test_a_value_that_has_timed_out_does_not_stand_in_the_way_of_the_next(mesh: 
             node.publish_value("w", bytes(300 * MIB), timeout=0.5)
         node.publish_value("w", "next", timeout=PATIENCE_S)
         assert values.next(PATIENCE_S).text == "next"
+
+
+def test_a_late_reader_gets_the_last_whole_value_after_an_interrupted_one(mesh: Mesh) -> None:
+    a, b, c = mesh.add("a"), mesh.add("b"), mesh.add("c")
+    with banyan.Node(a.socket) as writer, banyan.Node(b.socket) as node, node.follow_values("w") as values:
+        for number in (1, 2):
+            writer.publish_value("w", bytes([number]) * 32 * MIB)
+            assert values.next(PATIENCE_S).payload[0] == number
+        b.process.send_signal(signal.SIGSTOP)
+        with pytest.raises(banyan.Timeout, match="on its way to b"):
+            writer.publish_value("w", bytes([3]) * 32 * MIB, timeout=1)
+        b.process.send_signal(signal.SIGCONT)
+        for late in (a, c):
+            with banyan.Node(late.socket) as reader, reader.follow_values("w") as stream:
+                assert stream.next(PATIENCE_S).payload == bytes([2]) * 32 * MIB
 
 
 def test_a_track_of_objects_is_named_as_such(mesh: Mesh) -> None:

@@ -94,7 +94,7 @@ class Background:
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(callback)
 
-    async def close(self, timeout_s: float | None, is_abort: bool) -> Error | None:
+    async def close(self, timeout_s: float | None, is_abort: bool, patience_s: float | None = None) -> Error | None:
         """Closes the client, ends the thread, and returns what was lost. Of several calls, all but the first are cancelled."""
         if self._is_closing:
             await asyncio.Future()
@@ -102,7 +102,14 @@ class Background:
         this = asyncio.current_task()
         assert this is not None
         this.add_done_callback(lambda _: self.loop.create_task(self._stop()))
-        return await self.client.close(timeout_s, is_abort)
+        return await self.client.close(timeout_s, is_abort, patience_s)
+
+    async def end(self, timeout_s: float | None, is_abort: bool, patience_s: float | None) -> None:
+        """Closes the client of a process that ends, and prints what was lost. This also holds if it is closing already."""
+        self.client.prints_losses = True
+        if self._is_closing and timeout_s is not None:
+            self.client.cut_short(timeout_s)
+        await self.close(timeout_s, is_abort, patience_s)
 
     async def _stop(self) -> None:
         self.is_closed = True
@@ -118,7 +125,7 @@ class Background:
         """Closes a client that the program has dropped, without waiting."""
 
         async def close() -> None:
-            if loss := await self.close(None, is_abort=False):
+            if (loss := await self.close(None, is_abort=False)) and not self.client.prints_losses:
                 log.error("%s", loss)
 
         with contextlib.suppress(ValueError):

@@ -202,6 +202,7 @@ class Node:
 
         Usually `put` returns when the node has the message. In a burst, and while the node is down after a first message, it
         only queues. If such a message is lost, that is logged, and raised by `flush` or `close`, never by another `put`.
+        A client that is created and used only outside the main thread does not queue.
         With `wait=0` it never queues. With `wait=N` it returns when N other nodes have confirmed the message, within `timeout`
         (by default 10 s). Only nodes with a matching listener confirm.
         """
@@ -305,7 +306,7 @@ class Node:
     def close(self, *, timeout: Duration | None = None) -> None:
         """Ends all streams, sends the queued messages, and completes open publications. This also runs at exit.
 
-        It gives up after `timeout`, or without one when the node has not answered for 10 s or a shorter `patience`. It then
+        It gives up after `timeout`, or without one when the node has not answered for 8 s or a shorter `patience`. It then
         raises an error that says what was not sent.
         """
         self._handle.close(timeout, None)

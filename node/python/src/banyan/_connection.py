@@ -14,7 +14,7 @@ from yarl import URL
 
 from ._address import Address
 from ._logs import log
-from ._types import CLOSED, Error, Json, NoAnswer, Timeout, Unreachable
+from ._types import CLOSED, Error, Json, NoAnswer, Timeout, Unreachable, shown_as
 
 T = TypeVar("T")
 Query = Sequence[tuple[str, object]]
@@ -26,12 +26,14 @@ ANSWER_GRACE_S = 0.75
 # A wait with a patience asks at this interval whether the node is there, and lets it take at least that long to answer.
 PROBE_INTERVAL_S = 0.5
 PROBE_TIMEOUT_MIN_S = 0.75
-# The longest patience of closing without a timeout, which must end before a service manager kills the program; and that of
+# The longest patience of closing without a timeout, which must end before Docker kills the program after 10 s; and that of
 # closing again while the node is still away.
-CLOSE_PATIENCE_S = 10.0
+CLOSE_PATIENCE_S = 8.0
 CLOSE_AGAIN_PATIENCE_S = 1.0
 # The time for sending what is queued after an exception or a signal.
 ABORT_TIMEOUT_S = 3.0
+# A node that is being asked counts as silent after this time.
+SILENCE_S = 1.5
 # A proxy holds a stream back if it has not begun this long before and after the node has answered another request.
 HELD_BACK_S = 2.0
 # A node whose machine has vanished closes no connection. TCP notices after 10 s of silence and three probes.
@@ -41,10 +43,12 @@ RESPONSE_BUFFERING = "set `proxy_buffering off` in nginx or `flush_interval -1` 
 BODY_SIZE = "raise `client_max_body_size` in nginx, or `request_body max_size` in Caddy"
 
 
+@shown_as(Unreachable)
 class NotSent(Unreachable):
     """No node has seen the request."""
 
 
+@shown_as(Unreachable)
 class ProxyTimeout(Unreachable):
     """A proxy has stopped waiting for the node's answer."""
 
@@ -299,18 +303,22 @@ class Connection:
         """
         return await self._within(work, timeout_s, self._patience_s, late)
 
-    async def closing(self, work: Awaitable[None], timeout_s: float | None) -> None:
-        """As `within`, but never waits for a silent node without a limit."""
-        patience_s = self._patience_s
-        if timeout_s is None:
-            patience_s = CLOSE_PATIENCE_S if patience_s is None else min(patience_s, CLOSE_PATIENCE_S)
+    async def closing(self, work: Awaitable[None], timeout_s: float | None, patience_s: float | None = None) -> None:
+        """As `within`, but never waits for a silent node without a limit. `patience_s` can shorten the client's."""
+        limits_s = [self._patience_s, patience_s, CLOSE_PATIENCE_S if timeout_s is None else None]
         if self._has_given_up and timeout_s in (None, ABORT_TIMEOUT_S):
-            patience_s = CLOSE_AGAIN_PATIENCE_S
+            limits_s.append(CLOSE_AGAIN_PATIENCE_S)
+        patience_s = min((limit_s for limit_s in limits_s if limit_s is not None), default=None)
+        began = time.monotonic()
         try:
             await self._within(work, timeout_s, patience_s, "the time for closing is over")
-        except Unreachable:
-            self._has_given_up = True
+        except Error as error:
+            self._has_given_up |= isinstance(error, Unreachable) or self.is_silent(began)
             raise
+
+    def is_silent(self, since: float) -> bool:
+        """Whether the node is down, or has stopped answering during a wait that began at `since`."""
+        return self.absence is not None or time.monotonic() - max(since, self._answered_at) > SILENCE_S
 
     async def _within(self, work: Awaitable[T], timeout_s: float | None, patience_s: float | None, late: str) -> T:
         if timeout_s is None and patience_s is None:

@@ -6,6 +6,8 @@ thread, which runs only while there are any.
 
 import contextlib
 import logging
+import os
+import sys
 import threading
 from collections import deque
 from collections.abc import Iterator
@@ -61,6 +63,13 @@ def _emit() -> None:
                 _emitting.release()
     finally:
         role.is_internal = before
+
+
+def tell(text: object) -> None:
+    """Prints a line on standard error. The log may lead to the very node that is down, and a stream's lock may be held."""
+    with contextlib.suppress(OSError, ValueError):
+        if sys.__stderr__:
+            os.write(sys.__stderr__.fileno(), f"banyan: {text}\n".encode(errors="replace"))
 
 
 def flush(timeout_s: float) -> None:

@@ -2,8 +2,9 @@
 
 import asyncio
 import atexit
-import concurrent.futures
 import contextlib
+import functools
+import math
 import os
 import signal
 import sys
@@ -11,7 +12,9 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from types import FrameType
+from typing import NoReturn
 
 from . import _logs
 from ._address import Address
@@ -23,6 +26,10 @@ from ._types import Error
 
 # The wait for a thread that has only a moment's work left.
 THREAD_TIMEOUT_S = 1.0
+# The time that a node which answers still has when a signal handler raises during the wait at exit.
+INTERRUPTION_GRACE_S = 0.25
+POLL_INTERVAL_S = 0.002
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP)
 
 _running: set[Background] = set()
 # A child keeps its parent's clients for ever, since finalizing them would run code that is meant for the parent's connections.
@@ -31,6 +38,8 @@ _starting = threading.RLock()
 _forking = threading.local()
 # Whether the process may end at any moment, without running the hooks below.
 _is_ending = False
+# Whether somebody has refused to wait for that.
+_was_interrupted = False
 
 
 class Handle:
@@ -41,13 +50,17 @@ class Handle:
         self._is_closed = False
         self._background = self._start()
 
+    def __reduce__(self) -> NoReturn:
+        hint = "create a Node in the other process, or keep it in a global variable, which also works after fork"
+        raise TypeError(f"a Node, its streams and its publishers cannot be pickled: {hint}")
+
     def _start(self) -> Background:
         background = Background(self._address, self._patience_s, _running.discard)
-        background.client.writer.is_strict = _is_ending
+        background.client.writer.is_ending = _is_ending
         background.thread.start()
         _running.add(background)
         weakref.finalize(self, background.release).atexit = False
-        _watch_sigterm()
+        background.client.writer.is_unguarded = not _watch_sigterm()
         _watch_worker_exit()
         return background
 
@@ -59,6 +72,9 @@ class Handle:
                     self._background = self._start()
                     # A child may end with `os._exit`.
                     self._background.client.writer.always_waits = old.is_inherited
+        writer = self._background.client.writer
+        if writer.is_unguarded and not self._is_closed and threading.current_thread() is threading.main_thread():
+            writer.is_unguarded = not _watch_sigterm()
         return self._background
 
     def close(self, timeout: Duration | None, exception: BaseException | None) -> None:
@@ -109,46 +125,76 @@ def _finish_close(background: Background, loss: Error | None, is_abort: bool) ->
         log.error("%s", loss)
 
 
-def _tell_losses(work: Callable[[Background], Work[Error | None]], timeout_s: float | None) -> None:
-    """Runs `work` for all clients at once, and prints what it returns. The log may lead to the very node that is down."""
-    calls = []
-    for background in _running.copy():
-        with contextlib.suppress(ValueError):
-            calls.append(background.submit(work(background)))
-    deadline = None if timeout_s is None else time.monotonic() + timeout_s + THREAD_TIMEOUT_S
-    for call in calls:
-        loss: object
+def _run_all(work: Callable[[Background], Work[None]], timeout_s: float | None) -> None:
+    """Runs `work` for all clients at once. An exception from a signal handler cuts it short, and is raised after its report.
+
+    This polls, because a signal handler may run it again in the middle of any line.
+    """
+    global _was_interrupted
+    backgrounds = _running.copy()
+    calls: dict[Background, Future[None]] = {}
+    deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s + THREAD_TIMEOUT_S
+    interruption = None
+    while time.monotonic() < deadline:
         try:
-            loss = call.result(deadline and max(deadline - time.monotonic(), 0))
-        except concurrent.futures.CancelledError:
-            # The client was closing already, and has reported its losses itself.
-            continue
-        except TimeoutError:
-            loss = "queued messages or objects may not have been sent"
-        if loss:
-            with contextlib.suppress(OSError, ValueError, RuntimeError):
-                print(f"banyan: {loss}", file=sys.stderr, flush=True)
+            for background in backgrounds:
+                if background not in calls:
+                    with contextlib.suppress(ValueError):
+                        calls[background] = background.submit(work(background))
+                if interruption:
+                    background.call_soon(functools.partial(background.client.cut_short, INTERRUPTION_GRACE_S))
+            if all(call.done() for call in calls.values()):
+                break
+            time.sleep(POLL_INTERVAL_S)
+        except BaseException as error:
+            interruption, _was_interrupted = error, True
+            deadline = min(deadline, time.monotonic() + INTERRUPTION_GRACE_S + THREAD_TIMEOUT_S)
+    for background, call in calls.items():
+        if not call.done():
+            cause = Error("timeout", "the client's thread has not finished in time")
+            _logs.tell(background.client.writer.unsent(cause) or f"objects may not have been sent: {cause}")
+    if interruption:
+        raise interruption
 
 
-def _close_all(timeout_s: float | None, is_abort: bool) -> None:
+def _close_all(timeout_s: float | None, is_abort: bool, patience_s: float | None = None) -> None:
     closed = _running.copy()
-    _tell_losses(lambda background: background.close(timeout_s, is_abort), timeout_s)
-    for background in closed:
-        background.is_retired = True
+    try:
+        _run_all(lambda background: background.end(timeout_s, is_abort, patience_s), timeout_s)
+    finally:
+        for background in closed:
+            background.is_retired = True
 
 
 def _begin_ending() -> None:
     global _is_ending
     _is_ending = True
     for background in _running.copy():
-        background.client.writer.is_strict = True
+        background.client.writer.is_ending = True
+
+
+def _exit_patience_s() -> float | None:
+    """The wait for a silent node. Python does not tell why a program exits, so one with a handler may have got a signal."""
+    if _was_interrupted:
+        return 0
+    for handler in map(signal.getsignal, STOP_SIGNALS):
+        own = handler.before if isinstance(handler, _OnStop) else handler
+        if callable(own) and own is not signal.default_int_handler:
+            return ABORT_TIMEOUT_S
+    return None
 
 
 def _at_exit() -> None:
     # Python keeps the exception that has ended a program, but also each one of an interactive session.
     exception = sys.exception() or (None if hasattr(sys, "ps1") else getattr(sys, "last_value", None))
-    _begin_ending()
-    _close_all(ABORT_TIMEOUT_S if _is_interruption(exception) else None, _is_failure(exception))
+    timeout_s = ABORT_TIMEOUT_S if _is_interruption(exception) else None
+    # What these ask for is under way.
+    with contextlib.suppress(KeyboardInterrupt, SystemExit):
+        _begin_ending()
+        for number in STOP_SIGNALS:
+            if _running and signal.getsignal(number) is signal.SIG_DFL:
+                _watch(number)
+        _close_all(timeout_s, _is_failure(exception), _exit_patience_s())
     _logs.flush(THREAD_TIMEOUT_S)
 
 
@@ -177,7 +223,7 @@ class _WorkerHook:
 _worker_hook = _WorkerHook()
 
 
-class _OnSigterm:
+class _OnStop:
     """Sends what is queued, and then does what the signal did before."""
 
     def __init__(self, before: Callable[[int, FrameType | None], object] | signal.Handlers) -> None:
@@ -187,27 +233,34 @@ class _OnSigterm:
         _begin_ending()
         # A program may have set its own handler, which calls this one.
         if not callable(self.before) and signal.getsignal(number) is self:
-            signal.signal(number, signal.SIG_DFL)
             try:
                 _close_all(ABORT_TIMEOUT_S, is_abort=True)
             finally:
+                signal.signal(number, signal.SIG_DFL)
                 signal.raise_signal(number)
             return
-        _tell_losses(lambda background: background.client.hurry(), ABORT_TIMEOUT_S)
+        _run_all(lambda background: background.client.hurry(), ABORT_TIMEOUT_S)
         if callable(self.before):
             self.before(number, frame)
 
 
-def _watch_sigterm() -> None:
-    before = signal.getsignal(signal.SIGTERM)
-    if before is signal.SIG_DFL or (callable(before) and not isinstance(before, _OnSigterm)):
+def _watch(number: int) -> None:
+    before = signal.getsignal(number)
+    if before is signal.SIG_DFL or (callable(before) and not isinstance(before, _OnStop)):
         # Only the main thread may set a handler.
         with contextlib.suppress(ValueError):
-            signal.signal(signal.SIGTERM, _OnSigterm(before))
+            signal.signal(number, _OnStop(before))
+
+
+def _watch_sigterm() -> bool:
+    """Returns whether SIGTERM now cannot end the process before its queues are sent or reported."""
+    _watch(signal.SIGTERM)
+    handler = signal.getsignal(signal.SIGTERM)
+    return isinstance(handler, _OnStop) or handler is signal.SIG_IGN
 
 
 def _unwatch_sigterm() -> None:
-    if isinstance(handler := signal.getsignal(signal.SIGTERM), _OnSigterm):
+    if isinstance(handler := signal.getsignal(signal.SIGTERM), _OnStop):
         with contextlib.suppress(ValueError):
             signal.signal(signal.SIGTERM, handler.before)
 
@@ -223,8 +276,8 @@ def _after_fork_in_parent() -> None:
 
 
 def _after_fork_in_child() -> None:
-    global _starting, _is_ending
-    _starting, _is_ending = threading.RLock(), False
+    global _starting, _is_ending, _was_interrupted
+    _starting, _is_ending, _was_interrupted = threading.RLock(), False, False
     _logs.after_fork()
     for background in _running:
         background.disown()

@@ -124,6 +124,10 @@ class Publication:
     def completed(self) -> Published | None:
         return self._published if self._end == "complete" else None
 
+    @property
+    def track(self) -> str:
+        return self._terms.track
+
     async def begin(self) -> None:
         """Waits until a node has accepted the publication. With `receivers` it only has to answer."""
         try:

@@ -89,8 +89,10 @@ class Writer:
         self._sending: list[bytes] = []
         self._size = RequestSize()
         self._has_written = False
-        # Whether calls wait for their messages however many they write, and whether they never leave one queued.
-        self.always_waits = self.is_strict = False
+        # Whether calls wait for their messages however many they write.
+        self.always_waits = False
+        # Calls leave no message queued if SIGTERM would end the process without a report, or if it is ending already.
+        self.is_unguarded = self.is_ending = False
         # Keeps the calls that cannot queue at once in order.
         self._turn = asyncio.Lock()
         self._in_line = 0
@@ -109,7 +111,7 @@ class Writer:
             if not self.outbox.offer(_Internal(message)):
                 raise self._connection.timeout(QUEUE_FULL)
             return None
-        if self.is_strict:
+        if self.is_unguarded or self.is_ending:
             return self._write_later(message, timeout_s)
         if self._connection.absence and self.outbox.is_stalled:
             self._connection.check_patience()
@@ -135,16 +137,20 @@ class Writer:
             raise message.refusal
 
     async def _write_later(self, message: bytes, timeout_s: float | None) -> None:
-        if self.is_strict:
+        if self.is_ending:
             return await self._connection.closing(self._write_in_turn(message), timeout_s)
-        await self._connection.within(self._write_in_turn(message), timeout_s, QUEUE_FULL if self._has_written else "")
+        await self._connection.within(self._write_in_turn(message), timeout_s, QUEUE_FULL if self._may_queue else "")
+
+    @property
+    def _may_queue(self) -> bool:
+        # The first message is never queued, so that even the shortest program meets a wrong address or token.
+        return self._has_written and not (self.is_unguarded or self.is_ending)
 
     async def _write_in_turn(self, message: bytes) -> None:
         self._in_line += 1
         try:
             async with self._turn:
-                # The first message is never queued, so that even the shortest program meets a wrong address or token.
-                if self._has_written and not self.is_strict:
+                if self._may_queue:
                     return await self.outbox.offer_when_room(message)
                 self.outbox.check_open()
                 await self.drain()

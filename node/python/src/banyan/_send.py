@@ -4,17 +4,30 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from ._connection import ANSWER_GRACE_S, Connection, NotSent, path_of
 from ._durations import Duration, for_node, to_limit
-from ._types import Error, File, Json, Timeout, name_of
+from ._types import Error, File, Json, Timeout, name_of, shown_as
 
 POLL_INTERVAL_S = 0.2
 # One request waits at most this long for a standing transfer, which is well within a proxy's timeout.
 WAIT_SLICE_S = 10.0
+# The node words its hints for `banyan send`. Whole commands stand in backticks, and stay as they are.
+FLAG = re.compile(r"`[^`]*`|--keep-offering(?: \d\w*)?(?: waits for)?|--[a-z-]+")
+ARGUMENTS = {
+    "--to": "to=",
+    "--into": "into=",
+    "--exclude": "exclude=",
+    "--timeout": "timeout=",
+    "--standing": "standing=True",
+    "--delete": "delete=True",
+    "--no-delete": "delete=False",
+    "--adopt": "adopt=True",
+}
 
 
 @dataclass(slots=True)
@@ -53,6 +66,7 @@ class Incomplete(Error):
     transfer: Transfer
 
 
+@shown_as(Incomplete)
 class _Late(Incomplete, Timeout):
     """The `timeout` of a transfer is over."""
 
@@ -65,6 +79,17 @@ def _transfer_in(job: Json) -> Transfer:
     ]
     skipped = [(each["path"], each["reason"]) for each in job.get("skipped", [])]
     return Transfer(job["bytes"], job["bytes_total"], receivers, skipped)
+
+
+def _for_python(hint: str) -> str:
+    """`hint` with the arguments of `send` in place of flags."""
+
+    def argument(found: re.Match[str]) -> str:
+        if found[0].startswith("--keep-offering"):
+            return "standing=True also reaches" if found[0].endswith("waits for") else "standing=True"
+        return ARGUMENTS.get(found[0], found[0])
+
+    return FLAG.sub(argument, hint)
 
 
 def _listed(names: str | Sequence[str]) -> list[str]:
@@ -128,7 +153,7 @@ class Sending:
             if error.code == "unknown_route":
                 hint = "only the node's owner can send, on its socket; an older node needs `banyan send`"
                 raise Error(error.code, "this node takes no files from this program", hint) from None
-            raise
+            raise type(error)(error.code, error.message, _for_python(error.hint), error.details) from None
 
     def result(self) -> Transfer:
         """The result of the job that has ended. Raises unless every node has everything."""
@@ -142,7 +167,7 @@ class Sending:
         raise self._incomplete("cancelled", "the transfer was cancelled", None)
 
     def _incomplete(self, code: str, message: str, hint: str | None) -> Incomplete:
-        error = (_Late if code == "timeout" else Incomplete)(code, message, hint or "")
+        error = (_Late if code == "timeout" else Incomplete)(code, message, _for_python(hint or ""))
         error.transfer = _transfer_in(self._job)
         return error
 

@@ -5,7 +5,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Literal, Protocol, runtime_checkable
+from typing import Any, Literal, Protocol, TypeVar, runtime_checkable
 
 
 @runtime_checkable
@@ -67,6 +67,30 @@ class Timeout(Error, TimeoutError):
     """The `timeout` of a call is over. If the node has not answered in that time, the error is also `Unreachable`."""
 
 
+E = TypeVar("E", bound=Error)
+_private_kinds: dict[str, type[Error]] = {}
+
+
+def shown_as(public: type[Error]) -> Callable[[type[E]], type[E]]:
+    """Makes tracebacks show a private kind of error by the name under which a program catches it."""
+
+    def rename(kind: type[E]) -> type[E]:
+        name = kind.__name__
+        _private_kinds[name] = kind
+        kind.__module__, kind.__name__, kind.__qualname__ = "banyan", public.__name__, public.__name__
+        # Pickle would find the public class under the new name.
+        renamed: Any = kind
+        renamed.__reduce__ = lambda self: (_unpickled, (name, self.args), vars(self))
+        return kind
+
+    return rename
+
+
+def _unpickled(name: str, args: tuple[Any, ...]) -> Error:
+    return _private_kinds[name](*args)
+
+
+@shown_as(Timeout)
 class NoAnswer(Timeout, Unreachable):
     """The node has not answered within the `timeout` of a call."""
 
