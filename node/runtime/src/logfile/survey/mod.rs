@@ -1,0 +1,305 @@
+//! Finding out which file on the disk is which file of the [`Journal`], and which files are new.
+//!
+//! A file is recognised by its inode together with its content, or by its content alone once it was copied or compressed.
+//! Each entry gets at most one file, so equal headers cannot make a new file pass for one that was read.
+
+mod known_files;
+mod new_files;
+mod other_folders;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use super::{
+    About, File, FileId, Folder, Print,
+    journal::{Journal, Known},
+    lines, names,
+    rotated::{self, Rotated},
+};
+
+/// A new file is known by its content up to this offset, so that it need not be decompressed to its end.
+const SAMPLE_BYTES: u64 = 64 * 1024;
+/// Maximum number of places, and of shapes, that are remembered.
+const LEARNED_MAX: usize = 8;
+
+/// Where a publisher without a position begins.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Start {
+    /// Skips the lines that exist already.
+    pub at_end: bool,
+    /// The names of the files beside the log that are read before it. Other rotated files are skipped.
+    pub with: BTreeSet<String>,
+    /// Reads all rotated files instead.
+    pub with_rotated: bool,
+}
+
+/// What this process has seen of a known file.
+#[derive(Debug)]
+pub(super) struct Sighting<F> {
+    /// Where the last survey found the file, and how; `None` if it has no name any more.
+    pub(super) named: Option<(String, About)>,
+    /// The file while it is being read. It may have been deleted since.
+    pub(super) open: Option<F>,
+}
+
+/// The result of a survey.
+#[derive(Debug)]
+pub(super) struct Findings {
+    pub(super) journal: Journal,
+    /// The path and the facts of each file that has a name, by its key.
+    pub(super) named: BTreeMap<u64, (String, About)>,
+    /// The keys of the open files that no longer have their content, or were replaced by a file that has it.
+    pub(super) stale: BTreeSet<u64>,
+    /// The entries whose content is nowhere. They have been taken out of the journal.
+    pub(super) gone: Vec<Known>,
+    /// Whether a file still exists that had been rotated by the last survey.
+    pub(super) has_old_file: bool,
+    /// The rotated files that may have lines for the publication, and that this user may not read.
+    pub(super) unreadable: Vec<(String, FileId)>,
+    /// Whether a new file under the log's name has lines that were read from the former one.
+    pub(super) is_replaced: bool,
+}
+
+/// A file on the disk.
+#[derive(Debug)]
+struct Candidate {
+    path: String,
+    about: About,
+    /// How well its name fits the log before anything is learned.
+    rank: Rank,
+    /// Whether it has the log's own name.
+    is_current: bool,
+    /// Whether it lies in a place that was not known before this survey.
+    is_in_new_place: bool,
+    /// The key of its entry.
+    key: Option<u64>,
+    /// The prints before and after its first line, once they are read; `Some(None)` if it has none, or cannot be read.
+    first_line: Option<Option<(Print, Print)>>,
+}
+
+/// One look at a log's files. It changes nothing but its own copy of the journal.
+pub(super) struct Survey<'a, D: Folder> {
+    folder: &'a D,
+    name: &'a str,
+    sightings: &'a mut BTreeMap<u64, Sighting<D::File>>,
+    /// Whether the log was read a moment ago, so that it can have been rotated only once.
+    is_watched: bool,
+    start: &'a Start,
+    before: &'a Journal,
+    journal: Journal,
+    /// The oldest first, and the file with the log's name last.
+    candidates: Vec<Candidate>,
+    stale: BTreeSet<u64>,
+}
+
+impl<'a, D: Folder> Survey<'a, D> {
+    pub(super) fn new(
+        (folder, name): (&'a D, &'a str),
+        journal: &'a Journal,
+        sightings: &'a mut BTreeMap<u64, Sighting<D::File>>,
+        is_watched: bool,
+        start: &'a Start,
+    ) -> Self {
+        let (candidates, stale) = Default::default();
+        Self {
+            folder,
+            name,
+            sightings,
+            is_watched,
+            start,
+            before: journal,
+            journal: journal.clone(),
+            candidates,
+            stale,
+        }
+    }
+
+    /// `None` if a rotation was under way, so that the survey must be repeated.
+    pub(super) fn run(mut self) -> io::Result<Option<Findings>> {
+        if let Some(target) = self.folder.link_target(self.name)? {
+            let (parent, name) = names::split(&target);
+            learn(&mut self.journal.places, format!("{parent}{}", names::log_name(name)));
+        }
+        let mut listing = self.recognise()?;
+        if let Some(place) = self.search_elsewhere()? {
+            learn(&mut self.journal.places, place);
+            listing = self.recognise()?;
+        }
+        self.match_by_content(false)?;
+        let gone = self.take_gone();
+        self.enter_new_files()?;
+        if !self.is_unchanged(&listing)? {
+            return Ok(None);
+        }
+        let current = self.candidates.last().filter(|it| it.is_current).map(|it| it.about.id);
+        self.journal.current = current.or(self.journal.current);
+        if let Some(until) = self.journal.earlier_until_ns.take() {
+            let earlier =
+                (0..self.candidates.len()).filter(|at| !self.candidates[*at].is_current && !self.is_wanted(*at));
+            self.journal.earlier_ns =
+                earlier.map(|at| self.candidates[at].about.modified_ns).max().unwrap_or(0).min(until);
+        }
+        let (unreadable, is_replaced) = (self.unreadable(), self.is_replaced()?);
+        self.journal.prune();
+        let rotated = self.candidates.iter().enumerate().filter(|(at, _)| self.rank(*at) <= Rank::Usual);
+        let dates: Vec<u64> = rotated.map(|(_, it)| it.about.modified_ns).collect();
+        let has_old_file = dates.iter().any(|date| *date <= self.before.rotated_ns);
+        self.journal.rotated_ns = dates.into_iter().max().unwrap_or(0);
+        let named = self.candidates.into_iter().filter_map(|it| Some((it.key?, (it.path, it.about)))).collect();
+        Ok(Some(Findings {
+            journal: self.journal,
+            named,
+            stale: self.stale,
+            gone,
+            has_old_file,
+            unreadable,
+            is_replaced,
+        }))
+    }
+
+    /// The files in all places, the oldest first, without the one that has the log's name.
+    fn list(&self, current: Option<About>) -> io::Result<Vec<Rotated>> {
+        let mut files = rotated::list_once(self.folder, self.name)?;
+        for place in &self.journal.places {
+            files.extend(rotated::list_once(self.folder, place)?);
+        }
+        if !self.journal.places.is_empty() {
+            rotated::sort_by_age(&mut files);
+        }
+        // A link, or a second path to one folder, shows a file twice.
+        let mut ids: BTreeSet<_> = current.map(|about| about.id).into_iter().collect();
+        files.retain(|file| file.about.id.inode == 0 || ids.insert(file.about.id));
+        Ok(files)
+    }
+
+    /// Lists the files, and finds those that have kept their inode or have a rotated file's name. Returns the listing.
+    fn recognise(&mut self) -> io::Result<Vec<Rotated>> {
+        // The log is looked at before the folder, so that a rotation in between cannot hide a file.
+        let current = self.folder.open(self.name)?.map(|file| file.about()).transpose()?;
+        let listing = self.list(current)?;
+        let old_places = self.before.places.iter().map(|place| names::split(place).0);
+        let old_folders: BTreeSet<&str> = old_places.chain([""]).collect();
+        let candidate = |path: &str, about, rank| Candidate {
+            path: path.to_owned(),
+            about,
+            rank,
+            is_current: rank == Rank::Current,
+            is_in_new_place: !old_folders.contains(names::split(path).0),
+            key: None,
+            first_line: None,
+        };
+        self.candidates = listing.iter().map(|it| candidate(&it.name, it.about, Rank::of(it))).collect();
+        self.candidates.extend(current.map(|about| candidate(self.name, about, Rank::Current)));
+        self.journal.files.clone_from(&self.before.files);
+        self.stale.clear();
+        for index in 0..self.journal.files.len() {
+            self.match_by_inode(index)?;
+        }
+        self.match_by_content(true)?;
+        Ok(listing)
+    }
+
+    /// Takes out the entries that have neither a name nor an open file.
+    fn take_gone(&mut self) -> Vec<Known> {
+        let files = std::mem::take(&mut self.journal.files);
+        let exists = |known: &Known| self.place_of(known.key).is_some() || self.is_open(known.key);
+        let (kept, gone) = files.into_iter().partition(exists);
+        self.journal.files = kept;
+        gone
+    }
+
+    /// Whether the files are still as the survey has found them.
+    fn is_unchanged(&self, listing: &[Rotated]) -> io::Result<bool> {
+        let found = self.candidates.last().filter(|it| it.is_current);
+        let mut current = self.folder.open(self.name)?;
+        let about = current.as_ref().map(File::about).transpose()?;
+        let known = found.and_then(|found| self.journal.files.iter().find(|known| Some(known.key) == found.key));
+        let is_intact = match (known, &mut current) {
+            (Some(known), Some(file)) => known.is_in(file),
+            _ => true,
+        };
+        let is_shorter = about.zip(found).is_some_and(|(about, found)| about.length < found.about.length);
+        let is_same = about.map(|it| it.id) == found.map(|it| it.about.id);
+        Ok(is_intact && !is_shorter && is_same && rotated::are_equal(listing, &self.list(about)?))
+    }
+
+    fn bind(&mut self, index: usize, at: usize) {
+        let known = &mut self.journal.files[index];
+        known.id = self.candidates[at].about.id;
+        self.candidates[at].key = Some(known.key);
+    }
+
+    fn is_found(&self, index: usize) -> bool {
+        self.place_of(self.journal.files[index].key).is_some()
+    }
+
+    fn place_of(&self, key: u64) -> Option<usize> {
+        self.candidates.iter().position(|it| it.key == Some(key))
+    }
+
+    /// Whether this process holds a file open that has the entry's content.
+    fn is_open(&self, key: u64) -> bool {
+        !self.stale.contains(&key) && self.sightings.get(&key).is_some_and(|it| it.open.is_some())
+    }
+
+    fn rank(&self, at: usize) -> Rank {
+        let candidate = &self.candidates[at];
+        let is_learned = !candidate.is_current && self.journal.shapes.contains(&names::shape(&candidate.path));
+        if is_learned { Rank::Learned } else { candidate.rank }
+    }
+
+    /// Opens a candidate; `None` if it has moved, or may not be read.
+    fn open(&self, at: usize) -> io::Result<Option<D::File>> {
+        let candidate = &self.candidates[at];
+        match self.folder.open(&candidate.path) {
+            Ok(Some(file)) if file.about()?.id == candidate.about.id => Ok(Some(file)),
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    fn first_line(&mut self, at: usize) -> io::Result<Option<(Print, Print)>> {
+        if self.candidates[at].first_line.is_none() {
+            let first_line = self.open(at)?.map(|mut file| lines::first(&mut file)).transpose()?;
+            self.candidates[at].first_line = Some(first_line.flatten());
+        }
+        Ok(self.candidates[at].first_line.flatten())
+    }
+
+    fn head(&mut self, at: usize) -> io::Result<Option<Print>> {
+        Ok(self.first_line(at)?.map(|(_, head)| head))
+    }
+}
+
+/// How well a file's name fits the log, the best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// A file of the log has had such a name.
+    Learned,
+    /// See [`names::is_usual`].
+    Usual,
+    /// See [`names::is_numbered_inside`].
+    Numbered,
+    /// The log's own name.
+    Current,
+    Other,
+}
+
+impl Rank {
+    const fn of(file: &Rotated) -> Self {
+        match (file.is_usual, file.is_numbered) {
+            (true, _) => Self::Usual,
+            (false, true) => Self::Numbered,
+            (false, false) => Self::Other,
+        }
+    }
+}
+
+fn learn(learned: &mut Vec<String>, new: String) {
+    if !learned.contains(&new) {
+        learned.push(new);
+        learned.drain(..learned.len().saturating_sub(LEARNED_MAX));
+    }
+}
