@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Shutdown, SocketAddr},
 };
 
 use banyan_gossip::unstable::sort;
@@ -126,7 +126,29 @@ fn test_bind(address: &Multiaddr) -> io::Result<()> {
     if quic {
         return socket.bind(&address.into());
     }
-    reuse_closed_port(&socket)?;
+    test_listen(&socket, address)
+}
+
+/// Tests whether `socket` can listen at `address`, and leaves the port free.
+fn test_listen(socket: &Socket, address: SocketAddr) -> io::Result<()> {
+    reuse_closed_port(socket)?;
     socket.bind(&address.into())?;
-    socket.listen(1)
+    socket.listen(1)?;
+    // Closing is not enough: a process that another thread is starting holds a copy of the socket for a moment. Not every
+    // system can shut a listener down.
+    let _ = socket.shutdown(Shutdown::Read);
+    Ok(())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tested_port_is_free_even_while_a_copy_of_the_socket_exists() {
+        let address = banyan_testkit::reserve_socket();
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+        test_listen(&socket, address).expect("the port is free");
+        std::net::TcpListener::bind(address).expect("it still is");
+    }
 }
