@@ -213,6 +213,13 @@ impl Keeper {
                 (running.is_waiting, is_running) = (is_waiting, true);
             }
         }
+        // A resumed job may wait for what only its sender can tell. The record tells that too, so an attempt replaces the job.
+        let job = job.filter(|job| {
+            is_running
+                || !is_waiting
+                || job.pusher().is_some()
+                || self.receiver.packages.swarm(job.package).seeders.is_empty()
+        });
         if let Some(job) = job {
             return match job.view().bytes {
                 _ if is_waiting && self.receiver.packages.swarm(job.package).seeders.is_empty() => no_source,
