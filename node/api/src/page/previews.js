@@ -5,13 +5,18 @@ import { PREFIX, element, watchPath } from './node.js';
 import { Watch } from './watch.js';
 
 const PLAYING_MAX = 2;
+/** A turn lasts this long from its first picture. A slow device or network may need longer than that to show one. */
 const TURN_MS = 5000;
+const PICTURE_WAIT_MS = 15000;
 const LOOK_MS = 1000;
 
 /** A track in small: without sound, buttons or words. */
 class Preview extends Watch {
-  constructor(screen) {
-    super({ root: element('div'), title: element('span'), sum: element('span'), screen });
+  /** The last picture of a turn lies in `frame`, over the screen, until the next turn has a picture. */
+  constructor(frame) {
+    super({ root: element('div'), title: element('span'), sum: element('span'), screen: element('div') });
+    this.frame = frame;
+    frame.append(this.screen);
   }
 
   media() {
@@ -32,17 +37,30 @@ class Preview extends Watch {
     return take;
   }
 
-  /** Ends it, and leaves the last picture. */
-  freeze() {
+  /** The video or image on the screen with its width and height, if it has a picture. */
+  picture() {
     const picture = this.screen.querySelector('video, img');
     const [width, height] = [picture?.videoWidth || picture?.naturalWidth, picture?.videoHeight || picture?.naturalHeight];
-    let still = this.screen.querySelector('canvas, pre');
-    if (width) {
-      still = element('canvas', { width: Math.min(width, 640), height: Math.round(Math.min(width, 640) * height / width) });
+    return width ? { picture, width, height } : null;
+  }
+
+  /** Removes the picture of the last turn, if this turn shows something. Returns whether it does. */
+  uncover() {
+    const hasSomething = Boolean(this.picture() ?? this.screen.querySelector('pre, p')) || (this.player?.video.currentTime ?? 0) > 0;
+    if (hasSomething) this.frame.querySelector('canvas')?.remove();
+    return hasSomething;
+  }
+
+  /** Ends it, and leaves the last picture. */
+  freeze() {
+    const [{ picture, width, height }, text] = [this.picture() ?? {}, this.screen.querySelector('pre')];
+    if (picture) {
+      const still = element('canvas', { width: Math.min(width, 640), height: Math.round(Math.min(width, 640) * height / width) });
       still.getContext('2d').drawImage(picture, 0, 0, still.width, still.height);
+      this.frame.replaceChildren(this.screen, still);
     }
     this.close();
-    if (still) this.screen.replaceChildren(still);
+    if (text) this.screen.replaceChildren(text);
   }
 }
 
@@ -74,9 +92,9 @@ export class Previews {
   }
 
   add(name) {
-    const screen = element('div', { class: 'small', 'aria-hidden': 'true' });
-    const item = element('li', {}, element('a', { href: PREFIX + watchPath(name) }, screen, element('span', { dir: 'auto' }, name)));
-    const card = { name, item, preview: new Preview(screen), since: 0, plays: false };
+    const frame = element('div', { class: 'small', 'aria-hidden': 'true' });
+    const item = element('li', {}, element('a', { href: PREFIX + watchPath(name) }, frame, element('span', { dir: 'auto' }, name)));
+    const card = { name, item, preview: new Preview(frame), since: 0, shownAt: null, plays: false };
     this.cards.set(name, card);
     this.sight.observe(item);
     return card;
@@ -88,7 +106,9 @@ export class Previews {
     const isSeen = ({ item }) => item.inSight && !document.hidden;
     const waiting = cards.filter((card) => !card.plays && isSeen(card)).sort((a, b) => a.since - b.since);
     for (const card of cards) {
-      const hadTurn = waiting.length > 0 && performance.now() - card.since > TURN_MS;
+      if (card.plays && card.preview.uncover()) card.shownAt ??= performance.now();
+      const end = card.shownAt === null ? card.since + PICTURE_WAIT_MS : card.shownAt + TURN_MS;
+      const hadTurn = waiting.length > 0 && performance.now() > end;
       if (!card.plays || (isSeen(card) && !hadTurn)) continue;
       card.preview.freeze();
       card.plays = false;
@@ -98,7 +118,7 @@ export class Previews {
   }
 
   async play(card) {
-    [card.plays, card.since] = [true, performance.now()];
+    [card.plays, card.since, card.shownAt] = [true, performance.now(), null];
     const { since } = card;
     await card.preview.open(card.name);
     // It has ended by itself, and may have another turn.
