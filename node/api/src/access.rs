@@ -168,14 +168,22 @@ mod tests {
 
     #[test]
     fn routes_without_a_description_are_open_only_where_their_pages_are() {
-        for path in ["/", "/page/main.js", "/live/a/b.seats", "/segments/7.m4s", "/segments/a/b/7.m4s"] {
+        for path in [
+            "/",
+            "/page/main.js",
+            "/live/a/b.seats",
+            "/live/a/b.recordings",
+            "/recordings",
+            "/segments/7.m4s",
+            "/segments/a/b/7.m4s",
+        ] {
             assert!(is_open_on_http_port(path, true) && !is_open_to_library_page(path), "{path}");
         }
         for end in ["", "/index", "/bytes"] {
             let path = format!("/v1/library/recordings/a{end}");
             assert!(is_open_to_library_page(&path) && !is_open_on_http_port(&path, false), "{path}");
         }
-        assert_eq!(ROUTES.iter().filter(|route| route.summary.is_none()).count(), 7, "a new one needs a case here");
+        assert_eq!(ROUTES.iter().filter(|route| route.summary.is_none()).count(), 9, "a new one needs a case here");
     }
 
     #[test]

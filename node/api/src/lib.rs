@@ -102,6 +102,7 @@ mod put;
 pub mod query;
 mod questions;
 pub mod receivers;
+mod recording_file;
 pub mod records;
 mod routes;
 pub mod send;

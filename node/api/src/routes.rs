@@ -424,6 +424,8 @@ pub(crate) const ROUTES: &[Route] = &[
     undescribed("/").on_http_port(),
     undescribed("/page/{file}").on_http_port(),
     undescribed("/live/{*track}.seats").on_http_port(),
+    undescribed("/live/{*track}.recordings").on_http_port(),
+    undescribed("/recordings").on_http_port(),
     // The track ".", which clients remove from a path.
     undescribed("/segments/{file}").on_http_port(),
     undescribed("/v1/library/recordings/{package}").for_library_page(),

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -25,6 +26,13 @@ pub(crate) const RECORDING_GAP: Kind = Kind::loss("recording_gap");
 pub(crate) const END_IN_DOUBT: Kind = Kind::doubt("recording_gap").past();
 pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_mishap").past();
 
+pub(crate) const SOURCE_AWAY: Kind = Kind::harm("source_away").after(SHORT_OUTAGE).remote();
+pub(crate) const RECORDINGS_OVERDUE: Kind = Kind::doubt("recordings_overdue");
+
+/// An outage of a recorded source is short if it ends within this time, as a reboot does. The sharing page tries as long.
+pub const SHORT_OUTAGE: Duration = Duration::from_secs(120);
+/// A viewer counts as stalled when it has not taken a part of its stream within this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a recorder's warning is shown.
 const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
 /// A player of HLS counts for this long after it has asked for the playlist: more than the longest target duration.
@@ -48,8 +56,8 @@ pub struct VideoStatus {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of running responses and sessions, each of which holds a connection.
-    streams: BTreeMap<TrackName, usize>,
+    /// The running responses and sessions, each of which holds a connection.
+    streams: BTreeMap<TrackName, Vec<Waiting>>,
     /// The last request of each player of HLS.
     pollers: BTreeMap<(TrackName, IpAddr), Instant>,
     /// By track, or by the pattern that waits for tracks.
@@ -58,6 +66,28 @@ struct State {
     readers: BTreeMap<String, usize>,
     /// The ports that serve tracks to other machines without a password, as messages name them.
     open_ports: BTreeSet<String>,
+    /// The recordings on the disk by track, the oldest first.
+    recordings: BTreeMap<String, Arc<[Recording]>>,
+}
+
+/// Since when a part of a stream waits for its viewer, if one does.
+type Waiting = Arc<Mutex<Option<Instant>>>;
+
+/// A recording that this node has made.
+#[derive(Debug, Clone)]
+pub struct Recording {
+    /// The name of its folder.
+    pub name: String,
+    /// Its MP4 file.
+    pub file: PathBuf,
+    /// The title of its lesson.
+    pub title: Option<String>,
+    /// The publication that was recorded; 0 if that is unknown.
+    pub epoch: u64,
+    /// `None` if that is unknown, or the file is open.
+    pub length_s: Option<u64>,
+    /// Whether the file is still being written.
+    pub is_open: bool,
 }
 
 #[derive(Debug)]
@@ -73,7 +103,7 @@ struct RecorderState {
 
 /// Counts a viewer until it is dropped.
 #[derive(Debug)]
-pub struct Watching(VideoStatus, TrackName);
+pub struct Watching(VideoStatus, TrackName, Waiting);
 
 /// The handle by which the recorder of a track reports. What goes wrong becomes a problem of the node.
 #[derive(Debug, Clone)]
@@ -97,7 +127,8 @@ pub struct Show {
 }
 
 impl VideoStatus {
-    pub(crate) fn new(problems: Problems) -> Self {
+    /// A status whose problems go into `problems`.
+    pub fn new(problems: Problems) -> Self {
         Self { problems, ..Self::default() }
     }
 
@@ -122,8 +153,40 @@ impl VideoStatus {
     /// Counts a viewer of `track`, until the result is dropped.
     pub fn add_viewer(&self, track: TrackName) -> Watching {
         self.used.cancel();
-        *lock(&self.state).streams.entry(track.clone()).or_default() += 1;
-        Watching(self.clone(), track)
+        let waiting = Waiting::default();
+        lock(&self.state).streams.entry(track.clone()).or_default().push(Arc::clone(&waiting));
+        Watching(self.clone(), track, waiting)
+    }
+
+    /// The number of viewers of `track` that have stopped taking their stream. A lost network closes no connection.
+    pub fn stalled_viewers(&self, track: &str) -> usize {
+        let state = lock(&self.state);
+        let streams = state.streams.iter().filter(|(name, _)| name.as_str() == track).flat_map(|(_, streams)| streams);
+        streams.filter(|waiting| lock(waiting).is_some_and(|since| since.elapsed() >= STALL_TIMEOUT)).count()
+    }
+
+    /// Replaces the list of the recordings on the disk. Those of each track come oldest first.
+    pub fn set_recordings(&self, by_track: BTreeMap<String, Vec<Recording>>) {
+        lock(&self.state).recordings = by_track.into_iter().map(|(track, all)| (track, all.into())).collect();
+    }
+
+    pub(crate) fn recordings(&self, track: &str) -> Arc<[Recording]> {
+        lock(&self.state).recordings.get(track).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn recorded_tracks(&self) -> Vec<String> {
+        lock(&self.state).recordings.keys().cloned().collect()
+    }
+
+    /// Reports the folders with recordings that are beyond their age and cannot be deleted, each with the reason.
+    pub fn set_overdue(&self, folders: BTreeMap<PathBuf, String>) {
+        let reports = folders.iter().map(|(folder, reason)| {
+            let text = format!("recordings in {} are older than --record-age, but {reason}", folder.display());
+            let remedy = "make the folder writable, or name its new place with --record-dir; if you have deleted it, \
+                create it again, empty";
+            Report::new(folder.display(), text, remedy)
+        });
+        self.problems.replace(RECORDINGS_OVERDUE, reports);
     }
 
     /// Lists a port that serves tracks to other machines without a password, until the result is dropped.
@@ -176,7 +239,7 @@ impl VideoStatus {
     pub fn viewers(&self) -> BTreeMap<String, usize> {
         let state = lock(&self.state);
         let mut viewers: BTreeMap<_, _> =
-            state.streams.iter().map(|(track, count)| (track.to_string(), *count)).collect();
+            state.streams.iter().map(|(track, streams)| (track.to_string(), streams.len())).collect();
         for ((track, _), asked) in &state.pollers {
             if asked.elapsed() < POLLER_LIFE {
                 *viewers.entry(track.to_string()).or_default() += 1;
@@ -204,11 +267,18 @@ impl VideoStatus {
     }
 }
 
+impl Watching {
+    /// Notes whether a part of the stream waits for the viewer to take it.
+    pub fn set_waiting(&self, is_waiting: bool) {
+        *lock(&self.2) = is_waiting.then(Instant::now);
+    }
+}
+
 impl Drop for Watching {
     fn drop(&mut self) {
         let streams = &mut lock(&self.0.state).streams;
         match streams.get_mut(&self.1) {
-            Some(count) if *count > 1 => *count -= 1,
+            Some(all) if all.len() > 1 => all.retain(|waiting| !Arc::ptr_eq(waiting, &self.2)),
             _ => drop(streams.remove(&self.1)),
         }
     }
@@ -289,14 +359,28 @@ impl RecorderStatus {
         self.raise(STREAM_LEFT_OUT, text, "publish H.264 or H.265, with AAC or Opus");
     }
 
-    /// Reports a stretch of the track that is in no recording.
+    /// Reports whether the source is lost. That is a problem once it lasts longer than a reboot, and it outlives the recorder.
+    pub fn set_away(&self, is_away: bool) {
+        if !is_away {
+            return self.0.problems.clear(SOURCE_AWAY, &self.1);
+        }
+        let text = format!("{} is not being recorded: its source has failed, and has not come back", self.1);
+        self.raise(SOURCE_AWAY, text, "check the camera and its node; recording resumes automatically");
+    }
+
+    /// Reports a stretch of the track that is in no recording, as a loss.
     pub fn miss(&self, missing_s: u64, warning: String) {
+        self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "see the log for the times");
+        self.count_gap(missing_s, warning);
+    }
+
+    /// Counts a stretch of the track that is in no recording, without raising a problem.
+    pub fn count_gap(&self, missing_s: u64, warning: String) {
         if let Some(RecorderState { recorder, run_missing_s, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
             recorder.gaps += 1;
             recorder.missing_s += missing_s;
             *run_missing_s += missing_s;
         }
-        self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "see the log for the times");
         self.note(RECORDING_GAP, warning);
     }
 
@@ -346,6 +430,18 @@ impl RecorderStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_viewer_is_stalled_while_a_part_waits_for_long() {
+        let (video, track) = (VideoStatus::default(), TrackName::new("t").expect("a name"));
+        let [stuck, busy] = [0; 2].map(|_| video.add_viewer(track.clone()));
+        busy.set_waiting(true);
+        *lock(&stuck.2) = Instant::now().checked_sub(STALL_TIMEOUT);
+        busy.set_waiting(false);
+        assert_eq!((video.viewers()["t"], video.stalled_viewers("t"), video.stalled_viewers("u")), (2, 1, 0));
+        drop(stuck);
+        assert_eq!((video.viewers()["t"], video.stalled_viewers("t")), (1, 0));
+    }
 
     #[test]
     fn a_track_that_goes_on_ends_only_the_doubt_about_its_end() {

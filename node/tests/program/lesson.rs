@@ -34,11 +34,11 @@ const DEVICES: &str = "window.asked = [];
     };";
 const SHARES: &str = "You are sharing.";
 
-fn holds(browser: &mut Browser, condition: &str) {
+pub(crate) fn holds(browser: &mut Browser, condition: &str) {
     until(condition, || browser.run(&format!("return Boolean({condition})")) == true);
 }
 
-fn says(browser: &mut Browser, words: &str) {
+pub(crate) fn says(browser: &mut Browser, words: &str) {
     holds(browser, &format!("document.body.innerText.includes('{words}')"));
 }
 
@@ -100,6 +100,36 @@ fn page_asks_before_the_capture_tells_what_the_class_gets_and_outlives_its_node(
 
     teacher.run("clearInterval(painter)");
     says(&mut teacher, "minimised");
+}
+
+#[test]
+fn page_says_when_the_network_or_its_viewers_are_gone() {
+    if !has_browser() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &[]);
+    // The page gets the node's answers with the fields of `facts`.
+    let change = "window.facts = { has_network: true, addresses: ['http://192.0.2.1:7070'], viewers: 1 };
+        const plain = Response.prototype.json;
+        Response.prototype.json = async function () {
+            const { data } = await plain.call(this);
+            for (const name in facts) if (name in data) data[name] = facts[name];
+            return { data };
+        };";
+    let mut teacher = open_teacher(&desk, change);
+    click(&mut teacher, "#screen-button");
+    says(&mut teacher, "1 watching");
+    for (facts, words) in [
+        ("has_network: false", "The network is gone"),
+        ("has_network: true", SHARES),
+        ("viewers: 0, stalled: 1", "reaches none of the viewers"),
+        ("stalled: 0, addresses: ['http://192.0.2.2:7070']", "Show the class the new address"),
+        ("viewers: 1", SHARES),
+    ] {
+        teacher.run(&format!("Object.assign(facts, {{ {facts} }})"));
+        says(&mut teacher, words);
+    }
 }
 
 #[test]
@@ -202,6 +232,7 @@ fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
     for (place, width) in [("film.duration - 0.3", 240), ("0.5", 160)] {
         browser.run(&format!("film.pause(); film.currentTime = {place}"));
         holds(&mut browser, &format!("!film.seeking && film.readyState >= 2 && film.videoWidth === {width}"));
+        assert_eq!(browser.run("return film.videoHeight"), 90, "the picture is stretched");
     }
     assert_eq!(ask(&desk.address("http"), "GET /v1/library/recordings/t/index", "", b"").0, 403);
 }
@@ -262,12 +293,12 @@ pub(crate) struct Teacher {
     track: String,
 }
 
-fn data_of(answer: &(u16, String)) -> Value {
+pub(crate) fn data_of(answer: &(u16, String)) -> Value {
     serde_json::from_str::<Value>(answer.1.split_once("\r\n\r\n").expect("a body").1).expect("JSON")["data"].take()
 }
 
 impl Teacher {
-    fn at(stage: &Stage) -> Self {
+    pub(crate) fn at(stage: &Stage) -> Self {
         Self::at_page(&printed(stage, &["share", "--print"]))
     }
 
@@ -301,7 +332,7 @@ impl Teacher {
         data_of(&self.ask("GET", "", b""))
     }
 
-    fn stop(&self, query: &str) {
+    pub(crate) fn stop(&self, query: &str) {
         assert_eq!(self.ask("DELETE", query, b"").0, 204);
     }
 }

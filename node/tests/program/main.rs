@@ -34,6 +34,7 @@ mod page;
 mod permanent;
 mod power_cut;
 mod recorders;
+mod replay;
 mod revocation;
 mod rtmp;
 mod send;

@@ -108,9 +108,9 @@ fn pupil_sees_the_lesson_and_no_camera_where_both_guides_were_followed() {
         "/ /watch /watch/cam/front /live/cam/front.ts /live/cam/front.mp4 /live/cam/front.m3u8 /live/cam/front.seats
         /segments/cam/front/1.ts /v1/tracks /v1/tracks/cam/front/subscribe /v1/tracks/cam/front/follow /v1/events /metrics
         /v1/status /v1/status/topics /v1/topics /v1/library /v1/library/packages/{recording}
-        /v1/library/recordings/{recording}/bytes"
+        /v1/library/recordings/{recording}/bytes /recordings /live/cam/front.recordings"
     );
-    for machine in [&office, &desk] {
+    for machine in [&office, &desk, &server] {
         let address = machine.address("http");
         let status = |path: &str, headers: &str| ask(&address, &format!("HEAD {path}"), headers, b"").0;
         machine.await_track("cam/front");
@@ -129,6 +129,15 @@ fn pupil_sees_the_lesson_and_no_camera_where_both_guides_were_followed() {
             teacher.report();
         }
         assert_eq!(status(&format!("/live/cam/front.ts?only={code}"), &cookie), 403);
+        for track in ["cam/front", "room/12"] {
+            let part = format!("/live/{track}.recordings?name={recording}&from=0&to=8");
+            for proof in [String::new(), format!("&only={code}"), format!("&pass={code}")] {
+                assert!([401, 403, 404].contains(&status(&format!("{part}{proof}"), &cookie)), "{part}{proof}");
+                teacher.report();
+            }
+            let opens = status(&format!("{part}&key={}", machine.password()), "") == 200;
+            assert_eq!(opens, track == "cam/front" && machine.home == server.home, "{part}");
+        }
         assert_eq!(status("/live/room/12.mp4", &cookie), 200, "the invitation was valid all along");
     }
 
@@ -160,6 +169,15 @@ fn port_without_a_password_names_its_tracks_and_raises_no_alarm() {
         assert!(finding["level"] == "ok" && seen.starts_with(&port) && seen.ends_with(": cam/front"), "{finding}");
         until("the log names the track", || open.log().contains(&format!("{port}, and now serves cam/front\n")));
     }
+    let disk = folder.path().join("disk").display().to_string();
+    let records = ["--record", "cam/front", "--record-quota", "9MiB", "--record-dir", &disk];
+    let recorder = start("recorder", &[&ports[..], &records].concat());
+    let port = format!("the HTTP port {} has no password", recorder.address("http"));
+    until("the log names the recordings", || {
+        recorder.log().contains(&format!("{port}, and now serves the recordings of cam/front\n"))
+    });
+    let names_them = |finding: &Value| finding.to_string().contains("the recordings of cam/front");
+    assert_eq!(recorder.open_ports().iter().map(names_them).collect::<Vec<_>>(), [true, false]);
     for machine in [&gate, &closed] {
         assert!(machine.open_ports().is_empty() && !machine.log().contains("password"), "{}", machine.log());
     }

@@ -24,9 +24,14 @@ const COOKIES_MAX: usize = 16;
 /// How long a browser keeps the cookie: a school day.
 const COOKIE_AGE_S: u64 = 12 * 3600;
 /// What a browser shows for an invitation that opens nothing. The lesson may only be interrupted, so it tries again.
-const CLOSED_PAGE: &str = "<!doctype html><meta name=viewport content='width=device-width'><meta http-equiv=refresh content=5>\
-    <meta name=color-scheme content='light dark'><title>No lesson</title><h1>This lesson is over, or its address is mistyped</h1>\
-    <p>Each lesson has an address of its own.";
+/// It brings its style along, because the browser may not fetch the page's files.
+const CLOSED_PAGE: &str = concat!(
+    "<!doctype html><html lang=en class=dark><meta charset=utf-8><meta name=viewport content='width=device-width'>\
+    <meta http-equiv=refresh content=5><link rel=icon href=data:,><title>No lesson</title><style>",
+    include_str!("../page/base.css"),
+    "body { min-height: 100vh; display: grid; place-content: center; gap: .5rem; padding: 1.5rem; text-align: center; }</style>\
+    <h1>This lesson is over, or its address is mistyped</h1><p class=soft>Each lesson has an address of its own."
+);
 
 /// An invitation that a request shows. It may be worthless.
 #[derive(Debug, Clone, PartialEq, Eq)]

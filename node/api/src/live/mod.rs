@@ -7,6 +7,7 @@
 //! | `GET /live/{track}.webm` | a track that is WebM or Matroska, as it is |
 //! | `GET /live/{track}.m3u8` | an HLS playlist |
 //! | `GET /live/{track}.seats` | for the page: the nodes that serve the track, the best first |
+//! | `GET /live/{track}.recordings`, `/recordings` | for the page: this node's [recordings] |
 //! | `GET /segments/{track}/{number}.ts`, `.m4s`, `.mp4` | a segment that the playlist lists |
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //!
@@ -16,6 +17,7 @@
 
 pub(super) mod guests;
 mod pages;
+mod recordings;
 
 use std::{
     convert::Infallible,
@@ -51,7 +53,10 @@ pub(super) use banyan_video::live::{Audience, hls::Playlists};
 const TRAILERS: &str = "banyan-end, banyan-missing";
 
 pub(super) fn routes() -> Router<Shared> {
-    pages::routes().route("/live/{*rest}", get(live)).route("/segments/{*rest}", get(segment))
+    pages::routes()
+        .route("/live/{*rest}", get(live))
+        .route("/segments/{*rest}", get(segment))
+        .route("/recordings", get(recordings::tracks))
 }
 
 async fn live(
@@ -84,6 +89,7 @@ async fn live(
             let viewer = Viewer { invitation: guest.map(|guest| guest.code), ..viewer_of(&uri, client) };
             return Ok(json_view(usher::seats(&shared.node, &audience, &track, &viewer).await?));
         }
+        "recordings" => return recordings::answer(&shared.node, &track, guest, &uri).await,
         _ => return Err(ApiError::unknown_route(uri.path())),
     };
     // Players probe the content type with HEAD. Leave the length unknown: length 0 would mean an empty stream.
@@ -149,7 +155,7 @@ fn split_segment_path(uri: &Uri) -> Result<(TrackName, &str), ApiError> {
 /// The track and the file extension of a path below `/live/`.
 fn split_live_path(uri: &Uri) -> Result<(TrackName, &str), ApiError> {
     let parts = uri.path().strip_prefix("/live/").and_then(|rest| rest.rsplit_once('.'));
-    let parts = parts.filter(|(_, form)| matches!(*form, "mp4" | "ts" | "webm" | "m3u8" | "seats"));
+    let parts = parts.filter(|(_, form)| matches!(*form, "mp4" | "ts" | "webm" | "m3u8" | "seats" | "recordings"));
     let (track, form) = parts.ok_or_else(|| ApiError::unknown_route(uri.path()))?;
     Ok((parse_track(track)?, form))
 }

@@ -34,6 +34,7 @@ pub(super) fn routes() -> Router<Shared> {
         .route("/page/qr.svg", get(qr_code))
         .route("/page/viewer.js", part(SCRIPT, include_str!("../page/viewer.js")))
         .route("/page/previews.js", part(SCRIPT, include_str!("../page/previews.js")))
+        .route("/page/archive.js", part(SCRIPT, include_str!("../page/archive.js")))
         .route("/page/seats.js", part(SCRIPT, include_str!("../page/seats.js")))
         .route("/page/invite.js", part(SCRIPT, include_str!("../page/invite.js")))
         .route("/page/viewer.css", part("text/css; charset=utf-8", include_str!("../page/viewer.css")))

@@ -58,7 +58,7 @@ use super::{
     server::accept_all,
 };
 
-const FILES: [(&str, &str, &str); 9] = [
+const FILES: [(&str, &str, &str); 8] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/library/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/library/main.js", SCRIPT, include_str!("page/main.js")),
@@ -66,7 +66,6 @@ const FILES: [(&str, &str, &str); 9] = [
     ("/library/titles.js", SCRIPT, include_str!("page/titles.js")),
     ("/library/folders.js", SCRIPT, include_str!("page/folders.js")),
     ("/library/recordings.js", SCRIPT, include_str!("page/recordings.js")),
-    ("/library/replay.js", SCRIPT, include_str!("page/replay.js")),
     ("/library/jobs.js", SCRIPT, include_str!("page/jobs.js")),
 ];
 /// The response to connections from other local users.

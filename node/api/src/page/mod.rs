@@ -14,7 +14,7 @@ use super::Shared;
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' blob:; media-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const FILES: [(&str, &str, &str); 17] = [
+const FILES: [(&str, &str, &str); 19] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/page/base.css", "text/css; charset=utf-8", include_str!("base.css")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("style.css")),
@@ -30,6 +30,8 @@ const FILES: [(&str, &str, &str); 17] = [
     ("/page/sites.js", SCRIPT, include_str!("sites.js")),
     ("/page/mp4.js", SCRIPT, include_str!("mp4.js")),
     ("/page/player.js", SCRIPT, include_str!("player.js")),
+    ("/page/recorded.js", SCRIPT, include_str!("recorded.js")),
+    ("/page/replay.js", SCRIPT, include_str!("replay.js")),
     ("/page/reserve.js", SCRIPT, include_str!("reserve.js")),
     ("/page/watch.js", SCRIPT, include_str!("watch.js")),
 ];

@@ -3,6 +3,10 @@
 const PART_BYTES_MAX = 32 * 1024 * 1024;
 const KINDS = { 1: 'video', 2: 'sound' };
 const NON_SYNC = 0x10000;
+/** The length of a video's sample entry before its boxes. */
+const VISUAL_ENTRY_BYTES = 86;
+/** A box `pasp`. */
+const SQUARE_PIXELS = [0, 0, 0, 16, 0x70, 0x61, 0x73, 0x70, 0, 0, 0, 2, 0, 0, 0, 2];
 
 export const ascii = (data, at, length) => String.fromCharCode(...data.subarray(at, at + length));
 const number = (data, at) => new DataView(data.buffer, data.byteOffset, data.length).getUint32(at);
@@ -36,6 +40,24 @@ export function only(kinds, data) {
     ...find(copy, 'moof', 'traf').filter((traf) => !kinds.includes(kindOfTraf(traf))),
   ];
   for (const box of others) box.set([0x66, 0x72, 0x65, 0x65], 4);
+  return copy;
+}
+
+/**
+ * A header whose H.264 has square pixels in so many words, unless it states their shape already. Without that, Chromium keeps the
+ * shape of the first picture when the size changes. It takes 1:1 for no statement, so the ratio is 2:2.
+ */
+export function withSquarePixels(header) {
+  const trak = find(header, 'moov', 'trak').find((one) => kindOfTrak(one) === 'video');
+  if (!trak) return header;
+  const around = [find(header, 'moov')[0], trak];
+  for (const name of ['mdia', 'minf', 'stbl', 'stsd']) around.push(inside(around.at(-1), name));
+  const [entry] = find(around.at(-1).subarray(16), 'avc1');
+  if (!entry || find(entry.subarray(VISUAL_ENTRY_BYTES), 'pasp').length) return header;
+  const offsetOf = (box) => box.byteOffset - header.byteOffset;
+  const end = offsetOf(entry) + entry.length;
+  const copy = joined([header.subarray(0, end), SQUARE_PIXELS, header.subarray(end)]);
+  for (const box of [...around, entry]) new DataView(copy.buffer).setUint32(offsetOf(box), box.length + SQUARE_PIXELS.length);
   return copy;
 }
 

@@ -4,7 +4,7 @@
 // header and the fragments since the newest key frame, and has one remedy for all troubles: it opens a new media source with the
 // tracks that work, and appends what it has kept. A pause ends in the same way.
 //
-// The library plays recordings with a subclass, which replaces only where the fragments come from and what decides the position.
+// Recordings play in a subclass, which replaces only where the fragments come from and what decides the position.
 
 import { joined, only } from './mp4.js';
 import { element } from './node.js';

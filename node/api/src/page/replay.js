@@ -1,10 +1,10 @@
 // The player of live video, fed from a file: it fetches only the parts that are looked at, and the viewer decides the position.
 //
-// A group is what lies between two start points of the file's index.
+// A group is what lies between two start points of the file's index. Of a file that is still being written, the player takes the
+// groups that are complete, and asks for the rest of the index again and again.
 
-import { Parts } from '/page/mp4.js';
-import { Player } from '/page/player.js';
-import { part, view } from './node.js';
+import { Parts, withSquarePixels } from './mp4.js';
+import { Player } from './player.js';
 
 const PART_BYTES = 4 * 1024 * 1024;
 const GROUP_BYTES_MAX = 128 * 1024 * 1024;
@@ -12,36 +12,49 @@ const GROUP_BYTES_MAX = 128 * 1024 * 1024;
 const AHEAD_S = 10;
 const BEHIND_S = 30;
 const LOOK_MS = 50;
+const GROWTH_MS = 2000;
 const CANNOT = 'this browser cannot play this recording: open its file in a player';
 
+const pause = (ms) => new Promise((done) => setTimeout(done, ms));
+
 export class Replay extends Player {
-  /** `path` is the route of the recording. */
-  constructor(screen, path) {
+  /** `file` has `index(after)`, which gives the index from that offset on, and `part(from, to, signal)`, which gives bytes. */
+  constructor(screen, file) {
     super(screen);
     this.video.muted = false;
     // The groups from `first` up to `next` are in the buffer. A new media source goes on at `position`.
-    Object.assign(this, { path, position: 0, first: 0, next: 0, fetched: null });
+    Object.assign(this, { file, starts: [], bytes: 0, position: 0, first: 0, next: 0, fetched: null });
   }
 
   /** Plays until `signal` aborts; throws why it cannot. */
   async play(signal) {
-    const { starts, bytes, length_s: duration } = await view(`${this.path}/index`);
-    if (starts.length === 0) throw new Error('this recording is empty');
-    Object.assign(this, { starts, bytes, duration, signal });
-    const [header] = await this.read(0, starts[0][1]);
+    this.signal = signal;
+    for (await this.readIndex(); this.isGrowing && this.starts.length === 0 && !signal.aborted; await this.readIndex()) await pause(GROWTH_MS);
+    if (this.starts.length === 0) throw new Error('this recording is empty');
+    const [header] = await this.read(0, this.starts[0][1]);
     if (!header?.codecs) throw new Error(CANNOT);
-    this.begin(header);
+    // The picture's size may change within the file.
+    this.begin({ ...header, data: withSquarePixels(header.data) });
     while (!signal.aborted) {
       if (this.refuses(header.codecs.video ? 'video' : 'sound')) throw new Error(CANNOT);
-      if (!await this.step()) await new Promise((done) => setTimeout(done, LOOK_MS));
+      if (this.isGrowing && performance.now() - this.indexedAt > GROWTH_MS) await this.readIndex();
+      if (!await this.step()) await pause(LOOK_MS);
     }
+  }
+
+  /** Adds the groups that the file has behind the known ones. */
+  async readIndex() {
+    const { starts, bytes, length_s: duration, is_open: isGrowing } = await this.file.index(this.bytes);
+    const end = isGrowing ? starts.pop() : [duration, bytes];
+    if (starts.length) [this.starts, [this.duration, this.bytes], this.isLonger] = [this.starts.concat(starts), end, true];
+    [this.isGrowing, this.indexedAt] = [isGrowing, performance.now()];
   }
 
   async read(from, to) {
     if (to - from > GROUP_BYTES_MAX) throw new Error(CANNOT);
     const [parts, found] = [new Parts(), []];
     for (let at = from; at < to; at += PART_BYTES) {
-      found.push(...parts.push(await part(`${this.path}/bytes?from=${at}&to=${Math.min(at + PART_BYTES, to)}`, this.signal)));
+      found.push(...parts.push(await this.file.part(at, Math.min(at + PART_BYTES, to), this.signal)));
     }
     return found;
   }
@@ -65,6 +78,10 @@ export class Replay extends Player {
     const { video, starts, buffer } = this;
     if (!buffer) return this.openAtPosition();
     if (buffer.updating || this.queue.length || video.readyState === video.HAVE_NOTHING) return false;
+    if (this.isLonger && this.source.readyState === 'open') {
+      this.source.duration = Math.max(this.source.duration, this.duration);
+      this.isLonger = false;
+    }
     this.position = video.currentTime;
     const group = this.groupAt(this.position);
     if (group < this.first || group > this.next) {
@@ -76,7 +93,7 @@ export class Replay extends Player {
     } else if (this.next < starts.length && (this.next <= group + 1 || starts[this.next][0] < this.position + AHEAD_S)) {
       return this.addNext(group);
     } else {
-      if (this.next === starts.length && this.source.readyState === 'open') this.source.endOfStream();
+      if (this.next === starts.length && !this.isGrowing && this.source.readyState === 'open') this.source.endOfStream();
       this.skipGap();
       return false;
     }
@@ -88,7 +105,7 @@ export class Replay extends Player {
     const { video, buffer, next } = this;
     const { parts, absent } = await this.load(next);
     if (this.buffer !== buffer) return true;
-    const isTail = next === this.starts.length - 1 && next > this.first;
+    const isTail = !this.isGrowing && next === this.starts.length - 1 && next > this.first;
     if (isTail || `${absent}` === `${[...this.absent]}`) {
       this.queue.push(...parts);
       this.next += 1;
@@ -148,6 +165,6 @@ export class Replay extends Player {
     if (!this.buffer) return;
     const hadSound = this.hasSound();
     super.fail();
-    if (this.hasSound() === hadSound) this.position = this.starts[this.groupAt(this.position) + 1]?.[0] ?? Infinity;
+    if (this.hasSound() === hadSound) this.position = this.starts[this.groupAt(this.position) + 1]?.[0] ?? (this.isGrowing ? this.duration : Infinity);
   }
 }

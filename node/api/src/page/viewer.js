@@ -1,7 +1,8 @@
-// The pages for viewers: a list of what is on, or one track, as large as the screen.
+// The pages for viewers: a list of what is on, or one track or recording, as large as the screen.
 
+import { Archive, wanted } from './archive.js';
 import { invite, only } from './invite.js';
-import { PREFIX, element, livePath, view } from './node.js';
+import { PREFIX, element, livePath, view, watchPath } from './node.js';
 import { Source } from './player.js';
 import { Previews } from './previews.js';
 import { Seats } from './seats.js';
@@ -20,9 +21,22 @@ const at = (id) => document.getElementById(id);
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 const track = decodeURIComponent(location.pathname.slice(PREFIX.length).replace(/^\/watch\/?/, ''));
 
+/** Lists the tracks of which the node has recordings. */
+async function listRecorded() {
+  for (let shown = ''; ; await pause(LIST_MS)) {
+    const { tracks } = await view('/recordings').catch(() => ({}));
+    if (!tracks || `${tracks}` === shown) continue;
+    shown = `${tracks}`;
+    const link = (name) => element('a', { href: `${PREFIX}${watchPath(name)}?recording` }, element('span', { dir: 'auto' }, name));
+    at('recorded-tracks').replaceChildren(...tracks.map((name) => element('li', {}, link(name))));
+    at('recorded').hidden = tracks.length === 0;
+  }
+}
+
 /** Lists the live tracks that a browser can show. Others, such as backups, are nothing to watch. */
 async function list() {
   at('list').hidden = false;
+  listRecorded();
   const previews = new Previews(at('tracks'));
   const keyOf = ({ track: name, epoch }) => `${name} ${epoch}`;
   for (let verdicts = new Map(); ;) {
@@ -43,6 +57,13 @@ async function list() {
     }
     await pause(LIST_MS);
   }
+}
+
+/** Shows `notice` in the middle of the screen and `words` below it, and offers the sound of a muted `player`. */
+function tell(notice, words, player) {
+  if (at('notice').textContent !== notice) at('notice').textContent = notice;
+  if (at('player-sum').textContent !== words) at('player-sum').textContent = words;
+  at('sound').hidden = !player?.video.muted || player.isCleared || player.hasSound?.() === false;
 }
 
 /** Plays on whatever happens to its node, and says only what matters to viewers. */
@@ -125,10 +146,7 @@ class Viewer extends Watch {
     const { player } = this;
     if (this.hasReserve()) this.fedAt = performance.now();
     const lacksSound = player?.refuses?.('sound') || this.leftOut.includes('sound');
-    const [notice, words] = [this.notice(), player?.isPaused ? 'Paused' : lacksSound ? 'Without sound' : ''];
-    if (at('notice').textContent !== notice) at('notice').textContent = notice;
-    if (this.sum.textContent !== words) this.sum.textContent = words;
-    at('sound').hidden = !player?.video.muted || player.isCleared || player.hasSound?.() === false;
+    tell(this.notice(), player?.isPaused ? 'Paused' : lacksSound ? 'Without sound' : '', player);
   }
 
   complain(error) {
@@ -168,9 +186,21 @@ async function play() {
     await invite(at('invitation'), track);
     at('dialog').showModal();
   });
+  if (!Source && wanted !== null) {
+    at('notice').textContent = 'This browser cannot play recordings';
+    return;
+  }
   if (!Source) {
     at('sound').hidden = false;
     playByItself(screen);
+    return;
+  }
+  const archive = new Archive(track, at('recordings'));
+  archive.follow();
+  if (wanted !== null) {
+    // The invitation leads to the live track.
+    at('invite').hidden = true;
+    await archive.play(screen, (notice, replay) => tell(notice, replay.refuses('sound') ? 'Without sound' : '', replay));
     return;
   }
   const viewer = new Viewer({ root: at('player'), title: at('player-title'), sum: at('player-sum'), screen });

@@ -51,6 +51,8 @@ struct File {
     bytes: u64,
     /// Whether pictures were lost since the last key frame.
     has_gap: bool,
+    /// The rotation and the pixel aspect ratio, which the header fixes for the whole file.
+    shape: Geometry,
 }
 
 /// Sound that has come before the key frame with which its file begins. A demuxer releases a picture only when the next one comes.
@@ -107,7 +109,7 @@ impl Reel {
     pub fn take_from(&mut self, follower: &mut Follower, cuts: &mut Vec<Cut>) {
         while let Some((event, geometry)) = follower.next() {
             match event {
-                Event::Streams(streams) => self.change(streams, cuts),
+                Event::Streams(streams) => self.change(streams, geometry, cuts),
                 Event::Sample(sample) => self.add(sample, geometry, cuts),
             }
         }
@@ -153,10 +155,11 @@ impl Reel {
     }
 
     /// Most players stop at a second header, so other streams need another file. But they follow H.264 to another size by the
-    /// parameter sets in its key frames.
-    fn change(&mut self, streams: Streams, cuts: &mut Vec<Cut>) {
+    /// parameter sets in its key frames, as long as the pixels keep their shape.
+    fn change(&mut self, streams: Streams, geometry: Geometry, cuts: &mut Vec<Cut>) {
+        let keeps_codecs = is_h264(&streams) && is_h264(&self.streams) && streams.sound == self.streams.sound;
         match &mut self.file {
-            Some(file) if is_h264(&streams) && is_h264(&self.streams) && streams.sound == self.streams.sound => {
+            Some(file) if keeps_codecs && file.shape == shape(&streams, geometry) => {
                 let mut out = Vec::new();
                 file.fragmenter.carry_sets(&mut out, &streams);
                 file.bytes += out.len() as u64;
@@ -198,7 +201,8 @@ impl Reel {
             if is_h264(&self.streams) {
                 fragmenter.carry_sets(&mut out, &self.streams);
             }
-            self.file = Some(File { fragmenter, zero, begun: sample.time, bytes: 0, has_gap: false });
+            let shape = shape(&self.streams, geometry);
+            self.file = Some(File { fragmenter, zero, begun: sample.time, bytes: 0, has_gap: false, shape });
         }
         if sample.kind == Kind::Sound {
             self.sound_end = Some(sample.end());
@@ -222,6 +226,11 @@ impl Reel {
         file.bytes += out.len() as u64;
         write(cuts, out);
     }
+}
+
+/// `geometry` with the pixel aspect ratio that the video itself states.
+fn shape(streams: &Streams, geometry: Geometry) -> Geometry {
+    Geometry { aspect: streams.video.as_ref().and_then(|video| geometry.aspect_of(video)), ..geometry }
 }
 
 fn is_h264(streams: &Streams) -> bool {
@@ -284,19 +293,39 @@ mod tests {
     }
 
     #[test]
+    fn another_rotation_or_shape_of_the_pixels_begins_another_file() {
+        let mut reader = Reader::default();
+        reader.push(RECORDED).expect("it is known");
+        let Some(Event::Streams(streams)) = reader.next() else { panic!("it begins with its streams") };
+        let plain = Geometry::default();
+        for (second, files) in
+            [(plain, 1), (Geometry { turns: 1, ..plain }, 2), (Geometry { aspect: Some((8, 3)), ..plain }, 2)]
+        {
+            let (mut reel, mut cuts) = (Reel::new(Duration::MAX, u64::MAX), Vec::new());
+            for geometry in [plain, second] {
+                reel.change(streams.clone(), geometry, &mut cuts);
+                for sample in samples(RECORDED) {
+                    reel.add(sample, geometry, &mut cuts);
+                }
+            }
+            assert_eq!(cuts.iter().filter(|cut| **cut == Cut::Begin).count(), files, "{second:?}");
+        }
+    }
+
+    #[test]
     fn sound_that_begins_between_key_frames_costs_no_picture_and_its_loss_is_told() {
         let mut reader = Reader::default();
         reader.push(RECORDED).expect("it is known");
         let Some(Event::Streams(streams)) = reader.next() else { panic!("it begins with its streams") };
         let mut reel = Reel::new(Duration::MAX, u64::MAX);
         let mut cuts = Vec::new();
-        reel.change(Streams { sound: None, ..streams.clone() }, &mut cuts);
+        reel.change(Streams { sound: None, ..streams.clone() }, Geometry::default(), &mut cuts);
         let mut pictures = 0;
         for sample in samples(RECORDED) {
             if sample.kind == Kind::Video {
                 pictures += 1;
                 if pictures == 3 {
-                    reel.change(streams.clone(), &mut cuts);
+                    reel.change(streams.clone(), Geometry::default(), &mut cuts);
                 }
             }
             if sample.kind == Kind::Video || pictures >= 3 {
@@ -321,7 +350,7 @@ mod tests {
         sent.sort_by_key(|sample| sample.kind == Kind::Video);
         let mut reel = Reel::new(Duration::MAX, u64::MAX);
         let mut cuts = Vec::new();
-        reel.change(streams, &mut cuts);
+        reel.change(streams, Geometry::default(), &mut cuts);
         for sample in &sent {
             reel.add(sample.clone(), Geometry::default(), &mut cuts);
         }

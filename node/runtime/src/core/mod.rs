@@ -129,6 +129,8 @@ pub(crate) enum Request {
     Tracks(oneshot::Sender<Tracks>),
     /// The names of the tracks that a port of this node would serve.
     ServableTracks(oneshot::Sender<Vec<String>>),
+    /// Those of these tracks to which the rules let this node subscribe.
+    Subscribable(Vec<String>, oneshot::Sender<Vec<String>>),
     /// Asks peers about a track that no row lists.
     LookFor(TrackName),
     /// Asks the mesh for receipts.
@@ -559,6 +561,7 @@ impl Core {
             Request::PeerList(reply) => drop(reply.send(self.peer_list())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
             Request::ServableTracks(reply) => drop(reply.send(self.servable_tracks())),
+            Request::Subscribable(tracks, reply) => drop(reply.send(self.subscribable(tracks))),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
             Request::Canvass(round) => self.canvass(round),
             Request::Census(subject, reply) => self.take_census(subject, reply),

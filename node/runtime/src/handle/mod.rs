@@ -9,5 +9,6 @@ pub mod join;
 mod lag;
 pub mod node;
 mod path;
+mod recordings;
 mod standing;
 pub mod wait;

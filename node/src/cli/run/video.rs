@@ -1,6 +1,10 @@
 //! The parts of `banyan run` that take video in and give it out: RTMP, RTSP, recording, and the HTTPS port for sharing.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use banyan_system::text;
 use banyan_video::{
@@ -133,16 +137,31 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
     }
     #[cfg(feature = "video")]
     start_sharing(args, node, audience, services).await?;
-    if let (Some(folder), Some(quota), false) = (record_dir(args), video.record_quota, video.record.is_empty()) {
-        let shelf = Shelf::open(folder, &data_dir, quota).map_err(|error| {
-            Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
-        })?;
+    if let Some(shelf) = open_shelf(args, &data_dir)? {
         let length = video.record_length.unwrap_or(RECORD_LENGTH);
         let recorders = Recorders::new(video.record.iter().cloned().collect(), length, video.record_age, shelf);
         node.sender().set_recorder(Box::new(recorders.remover()));
         services.start(node, recorders);
     }
     Ok(())
+}
+
+/// The node's recordings, if it makes any or has made any. Earlier ones are played and aged without `--record` too.
+fn open_shelf(args: &Run, data_dir: &Path) -> Outcome<Option<Shelf>> {
+    if let (Some(folder), Some(quota), false) =
+        (record_dir(args), args.video.record_quota, args.video.record.is_empty())
+    {
+        return Shelf::open(folder, data_dir, quota).map(Some).map_err(|error| {
+            Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
+        });
+    }
+    if !Shelf::exists(data_dir) {
+        return Ok(None);
+    }
+    // Nothing is written into the folder. It only says where to look for recordings that have moved.
+    let folder = record_dir(args).filter(|folder| folder.is_dir()).map_or(data_dir, PathBuf::as_path);
+    let shelf = Shelf::open(folder, data_dir, u64::MAX);
+    Ok(shelf.inspect_err(|error| tracing::warn!("earlier recordings are neither played nor deleted: {error}")).ok())
 }
 
 /// Starts the HTTPS port for sharing, if the settings name one.

@@ -63,7 +63,7 @@ pub(super) struct Offer {
 pub struct Seated {
     audience: Audience,
     viewer: Option<u32>,
-    _watching: Watching,
+    pub(super) watching: Watching,
 }
 
 impl Audience {
@@ -103,7 +103,7 @@ impl Audience {
     /// Counts a viewer, with the id that its page has given, until the result is dropped.
     pub fn seat(&self, viewer: Option<u32>, watching: Watching) -> Seated {
         lock(&self.0.viewers).push(viewer);
-        Seated { audience: self.clone(), viewer, _watching: watching }
+        Seated { audience: self.clone(), viewer, watching }
     }
 
     pub(super) fn pass(&self, nonce: &str, track: &TrackName) -> blake3::Hash {
@@ -124,8 +124,9 @@ impl Audience {
             addresses.extend(ips.map(|ip| SocketAddr::new(ip, bound.port())));
             reach::sort(&mut addresses);
             addresses.dedup();
-            addresses.truncate(ADDRESSES_MAX);
         }
+        reach::retain_connected(&mut addresses);
+        addresses.truncate(ADDRESSES_MAX);
         Offer {
             addresses,
             seats: self.0.seats,

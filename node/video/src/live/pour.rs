@@ -58,7 +58,7 @@ pub struct Progressive {
     may_hold_picture: bool,
     /// Whether the page has been told that the current publication is a share.
     has_share_mark: bool,
-    _seated: Seated,
+    seated: Seated,
 }
 
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl Progressive {
             is_page,
             may_hold_picture: false,
             has_share_mark: false,
-            _seated: seated,
+            seated,
         };
         match timeout(FIRST_PICTURE_TIMEOUT, pour.wait_for_output()).await {
             Ok(Ok(true)) => Ok(pour),
@@ -119,7 +119,11 @@ impl Progressive {
 
     /// The next part of the response; `None` at its end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Unplayable> {
-        if self.wait_for_output().await? { Ok(Some(std::mem::take(&mut self.ready).into())) } else { Ok(None) }
+        // The server asks for the next part only when the connection has taken the earlier ones.
+        self.seated.watching.set_waiting(false);
+        let has_more = self.wait_for_output().await?;
+        self.seated.watching.set_waiting(true);
+        Ok(has_more.then(|| std::mem::take(&mut self.ready).into()))
     }
 
     /// The reason why the stream has ended, as in the `banyan-end` trailer.

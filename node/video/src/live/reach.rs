@@ -1,4 +1,4 @@
-//! The order in which this machine's addresses are offered to viewers.
+//! Which of this machine's addresses are offered to viewers, and in which order.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,6 +8,26 @@ use banyan_system::platform::{Medium, network};
 /// How the interfaces of containers and virtual machines begin, in lower case. Only this machine reaches their networks.
 const HOST_ONLY: [&str; 11] =
     ["docker", "br-", "virbr", "veth", "vmnet", "vboxnet", "lxc", "lxd", "podman", "cni", "bridge1"];
+
+/// The greatest [`rank`] of an address in a network that may have viewers.
+const NETWORK_RANK_MAX: u8 = 2;
+
+/// Whether this machine has a link to a network other than a VPN or that of its own containers.
+pub(super) fn has_network() -> bool {
+    let routed = network::default_interfaces();
+    if_addrs::get_if_addrs().unwrap_or_default().iter().any(|interface| {
+        interface.is_oper_up() && rank(interface.ip(), Some(&interface.name), &routed).0 <= NETWORK_RANK_MAX
+    })
+}
+
+/// Removes the addresses of interfaces without a link. An interface keeps its address when its cable is pulled.
+pub(super) fn retain_connected(addresses: &mut Vec<SocketAddr>) {
+    for interface in if_addrs::get_if_addrs().unwrap_or_default() {
+        if !interface.is_oper_up() && !interface.is_loopback() {
+            addresses.retain(|address| address.ip() != interface.ip());
+        }
+    }
+}
 
 /// Sorts `addresses`, the one that viewers most likely reach first.
 pub(super) fn sort(addresses: &mut [SocketAddr]) {

@@ -21,6 +21,9 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Turnout {
     viewers: usize,
+    /// The number of further viewers, who are connected but take no data.
+    #[serde(default)]
+    stalled: usize,
     /// The number of nodes that record the track at the moment, and of those that should but cannot.
     recording: usize,
     failing: usize,
@@ -37,8 +40,9 @@ impl Turnout {
         let here = known.into_iter().find(|known| known.track == track).and_then(|known| known.here);
         // A subscriber that is not the node's own is a program, such as `banyan subscribe` with a player behind it.
         let programs = here.map_or(0, |here| here.subscribers).saturating_sub(node.video().readers(track));
-        let viewers = node.video().viewers().remove(track).unwrap_or(0) + programs;
-        let mut turnout = Self { viewers, ..Self::default() };
+        let stalled = node.video().stalled_viewers(track);
+        let viewers = node.video().viewers().remove(track).unwrap_or(0).saturating_sub(stalled) + programs;
+        let mut turnout = Self { viewers, stalled, ..Self::default() };
         if let Some(recorder) = node.video().recorders().iter().find(|recorder| recorder.track == track) {
             turnout.recording = recorder.is_recording().into();
             turnout.failing = recorder.trouble.is_some().into();
@@ -49,6 +53,7 @@ impl Turnout {
 
     fn add(&mut self, other: &Self) {
         self.viewers = self.viewers.saturating_add(other.viewers);
+        self.stalled = self.stalled.saturating_add(other.stalled);
         self.recording = self.recording.saturating_add(other.recording);
         self.failing = self.failing.saturating_add(other.failing);
         self.missing_s = self.missing_s.max(other.missing_s);

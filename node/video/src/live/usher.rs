@@ -112,6 +112,8 @@ pub struct Origins {
     pub addresses: Vec<String>,
     /// Whether any of them has a password.
     pub wants_invitation: bool,
+    /// Whether this machine has a link to a network.
+    pub has_network: bool,
 }
 
 /// The origins of this node, or else those of nodes with seats.
@@ -132,7 +134,8 @@ pub async fn public_origins(node: &Node, audience: &Audience) -> Origins {
             }
         }
     }
-    Origins { addresses: found.iter().map(|address| format!("http://{address}")).collect(), wants_invitation }
+    let addresses = found.iter().map(|address| format!("http://{address}")).collect();
+    Origins { addresses, wants_invitation, has_network: reach::has_network() }
 }
 
 impl Usher {

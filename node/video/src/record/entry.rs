@@ -3,11 +3,12 @@
 use std::{
     fs::{self, File},
     io,
-    path::PathBuf,
-    time::{Instant, SystemTime},
+    path::{Path, PathBuf},
+    time::{Duration, Instant, SystemTime},
 };
 
 use banyan_gossip::TrackName;
+use banyan_runtime::video::Recording;
 use serde::{Deserialize, Serialize};
 
 use super::index::Index;
@@ -16,6 +17,8 @@ use super::index::Index;
 const TRACK_BYTES_MAX: usize = 36;
 /// Maximum length of a title, in bytes. A package's name has at most 256.
 const TITLE_BYTES_MAX: usize = 160;
+/// A sentinel that is this much newer than its recording's end has been copied.
+const COPY_DELAY: Duration = Duration::from_secs(1);
 /// The name of the file that makes a recording's folder a package.
 pub const SENTINEL: &str = "version.ini";
 
@@ -40,23 +43,12 @@ pub(super) struct Entry {
     /// Whether the file is closed, but the sentinel could not be written yet.
     #[serde(default)]
     pub(super) lacks_sentinel: bool,
-    /// Whether the file was not found at the last look.
+    /// Whether the recording was not [intact](Self::is_intact) at the last look.
     #[serde(skip)]
     pub(super) is_absent: bool,
     /// Until when a full disk does not delete the recording.
     #[serde(skip)]
     pub(super) spared_until: Option<Instant>,
-}
-
-/// The state of a closed recording on the disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
-    /// The files are as this node has left them.
-    Untouched,
-    /// Somebody has changed a file.
-    Changed,
-    /// The recording was moved or deleted, or its disk is away or failing. The node cannot tell which.
-    Absent,
 }
 
 impl Entry {
@@ -71,6 +63,20 @@ impl Entry {
             Some((name, epoch)) if name == track.as_str() => Some(*epoch),
             _ => None,
         }
+    }
+
+    /// Gives a recording of version 0.2.0, which names no track, to `track` if it is named like that track's.
+    pub(super) fn claim(&mut self, track: &TrackName) {
+        if self.source.is_none() && self.stem() == stem(track) {
+            self.source = Some((track.to_string(), 0));
+        }
+    }
+
+    /// The recording's track, and what its viewers may learn of it. `None` if the track is unknown.
+    pub(super) fn listing(&self) -> Option<(String, Recording)> {
+        let (track, epoch) = self.source.clone()?;
+        let (name, file, title) = (self.name(), self.file(), self.title.clone());
+        Some((track, Recording { name, file, title, epoch, length_s: self.length_s, is_open: self.modified.is_none() }))
     }
 
     pub(super) fn name(&self) -> String {
@@ -130,27 +136,47 @@ impl Entry {
         Ok(())
     }
 
-    pub(super) fn state(&self) -> State {
-        match self.is_untouched() {
-            Ok(true) => State::Untouched,
-            Ok(false) => State::Changed,
-            Err(_) => State::Absent,
-        }
+    /// Whether the recording is closed, and as this node has left it. If not, somebody has changed, moved or deleted it, or its
+    /// disk is away or failing.
+    pub(super) fn is_intact(&self) -> bool {
+        self.compare().unwrap_or(false)
     }
 
-    fn is_untouched(&self) -> io::Result<bool> {
-        let file = fs::symlink_metadata(self.file())?;
-        let is_same = file.is_file() && file.len() == self.bytes && file.modified().ok() == self.modified;
-        if !is_same || !fs::symlink_metadata(&self.folder)?.is_dir() {
+    fn compare(&self) -> io::Result<bool> {
+        let (Some(closed), file) = (self.modified, fs::symlink_metadata(self.file())?) else { return Ok(false) };
+        if !file.is_file() || file.len() != self.bytes || !fs::symlink_metadata(&self.folder)?.is_dir() {
             return Ok(false);
         }
+        // An archive may round times down, and a copy renews those of both files. Only an edit renews that of the video alone.
+        let has_own_time = file.modified()? <= closed;
         let path = self.folder.join(SENTINEL);
         let text = self.sentinel();
         match fs::metadata(&path) {
-            Ok(sentinel) => Ok(sentinel.len() == text.len() as u64 && fs::read(&path)? == text.as_bytes()),
+            Ok(sentinel) => {
+                let is_copy = sentinel.modified()?.duration_since(closed).is_ok_and(|later| later > COPY_DELAY);
+                let has_own_text = sentinel.len() == text.len() as u64 && fs::read(&path)? == text.as_bytes();
+                Ok(has_own_text && (has_own_time || is_copy))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(self.lacks_sentinel),
             Err(error) => Err(error),
         }
+    }
+
+    /// Follows the recording into `shelf`, whose disk is at `mount`, if it was moved or copied there. Returns whether it was.
+    pub(super) fn follow_into(&mut self, shelf: &Path, mount: &Path) -> bool {
+        if self.folder.parent() == Some(shelf) {
+            return false;
+        }
+        let moved = shelf.join(self.name());
+        let before = std::mem::replace(&mut self.folder, moved);
+        let is_there = if self.modified.is_some() { self.is_intact() } else { self.file().is_file() };
+        if is_there {
+            self.mount = Some(mount.to_owned());
+            self.is_absent = false;
+        } else {
+            self.folder = before;
+        }
+        is_there
     }
 
     /// Deletes the two files, and the folder unless it holds others.
@@ -171,16 +197,20 @@ fn plain_title(title: &str) -> String {
     title.trim().to_owned()
 }
 
-/// The name of a recording of `track` that begins at the Unix time `now_s`. Of a long track name both ends stay, and a hash
-/// stands for the middle.
+/// The name of a recording of `track` that begins at the Unix time `now_s`.
 pub(super) fn name(track: &TrackName, now_s: u64) -> String {
+    format!("{}_{}", stem(track), utc(now_s))
+}
+
+/// The part of a recording's name that stands for `track`. Of a long track name both ends stay, and a hash stands for the middle.
+fn stem(track: &TrackName) -> String {
     let mut plain = track.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     if plain.len() > TRACK_BYTES_MAX {
         let hash = format!("-{}-", &blake3::hash(plain.as_bytes()).to_hex()[..4]);
         let head = TRACK_BYTES_MAX / 3;
         plain.replace_range(head..plain.len() - (TRACK_BYTES_MAX - head - hash.len()), &hash);
     }
-    format!("{plain}_{}", utc(now_s))
+    plain
 }
 
 /// A Unix time as `2026-03-01_08-15-00Z`.

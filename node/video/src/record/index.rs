@@ -36,12 +36,17 @@ struct Run {
 impl Index {
     /// Walks the boxes of `file`. The error is of the kind `InvalidData` if the file has samples outside fragments.
     pub fn read(file: &mut (impl Read + Seek)) -> io::Result<Self> {
+        Self::read_from(file, 0)
+    }
+
+    /// As [`Self::read`], but skips the fragments before the offset `from`. That is for a file that has grown.
+    pub fn read_from(file: &mut (impl Read + Seek), from: u64) -> io::Result<Self> {
         let length = file.seek(SeekFrom::End(0))?;
         let mut index = Self::default();
         let mut track = None;
         let mut fragment = None;
         let mut at = 0;
-        while at + 8 <= length {
+        while at < length.saturating_sub(7) {
             let mut head = [0; 8];
             file.seek(SeekFrom::Start(at))?;
             file.read_exact(&mut head)?;
@@ -66,6 +71,9 @@ impl Index {
                 _ => {}
             }
             at += size;
+            if track.is_some() {
+                at = at.max(from);
+            }
         }
         Ok(index)
     }
@@ -142,6 +150,19 @@ mod tests {
         assert_eq!((index.bytes, index.length_s.round(), index.starts.len()), (file.len() as u64, 3.0, 3));
         for (second, (time, offset)) in (0..).zip(index.starts) {
             assert_eq!((time.round(), &file[offset as usize + 4..][..4]), (f64::from(second), &b"moof"[..]));
+        }
+    }
+
+    #[test]
+    fn index_goes_on_from_any_start_and_takes_any_offset() {
+        let file = recording();
+        let read = |from| Index::read_from(&mut Cursor::new(&file), from);
+        let whole = read(0).expect("it is read");
+        for (at, (_, offset)) in whole.starts.iter().enumerate() {
+            assert_eq!(read(*offset).ok(), Some(Index { starts: whole.starts[at..].to_vec(), ..whole }));
+        }
+        for from in (0..file.len() as u64).chain([u64::MAX]) {
+            assert!(read(from).map_or(0, |index| index.bytes) <= whole.bytes);
         }
     }
 

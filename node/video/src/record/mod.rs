@@ -11,6 +11,7 @@
 mod backlog;
 mod entry;
 pub mod index;
+mod outages;
 mod pattern;
 mod reader;
 mod shelf;
@@ -26,7 +27,11 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::Reel;
-use banyan_runtime::{Node, Start, service::Service, video::RecorderStatus};
+use banyan_runtime::{
+    Node, Start,
+    service::Service,
+    video::{RecorderStatus, SHORT_OUTAGE},
+};
 use banyan_system::{lock, spawn_blocking};
 use futures::future::BoxFuture;
 use tokio::{
@@ -39,7 +44,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     backlog::{BUFFER_BYTES, Backlog},
     reader::Reader,
-    writer::{INTERRUPTION_MS, Writer},
+    writer::Writer,
 };
 pub use self::{
     entry::SENTINEL,
@@ -85,6 +90,7 @@ impl Service for Recorders {
 
 impl Recorders {
     /// Recorders of the tracks of `patterns`. Their files have `length`, and are deleted at `age`.
+    /// Without patterns they only look after earlier recordings.
     pub fn new(patterns: BTreeSet<Pattern>, length: Duration, age: Option<Duration>, mut shelf: Shelf) -> Self {
         shelf.plan(patterns.len(), length);
         let (shelf, room) = (Arc::new(Mutex::new(shelf)), Arc::new(Semaphore::new(BUFFER_BYTES)));
@@ -111,6 +117,8 @@ impl Recorders {
                 Pattern::Prefix(prefix) => prefixes.push((prefix.clone(), node.video().add_recorder(pattern))),
             }
         }
+        let tracks: Vec<TrackName> = named.iter().map(|(track, _)| track.clone()).collect();
+        lock(&self.shelf).list_in(node.video().clone(), &tracks);
         for (track, from) in named {
             self.start(&node, track, from, None, &stop);
         }
@@ -164,10 +172,10 @@ impl Recorders {
         }
     }
 
-    /// Gives up the tracks of patterns that have been off for longer than an interruption lasts.
+    /// Gives up the tracks of patterns that have been off for longer than a short outage lasts.
     fn release_those_that_are_off(&mut self) {
         self.running.retain(|_, running| {
-            if running.seen.is_some_and(|seen| seen.elapsed() > Duration::from_millis(INTERRUPTION_MS)) {
+            if running.seen.is_some_and(|seen| seen.elapsed() > SHORT_OUTAGE) {
                 running.release.cancel();
             }
             let is_over = running.release.is_cancelled() && running.writing.is_finished();

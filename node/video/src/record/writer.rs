@@ -9,7 +9,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Cut, Follower, Reel, is_share, share_title};
-use banyan_runtime::video::RecorderStatus;
+use banyan_runtime::video::{RecorderStatus, SHORT_OUTAGE};
 use banyan_system::{lock, logging, spawn_blocking};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ use super::{
     Shelf,
     backlog::{Item, Notice, ObjectId, Timed},
     entry::utc,
+    outages::Outages,
     shelf::LeftOff,
 };
 
@@ -27,8 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RECOVERY_MS: u64 = 2000;
 /// A track counts as unreadable when it has come for this long without a file. No demuxer waits as long for a key frame.
 const UNREADABLE_MS: u64 = 20_000;
-/// A track that was lost and returns within this time counts as interrupted, and after a longer one as off. The sharing page tries as long.
-pub(super) const INTERRUPTION_MS: u64 = 120_000;
+const SHORT_OUTAGE_MS: u64 = SHORT_OUTAGE.as_millis() as u64;
 /// If a source ends within this time after a silence of this length, its last objects have only waited in a buffer.
 const SILENCE_MS: u64 = 2000;
 const INTERRUPTED: &str = "the source or this node was away";
@@ -46,6 +46,8 @@ struct Gap {
     until_ms: Option<u64>,
     /// Whether it lies before the writer's first object. That may have waited in a ring, and so be older than its arrival.
     is_first: bool,
+    /// Whether its only cause is that a source other than a lesson has failed.
+    is_outage: bool,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,9 @@ pub(super) struct Writer {
     begins_ms: Option<u64>,
     /// The title of the lesson in that publication, if it has one.
     title: Option<String>,
+    /// Whether that publication is a lesson. One that stays away is over, whereas a camera is meant to come back.
+    is_lesson: bool,
+    outages: Outages,
     /// Set from an end of the source or a stop of this node until the next object that is not recorded yet.
     left_off: Option<LeftOff>,
     /// See [`Notice::Numbering`].
@@ -99,6 +104,8 @@ impl Writer {
             key_id: None,
             begins_ms: None,
             title: None,
+            is_lesson: false,
+            outages: Outages::default(),
             left_off: None,
             first_number: 1,
         }
@@ -124,6 +131,7 @@ impl Writer {
                     self.newest = object;
                     if is_other || is_share(&payload) {
                         self.title = share_title(&payload).map(str::to_owned);
+                        self.is_lesson = is_share(&payload);
                     }
                     self.on_object(&payload, at_ms).await;
                     self.status.change(|recorder| {
@@ -153,6 +161,7 @@ impl Writer {
         let object = self.newest;
         let resumes = self.left_off.is_some();
         if let Some(left_off) = self.left_off {
+            self.status.set_away(false);
             if left_off.epoch == object.epoch && left_off.next_id.is_some_and(|next| object.id < next) {
                 return self.pass_over(payload);
             }
@@ -197,7 +206,8 @@ impl Writer {
         self.reel.end(&mut Vec::new());
         self.reel.take_dropped();
         let is_same = left_off.epoch == self.newest.epoch;
-        if left_off.is_meant || !(is_same || at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS) {
+        let is_next_lesson = self.is_lesson && !is_same && at_ms.saturating_sub(left_off.at_ms) >= SHORT_OUTAGE_MS;
+        if left_off.is_meant || is_next_lesson {
             return;
         }
         self.status.settle_end();
@@ -205,8 +215,8 @@ impl Writer {
             self.gap = None;
             self.begins_ms = Some(left_off.at_ms.min(at_ms));
         } else {
-            let from_ms = Some(left_off.at_ms);
-            self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms, until_ms: None, is_first });
+            let (from_ms, is_outage) = (Some(left_off.at_ms), !is_same && !self.is_lesson);
+            self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms, until_ms: None, is_first, is_outage });
         }
     }
 
@@ -218,7 +228,7 @@ impl Writer {
         // Soon after a pause, the gap reaches back to the last recorded object.
         if let (Some(gap), Some(left_off)) = (&mut self.gap, self.left_off)
             && !left_off.is_meant
-            && at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS
+            && at_ms.saturating_sub(left_off.at_ms) < SHORT_OUTAGE_MS
         {
             gap.from_ms.get_or_insert(left_off.at_ms);
         }
@@ -234,6 +244,7 @@ impl Writer {
     }
 
     async fn on_meant_end(&mut self) {
+        self.status.set_away(false);
         let next = ObjectId { id: self.newest.id.saturating_add(1), ..self.newest };
         if let Some(left_off) = &mut self.left_off {
             left_off.next_id = Some(next.id);
@@ -283,6 +294,8 @@ impl Writer {
         self.left_off =
             Some(LeftOff { epoch: self.newest.epoch, next_id: self.key_id, at_ms: told_ms, is_meant: false });
         self.begins_ms = None;
+        // An end in order takes this back, long before it is listed.
+        self.status.set_away(!self.is_lesson);
         if self.has_file && self.stop.is_cancelled() {
             // What this costs is known, and told, when the node is back.
             logging::info!(track = %self.track, "the recording ends, because the node stops");
@@ -408,20 +421,24 @@ impl Writer {
     }
 
     fn begin_gap(&mut self, reason: String) {
+        let is_outage = reason == NO_END && !self.is_lesson;
         match &mut self.gap {
             Some(gap) => {
                 gap.until_ms = None;
+                gap.is_outage &= is_outage;
                 if gap.reason == INTERRUPTED {
                     gap.reason = format!("{INTERRUPTED}, and then {reason}");
                 }
             }
-            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms, until_ms: None, is_first: false }),
+            None => {
+                self.gap = Some(Gap { reason, from_ms: self.recorded_ms, until_ms: None, is_first: false, is_outage })
+            }
         }
     }
 
     /// Tells of the gap, if there is one, and notes it in the open recording.
     async fn end_gap(&mut self, at_ms: u64) {
-        let Some(Gap { reason, from_ms, until_ms, is_first }) = self.gap.take() else { return };
+        let Some(Gap { reason, from_ms, until_ms, is_first, is_outage }) = self.gap.take() else { return };
         let mut until_ms = until_ms.unwrap_or(at_ms);
         if is_first {
             until_ms = until_ms.min(at_ms.saturating_sub(self.reel.played().as_millis() as u64));
@@ -431,7 +448,13 @@ impl Writer {
             Some(_) => format!("about {missing_s} s are missing in the recording: {reason}"),
             None => format!("the beginning is missing in the recording, and may be most of it: {reason}"),
         };
-        self.status.miss(missing_s, warning);
+        match is_outage.then(|| self.outages.add(until_ms, missing_s)) {
+            Some(None) => self.status.count_gap(missing_s, warning),
+            Some(Some(sum_s)) if sum_s > missing_s => {
+                self.status.miss(missing_s, format!("{warning}; with its other outages in the last hour, {sum_s} s"));
+            }
+            _ => self.status.miss(missing_s, warning),
+        }
         let from = from_ms.map_or_else(|| "the beginning".to_owned(), |from_ms| utc(from_ms / 1000));
         let until = utc(until_ms.max(from_ms.unwrap_or(0)) / 1000);
         logging::info!(track = %self.track, "the recording lacks the time from {from} to {until}");
@@ -449,6 +472,7 @@ mod tests {
 
     use banyan_media::remux::{Event, Kind, Reader};
     use banyan_runtime::video::VideoStatus;
+    use banyan_system::problems::Problems;
     use tokio::sync::Semaphore;
 
     use super::{super::backlog::Backlog, *};
@@ -521,10 +545,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn time_between_two_files_is_a_gap_if_the_source_was_lost_for_a_short_time_or_has_gone_on() {
+    async fn time_between_two_files_is_a_gap_unless_the_source_was_stopped() {
         for restarts in [false, true] {
             for (epoch, away_s, is_meant, is_gap) in
-                [(2, 10, false, true), (2, 10, true, false), (2, 600, false, false), (1, 600, false, true)]
+                [(2, 10, false, true), (2, 10, true, false), (2, 600, false, true), (1, 600, false, true)]
             {
                 let folder = tempfile::tempdir().expect("a temporary folder");
                 let video = VideoStatus::default();
@@ -556,6 +580,51 @@ mod tests {
                 let expected = if is_gap && restarts { missing_s - 3..=missing_s - 2 } else { missing_s..=missing_s };
                 assert!(expected.contains(&video.recorders()[0].missing_s), "{restarts} {epoch} {away_s} {is_meant}");
             }
+        }
+    }
+
+    /// [`FILM`] as the page for sharing publishes it.
+    fn lesson() -> Vec<u8> {
+        let mut object = FILM[..188].to_vec();
+        object.extend([0x47, 0x1F, 0xFF, 0x10]);
+        object.resize(188 + 17, 0xFF);
+        object.extend(b"\xBB\x09BNYNshare");
+        object.resize(2 * 188, 0xFF);
+        assert!(is_share(&object));
+        [&object, FILM].concat()
+    }
+
+    #[tokio::test]
+    async fn camera_is_a_problem_if_it_stays_away_and_a_lesson_if_it_comes_back() {
+        for (stream, away_s, has_end, while_away, missing_s, afterwards) in [
+            (FILM, 33, true, &["source_away"][..], 33, &[][..]),
+            (FILM, 33, false, &["source_away"], 34, &[]),
+            (FILM, 150, true, &["source_away"], 150, &["recording_gap"]),
+            (&lesson(), 33, true, &[], 33, &["recording_gap"]),
+            (&lesson(), 150, true, &[], 0, &[]),
+        ] {
+            let (folder, problems) = (tempfile::tempdir().expect("a temporary folder"), Problems::default());
+            let kinds =
+                || [problems.list(), problems.unlisted()].concat().into_iter().map(|it| it.kind).collect::<Vec<_>>();
+            let video = VideoStatus::new(problems.clone());
+            let (mut backlog, writing) = start(folder.path(), &video);
+            let writing = tokio::spawn(writing);
+            backlog.push(stream, later(1), 0);
+            if !has_end {
+                backlog.notify(Notice::LostEnd, 0);
+            }
+            backlog.notify(Notice::Restart, 0);
+            while !folder.path().join("library/t_1970-01-01_00-00-00Z/version.ini").exists() {
+                sleep(Duration::from_millis(10)).await;
+            }
+            assert_eq!(kinds(), while_away, "{away_s} {has_end}");
+            backlog.push(stream, later(2), away_s * 1000);
+            backlog.notify(Notice::Restart, away_s * 1000);
+            backlog.notify(Notice::MeantEnd, away_s * 1000);
+            drop(backlog);
+            writing.await.expect("it ends");
+            assert_eq!(kinds(), afterwards, "{away_s} {has_end}");
+            assert_eq!(video.recorders()[0].missing_s, missing_s);
         }
     }
 

@@ -2,7 +2,7 @@
 
 import { bytes, duration, element, rate } from '/page/node.js';
 import { List, explain, sentences, write } from './node.js';
-import { recordingOf, spoken } from './recordings.js';
+import { recordingOf, spoken } from '/page/recorded.js';
 
 const DONE_MS = 20000;
 const SOURCES_MAX = 4;

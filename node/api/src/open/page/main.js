@@ -4,7 +4,8 @@ import { element } from '/page/node.js';
 import { Folders } from './folders.js';
 import { Jobs, isActive, percent, title } from './jobs.js';
 import { Names, enter, explain, sentences, tell, view } from './node.js';
-import { play, recordingOf, recordingPath, spoken } from './recordings.js';
+import { play, recordingPath } from './recordings.js';
+import { recordingOf, spoken } from '/page/recorded.js';
 import { Titles } from './titles.js';
 
 // While something is under way, while nothing is, and while nobody looks: that keeps the page open.

@@ -3,7 +3,7 @@
 import { bytes, element } from '/page/node.js';
 import { percent } from './jobs.js';
 import { List, explain, write } from './node.js';
-import { clockOf, dayOf, length, recordingOf, spoken } from './recordings.js';
+import { clockOf, dayOf, length, recordingOf, spoken } from '/page/recorded.js';
 
 const TITLES_MAX = 300;
 /** A track with more untitled recordings on one day is a camera, and shows only the newest until the others are asked for. */

@@ -17,9 +17,9 @@ export function say(words, level = '') {
   if (document.title !== title) document.title = title;
 }
 
-/** Shows what the node knows of viewers and recorders; nothing for `null`. */
-export function showTurnout(turnout) {
-  write('viewers', turnout ? `${turnout.unknown ? 'At least ' : ''}${turnout.viewers} watching` : '');
+/** Shows what the node knows of viewers and recorders; nothing for `null`. A node that `isOffline` cannot count viewers. */
+export function showTurnout(turnout, isOffline) {
+  write('viewers', turnout && !isOffline ? `${turnout.unknown ? 'At least ' : ''}${turnout.viewers} watching` : '');
   if (!turnout) write('recorded', '');
   else if (turnout.recording && turnout.missing_s) write('recorded', `● Recorded, but ${turnout.missing_s} s are missing`, 'harm');
   else if (turnout.recording) write('recorded', '● Recorded', 'on');
@@ -50,7 +50,12 @@ export class Invitation {
     this.draw();
   }
 
+  /** The origin that the class is shown; empty if there is none. */
+  address() {
+    return at('address').value;
+  }
+
   draw() {
-    showInvitation(at('invitation'), this.track, at('address').value, this.code ? `?only=${this.code}` : '?only');
+    showInvitation(at('invitation'), this.track, this.address(), this.code ? `?only=${this.code}` : '?only');
   }
 }

@@ -30,6 +30,8 @@ export class Share {
   constructor(secret, place, title, streams, hasSound, stopped) {
     Object.assign(this, { secret, place, streams, stopped, track: place.track, retryAt: 0, lookAt: 0, awaySince: null, isOver: false });
     Object.assign(this, { encoder: null, uplink: null, isProven: false, decodes: false, turnout: null, isMuted: false, lesson: { title } });
+    // `watchedAt` is the address that the page showed when it last had viewers.
+    Object.assign(this, { hadNetwork: false, watchedAt: '', hasMoved: false });
     this.show(streams[0]);
     const sounds = streams.filter((stream) => hasSound && stream.getAudioTracks().length);
     // If mixing fails, the encoder sends silence.
@@ -147,6 +149,9 @@ export class Share {
     if (uplink.backlog() > STALL_MS) return ['No picture reaches the node. Trying again…', 'harm'];
     if (now - encoder.encodedAt > STALL_MS) return ['The browser gives no picture at the moment.', 'harm'];
     if (!this.decodes) return ['Viewers cannot play this picture. Stop, and share again.', 'harm'];
+    if (this.isOffline()) return ['The network is gone, so the class sees nothing. Sharing resumes when it is back.', 'harm'];
+    if (this.turnout?.stalled && !this.turnout.viewers) return ['The picture reaches none of the viewers. Check the network.', 'harm'];
+    if (this.hasMoved) return ['The network has changed, and nobody is watching. Show the class the new address.', 'doubt'];
     if (this.isHidden) return ['The class sees black. The lesson goes on.', 'doubt'];
     // Screens and tabs send nothing while they do not change. A window does, unless it is minimised.
     if (this.source.getSettings().displaySurface === 'window' && now - encoder.movedAt > STALL_MS) return ['The class sees a still picture. Is the shared window minimised?', 'doubt'];
@@ -157,6 +162,11 @@ export class Share {
     return [['You are sharing.', ...notes].filter(Boolean).join(' '), isSlow || isLocal ? 'doubt' : 'well'];
   }
 
+  /** Whether the node has lost its network during the lesson. One that never had any shares with its own machine. */
+  isOffline() {
+    return this.hadNetwork && !this.place.has_network;
+  }
+
   /** Asks the node who watches and records, and for its addresses, which change when a laptop joins another network. */
   async look() {
     const { uplink } = this;
@@ -165,11 +175,15 @@ export class Share {
     const [turnout, place] = await Promise.all(answers).catch(() => [null, this.place]);
     this.lookAt = performance.now() + LOOK_MS;
     if (uplink.isClosed) return;
+    this.hadNetwork ||= this.place.has_network;
     [this.turnout, this.place] = [turnout, place];
-    showTurnout(turnout);
-    if (!turnout) return;
+    showTurnout(turnout, this.isOffline());
+    // The address stays on the page while the network is gone, because it will most likely work again.
+    if (!turnout || this.isOffline()) return;
     this.lesson.invitation = turnout.invitation;
     this.invitation.update(place.addresses, place.wants_invitation ? turnout.invitation : null);
+    if (turnout.viewers) this.watchedAt = this.invitation.address();
+    this.hasMoved = Boolean(this.watchedAt) && place.addresses.length > 0 && !place.addresses.includes(this.watchedAt);
   }
 
   fail(error) {

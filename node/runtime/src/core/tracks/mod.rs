@@ -492,10 +492,15 @@ impl Core {
 
     /// The known tracks that have an origin, and to which this node's rules let it subscribe.
     pub(super) fn servable_tracks(&self) -> Vec<String> {
-        let (me, config) = (self.mesh.me(), self.mesh.config());
         let published = inspect::tracks(&self.mesh).tracks.into_iter().filter(|view| view.origin.is_some());
-        let is_allowed = |name: &String| config.tree.rules.allow_name(Right::Subscribe, name, &me, Some(&config.tags));
-        published.map(|view| view.track).filter(is_allowed).collect()
+        self.subscribable(published.map(|view| view.track).collect())
+    }
+
+    /// Those of `tracks` to which the rules let this node subscribe.
+    pub(super) fn subscribable(&self, mut tracks: Vec<String>) -> Vec<String> {
+        let (me, config) = (self.mesh.me(), self.mesh.config());
+        tracks.retain(|name| config.tree.rules.allow_name(Right::Subscribe, name, &me, Some(&config.tags)));
+        tracks
     }
 }
 

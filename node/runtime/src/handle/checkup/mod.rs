@@ -72,6 +72,8 @@ const CHECKS: [(&str, &[Kind]); 12] = [
             video::RECORDING_GAP,
             video::END_IN_DOUBT,
             video::RECORDING_MISHAP,
+            video::SOURCE_AWAY,
+            video::RECORDINGS_OVERDUE,
         ],
     ),
     ("open_files", &[machine::FILES_OUT, machine::FILES_LOW]),

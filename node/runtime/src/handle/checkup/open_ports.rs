@@ -30,17 +30,26 @@ impl Node {
         self.tracks().await?;
         let tracks = self.ask(Request::ServableTracks).await?;
         let served = if tracks.is_empty() { "none yet".to_owned() } else { some_of(&tracks, NAMES_MAX, ", ") };
-        let finding = |port| {
-            let seen = format!("{port} has no password, and serves tracks to everybody who reaches it: {served}");
+        let recorded = self.recorded_tracks().await?;
+        let finding = |port: &String| {
+            let mut seen = format!("{port} has no password, and serves tracks to everybody who reaches it: {served}");
+            if serves_recordings(port) && !recorded.is_empty() {
+                seen += &format!("; and the recordings of {}", some_of(&recorded, NAMES_MAX, ", "));
+            }
             Finding::new("open_ports", Level::Ok, seen, "if that is not intended, set http-password")
         };
         Ok(ports.iter().map(finding).collect())
     }
 }
 
-/// Logs each track when an open port begins to serve it. Sends nothing to peers.
+/// Whether the port that messages call `port` serves recordings.
+fn serves_recordings(port: &str) -> bool {
+    port.contains("HTTP")
+}
+
+/// Logs each track when an open port begins to serve it or its recordings. Sends nothing to peers.
 pub(super) async fn watch(node: &WeakNode) {
-    let mut logged = BTreeSet::new();
+    let (mut logged, mut logged_recordings) = (BTreeSet::new(), BTreeSet::new());
     loop {
         sleep(INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
@@ -49,12 +58,25 @@ pub(super) async fn watch(node: &WeakNode) {
             continue;
         }
         let Ok(tracks) = node.ask(Request::ServableTracks).await else { return };
-        let new: Vec<&String> = tracks.iter().filter(|track| !logged.contains(*track)).collect();
-        if !new.is_empty() {
-            for port in ports {
-                logging::info!("{port} has no password, and now serves {}", some_of(&new, NAMES_MAX, ", "));
+        let Ok(recorded) = node.recorded_tracks().await else { return };
+        let (tracks, recorded) = (news(&mut logged, tracks), news(&mut logged_recordings, recorded));
+        for port in ports {
+            if let Some(tracks) = &tracks {
+                logging::info!("{port} has no password, and now serves {tracks}");
+            }
+            if let Some(tracks) = &recorded
+                && serves_recordings(&port)
+            {
+                logging::info!("{port} has no password, and now serves the recordings of {tracks}");
             }
         }
-        logged = BTreeSet::from_iter(tracks);
     }
+}
+
+/// Makes `tracks` the `known` ones, and names those that are new.
+fn news(known: &mut BTreeSet<String>, tracks: Vec<String>) -> Option<String> {
+    let new: Vec<&String> = tracks.iter().filter(|track| !known.contains(*track)).collect();
+    let names = (!new.is_empty()).then(|| some_of(&new, NAMES_MAX, ", "));
+    *known = BTreeSet::from_iter(tracks);
+    names
 }

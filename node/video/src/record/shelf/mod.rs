@@ -2,8 +2,8 @@
 //!
 //! A recording is a package: a folder with one MP4 file, and a `version.ini` that is written when the file is complete. The folder
 //! may hold anything else too, so nothing is deleted for its name or place. A *ledger* in the data directory lists what this node
-//! has written. A recording leaves the ledger as soon as somebody has changed it. One that is absent stays listed but takes no
-//! room, so it counts again when its disk comes back.
+//! has written. A recording that is absent or changed stays in the ledger, but takes no room and is never deleted. It counts again
+//! when it is back, in its old place or in the folder that the node records into now.
 
 mod positions;
 mod shares;
@@ -19,6 +19,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_runtime::video::VideoStatus;
 use banyan_system::{
     logging,
     platform::files::{canonical, free_bytes, identity},
@@ -32,12 +33,13 @@ use self::{
 };
 use super::{
     backlog::ObjectId,
-    entry::{self, Entry, State},
+    entry::{self, Entry},
 };
 
 /// Maximum number of recordings. Beyond it one is deleted, as beyond the quota. A library lists at most 16,384 packages.
 /// As many absent ones are remembered besides.
 const RECORDINGS_MAX: usize = 10_000;
+const LEDGER: &str = "recordings.json";
 /// Bound of the ledger, in bytes; enough for a full one with paths of 4 KiB.
 const LEDGER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of recordings with the same name and second.
@@ -74,6 +76,8 @@ pub struct Shelf {
     /// The bytes that were deleted for a full disk since the last write that succeeded.
     futile_bytes: u64,
     warning: Option<String>,
+    /// Where the recordings are listed for viewers.
+    status: VideoStatus,
 }
 
 /// A file that is being written.
@@ -102,11 +106,16 @@ impl OpenFile {
 }
 
 impl Shelf {
+    /// Whether the node with `data_dir` has ever recorded.
+    pub fn exists(data_dir: &Path) -> bool {
+        data_dir.join(LEDGER).exists()
+    }
+
     /// Opens the shelf, and completes the recordings that a crash has left open. A damaged ledger is begun anew, so
     /// its recordings stay for good.
     pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
-        let ledger = StateFile::new(data_dir.join("recordings.json"), LEDGER_BYTES_MAX);
+        let ledger = StateFile::new(data_dir.join(LEDGER), LEDGER_BYTES_MAX);
         let (entries, warning) = match ledger.read(|bytes| serde_json::from_slice(bytes)) {
             Ok(entries) => (entries, None),
             Err(loss @ Loss::Damaged { .. }) => {
@@ -127,7 +136,9 @@ impl Shelf {
             unfinished: BTreeMap::new(),
             futile_bytes: 0,
             warning,
+            status: VideoStatus::default(),
         };
+        shelf.follow_moved();
         for entry in shelf.entries.iter().filter(|entry| entry.modified.is_none() && entry.file().exists()) {
             let track = entry.source.as_ref().map_or(entry.stem(), |(track, _)| track.as_str());
             shelf.unfinished.insert(track.to_owned(), entry.name());
@@ -149,6 +160,17 @@ impl Shelf {
     pub(super) fn plan(&mut self, tracks: usize, length: Duration) {
         self.tracks = tracks.max(1) as u64;
         self.length = length;
+    }
+
+    /// Lists the recordings in `status` from now on. Those of version 0.2.0 are listed if they belong to one of `tracks`.
+    pub(super) fn list_in(&mut self, status: VideoStatus, tracks: &[TrackName]) {
+        self.status = status;
+        for entry in &mut self.entries {
+            for track in tracks {
+                entry.claim(track);
+            }
+        }
+        self.list();
     }
 
     /// The size at which a file that begins now is to end. The room is the quota, or what the disk leaves for recordings.
@@ -180,7 +202,9 @@ impl Shelf {
         title: Option<&str>,
     ) -> io::Result<String> {
         self.check_disk()?;
+        self.follow_moved();
         for entry in &mut self.entries {
+            entry.claim(track);
             if entry.epoch_of(track).is_some_and(|recorded| recorded != epoch) {
                 entry.spared_until = None;
             }
@@ -250,7 +274,7 @@ impl Shelf {
             entry.folder.file_name() == folder.file_name() && canonical(&entry.folder).ok() == canonical(folder).ok()
         };
         let Some(at) = self.entries.iter().position(is_meant) else { return Ok(false) };
-        if self.entries[at].state() != State::Untouched {
+        if !self.entries[at].is_intact() {
             return Ok(false);
         }
         self.entries[at].delete()?;
@@ -259,19 +283,29 @@ impl Shelf {
         Ok(true)
     }
 
-    /// Deletes the untouched recordings that ended before `time`.
+    /// Deletes the untouched recordings that ended before `time`, and reports those that it cannot. The next call tries those again.
     pub(super) fn expire(&mut self, time: SystemTime) {
-        let count = self.entries.len();
+        let (has_moved, count) = (self.follow_moved(), self.entries.len());
+        let mut overdue = BTreeMap::new();
         self.entries.retain(|entry| {
             let is_due = entry.modified.is_some_and(|modified| entry.written.unwrap_or(modified) < time);
-            // One that cannot be deleted now is tried again at the next call.
-            let is_deleted = is_due && entry.state() == State::Untouched && entry.delete().is_ok();
-            if is_deleted {
-                logging::info!(recording = %entry.name(), "deleted a recording that reached --record-age");
+            let (true, Some(folder)) = (is_due, entry.folder.parent()) else { return true };
+            if !entry.is_intact() {
+                // In a folder that is there, somebody has kept or deleted the recording on purpose.
+                if let Err(error) = fs::metadata(folder) {
+                    overdue.insert(folder.to_owned(), format!("that folder is away: {error}"));
+                }
+                return true;
             }
-            !is_deleted
+            if let Err(error) = entry.delete() {
+                overdue.insert(folder.to_owned(), format!("cannot be deleted: {error}"));
+                return true;
+            }
+            logging::info!(recording = %entry.name(), "deleted a recording that reached --record-age");
+            false
         });
-        if self.entries.len() < count {
+        self.status.set_overdue(overdue);
+        if has_moved || self.entries.len() < count {
             self.save();
         }
     }
@@ -339,6 +373,15 @@ impl Shelf {
         Ok(())
     }
 
+    /// Follows the recordings that were moved or copied into the folder. Returns whether there were any.
+    fn follow_moved(&mut self) -> bool {
+        let mut has_moved = false;
+        for entry in &mut self.entries {
+            has_moved |= entry.follow_into(&self.folder, &self.mount);
+        }
+        has_moved
+    }
+
     /// Compares the ledger with the disk, and completes the recordings that a crash or a failing disk has left unfinished.
     fn review(&mut self) {
         self.entries.retain_mut(|entry| {
@@ -348,13 +391,12 @@ impl Shelf {
             if entry.modified.is_none() && matches!(entry.close(), Ok(false)) {
                 return false;
             }
-            let state = if entry.modified.is_some() { entry.state() } else { State::Absent };
-            entry.is_absent = state == State::Absent;
-            if state == State::Untouched && entry.lacks_sentinel {
+            entry.is_absent = !entry.is_intact();
+            if !entry.is_absent && entry.lacks_sentinel {
                 // The next review tries again.
                 let _ = entry.write_sentinel();
             }
-            state != State::Changed
+            true
         });
         let mut absent = self.entries.iter().filter(|entry| entry.is_absent).count();
         self.entries.retain(|entry| {
@@ -417,25 +459,19 @@ impl Shelf {
     /// Stops counting the chosen recording, and deletes it if it is untouched. Returns the number of bytes deleted. A warning names the `cause`.
     fn delete(&mut self, Choice { at, is_last }: Choice, cause: &str) -> io::Result<u64> {
         let entry = &mut self.entries[at];
-        let deleted_bytes = match entry.state() {
-            State::Absent => {
-                entry.is_absent = true;
-                return Ok(0);
-            }
-            State::Changed => 0,
-            State::Untouched => {
-                entry.delete()?;
-                logging::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
-                if is_last {
-                    self.warning = Some(format!("{cause}, {LAST_DELETED}: {}", entry.name()));
-                } else if entry.written.and_then(|written| written.elapsed().ok()).is_some_and(|age| age < self.length)
-                {
-                    // With room enough, that recording might still have been a part of the open file.
-                    self.warning = Some(format!("{cause}, {RECENT_DELETED}"));
-                }
-                entry.bytes
-            }
-        };
+        if !entry.is_intact() {
+            entry.is_absent = true;
+            return Ok(0);
+        }
+        entry.delete()?;
+        logging::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
+        if is_last {
+            self.warning = Some(format!("{cause}, {LAST_DELETED}: {}", entry.name()));
+        } else if entry.written.and_then(|written| written.elapsed().ok()).is_some_and(|age| age < self.length) {
+            // With room enough, that recording might still have been a part of the open file.
+            self.warning = Some(format!("{cause}, {RECENT_DELETED}"));
+        }
+        let deleted_bytes = entry.bytes;
         self.entries.remove(at);
         Ok(deleted_bytes)
     }
@@ -443,6 +479,15 @@ impl Shelf {
     /// Writes the ledger. Recording goes on without it, and the next file tries again.
     fn save(&mut self) {
         save_json(&self.ledger, &self.entries, &mut self.warning);
+        self.list();
+    }
+
+    fn list(&self) {
+        let mut by_track: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (track, recording) in self.present().filter_map(Entry::listing) {
+            by_track.entry(track).or_default().push(recording);
+        }
+        self.status.set_recordings(by_track);
     }
 }
 

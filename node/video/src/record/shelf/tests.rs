@@ -1,3 +1,5 @@
+use banyan_system::problems::Problems;
+
 use super::{entry::SENTINEL, *};
 
 /// A fragment of 100 bytes.
@@ -75,7 +77,7 @@ fn quota_deletes_only_what_this_node_wrote_and_nobody_touched() {
     fs::write(retitled.with_file_name(SENTINEL), "name=lesson\nversion=1\n").expect("it is written");
     let mut shelf = open(&library);
     let mut later: Vec<PathBuf> = (10..13).map(|second| record(&mut shelf, second)).collect();
-    assert!(plain.exists(), "what has left the ledger takes no room");
+    assert!(plain.exists(), "what is changed or absent takes no room");
     later.extend((13..16).map(|second| record(&mut shelf, second)));
     assert!(!plain.parent().expect("it has one").exists() && !annotated.exists() && !later[0].exists());
     let kept = [foreign, edited, library.join("keep/version.ini"), annotated.with_file_name("notes"), retitled];
@@ -254,4 +256,75 @@ fn position_moves_only_with_a_new_key_frame() {
         shelf.write(&track(), &fragment()).expect("it is written");
         assert_eq!(file.exists(), is_written);
     }
+}
+
+/// Copies the folder `from` with its recordings to `to`. The copies get the time that `time` makes of their own.
+fn copy_recordings(from: &Path, to: &Path, time: impl Fn(SystemTime) -> SystemTime) {
+    for recording in fs::read_dir(from).expect("it is there").flatten() {
+        fs::create_dir_all(to.join(recording.file_name())).expect("it is made");
+        for file in fs::read_dir(recording.path()).expect("it is there").flatten() {
+            let copy = to.join(recording.file_name()).join(file.file_name());
+            fs::copy(file.path(), &copy).expect("it is copied");
+            set_time(&copy, time(file.metadata().and_then(|file| file.modified()).expect("it has a time")));
+        }
+    }
+}
+
+fn set_time(file: &Path, time: SystemTime) {
+    File::options().write(true).open(file).and_then(|file| file.set_modified(time)).expect("it is set");
+}
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn age_holds_however_and_whenever_the_folder_was_moved() {
+    let times: [fn(SystemTime) -> SystemTime; 3] =
+        [|time| time, |time| time - Duration::from_millis(900), |time| time + HOUR];
+    for time in times {
+        for (place, is_late) in [("larger", false), ("larger", true), ("library", false), ("library", true)] {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let [library, aside, place] = ["library", "aside", place].map(|name| folder.path().join(name));
+            let open = |library: &Path| Shelf::open(library, folder.path(), 1000).expect("it opens");
+            record(&mut open(&library), 0);
+            fs::rename(&library, &aside).expect("it is moved");
+            let early = is_late.then(|| open(&place));
+            copy_recordings(&aside, &place, time);
+            let mut shelf = early.unwrap_or_else(|| open(&place));
+            let count = || fs::read_dir(&place).expect("it is there").count();
+            shelf.expire(SystemTime::now() - HOUR);
+            assert_eq!(count(), 1);
+            shelf.expire(SystemTime::now() + Duration::from_secs(60));
+            assert_eq!(count(), 0, "{place:?} {is_late}");
+        }
+    }
+}
+
+#[test]
+fn recording_that_was_edited_in_place_outlives_its_age() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
+    let file = record(&mut shelf, 0);
+    set_time(&file.with_file_name(SENTINEL), shelf.entries[0].modified.expect("it is closed"));
+    set_time(&file, SystemTime::now() + HOUR);
+    shelf.expire(SystemTime::now() + 2 * HOUR);
+    assert!(file.exists());
+}
+
+#[test]
+fn folder_that_is_away_with_recordings_beyond_their_age_is_a_problem() {
+    let (folder, problems) = (tempfile::tempdir().expect("a temporary folder"), Problems::default());
+    let [library, away, other] = ["library", "away", "other"].map(|name| folder.path().join(name));
+    record(&mut Shelf::open(&library, folder.path(), 1000).expect("it opens"), 0);
+    fs::rename(&library, &away).expect("it is moved");
+    let mut shelf = Shelf::open(&other, folder.path(), 1000).expect("it opens");
+    shelf.list_in(VideoStatus::new(problems.clone()), &[]);
+    let mut kinds_at = |time| {
+        shelf.expire(time);
+        problems.list().into_iter().map(|problem| problem.kind).collect::<Vec<_>>()
+    };
+    assert!(kinds_at(SystemTime::now() - HOUR).is_empty());
+    assert_eq!(kinds_at(SystemTime::now() + HOUR), ["recordings_overdue"]);
+    fs::rename(&away, &library).expect("it is back");
+    assert!(kinds_at(SystemTime::now() + HOUR).is_empty());
+    assert_eq!(fs::read_dir(&library).expect("it is there").count(), 0);
 }
