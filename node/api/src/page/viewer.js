@@ -41,13 +41,16 @@ async function list() {
   const keyOf = ({ track: name, epoch }) => `${name} ${epoch}`;
   for (let verdicts = new Map(); ;) {
     try {
+      const asked = performance.now();
       const live = (await view('/v1/tracks')).tracks.filter(({ state }) => state === 'live');
+      // On a slow device or network, a fixed limit would take every track for silent.
+      const limit = AGAIN_MS + 4 * Math.round(performance.now() - asked);
       verdicts = new Map(live.map((one) => [keyOf(one), verdicts.get(keyOf(one))]));
       const show = () => previews.show(live.filter((one) => verdicts.get(keyOf(one))).map((one) => one.track));
       // New tracks go first, and few of those that were silent (`null`) are tried again.
       const silent = live.filter((one) => verdicts.get(keyOf(one)) === null).sort(() => Math.random() - 0.5).slice(0, 2);
       for (const one of [...live.filter((any) => verdicts.get(keyOf(any)) === undefined), ...silent]) {
-        verdicts.set(keyOf(one), await canShow(one.track, AbortSignal.timeout(AGAIN_MS)).catch(() => null));
+        verdicts.set(keyOf(one), await canShow(one.track, AbortSignal.timeout(limit)).catch(() => null));
         show();
       }
       show();
