@@ -1,4 +1,4 @@
-//! Routes that change the node: capacity, tags, user events, joining, leaving, logging.
+//! Routes that change the node: capacity, tags, user events, joining, leaving, forgetting, logging.
 
 use std::{
     fmt,
@@ -13,9 +13,16 @@ use axum::{
     response::Response,
     routing::{get, post, put},
 };
-use banyan_proto::views::control::{
-    Capacity, CapacityRequest, Config, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told,
+use banyan_proto::{
+    mesh::unstable::VERDICTS_MAX,
+    views::{
+        control::{
+            Capacity, CapacityRequest, Config, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told,
+        },
+        forgetting::{ForgetRequest, ForgottenPeers},
+    },
 };
+use banyan_runtime::handle::forget::ForgetError;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 
@@ -44,6 +51,7 @@ pub(super) fn routes() -> Router<Shared> {
         .route("/v1/tags", post(tags).fallback(async || not_allowed("POST")))
         .route("/v1/join", post(join).fallback(async || not_allowed("POST")))
         .route("/v1/leave", post(leave).fallback(async || not_allowed("POST")))
+        .route("/v1/forget", post(forget).fallback(async || not_allowed("POST")))
         .route("/v1/log", put(log).fallback(async || not_allowed("PUT")))
         .route("/v1/config", get(config))
 }
@@ -81,6 +89,24 @@ async fn leave(State(shared): State<Shared>, uri: Uri) -> Answer {
     query::expect_none(&uri)?;
     shared.node.leave().await?;
     Ok(json_view(Left { peer_id: shared.node.peer_id().to_string() }))
+}
+
+async fn forget(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
+    query::expect_none(&uri)?;
+    let ForgetRequest { peers } = read(body, r#"{"peers":["node-7"]}"#).await?;
+    if !(1..=VERDICTS_MAX).contains(&peers.len()) {
+        let message = format!("a request names 1 to {VERDICTS_MAX} peers");
+        return Err(ApiError::bad_argument(message, "list the peers with `banyan peers --state dead`"));
+    }
+    let peers = shared.node.forget(&peers).await.map_err(|error| match error {
+        ForgetError::Running(_) => {
+            let hint = "stop that node first; to lock it out, change the mesh key";
+            ApiError::new(StatusCode::CONFLICT, "conflict", error.to_string(), hint)
+        }
+        ForgetError::Node(error) => error.into(),
+    })?;
+    // Revocation and forgetting came with the same version.
+    Ok(json_view(ForgottenPeers { peers, cannot_forget: shared.node.peers_that_cannot_revoke().await? }))
 }
 
 async fn log(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {

@@ -60,17 +60,18 @@ async fn ping(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiErr
 
 async fn problems(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
-    Ok(json_view(ProblemList { problems: shared.node.problems().list() }))
+    let problems = shared.node.problems();
+    Ok(json_view(ProblemList { problems: problems.list(), ended: problems.ended() }))
 }
 
 async fn dismiss(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let kind = uri.path().trim_start_matches("/v1/problems/");
-    let problems = shared.node.problems().dismiss(kind, query::subject(&uri)?.as_deref());
+    let problems = shared.node.dismiss(kind, query::subject(&uri)?.as_deref()).await?;
     if problems.is_empty() {
         let hint = "`banyan status` shows the kind of each problem";
         return Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", "no such problem is listed", hint));
     }
-    Ok(json_view(ProblemList { problems }))
+    Ok(json_view(ProblemList { problems, ended: Vec::new() }))
 }
 
 async fn doctor(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {

@@ -5,6 +5,7 @@
 
 use banyan_proto::views::{
     control::{CapacityRequest, JoinRequest, Log, TagsRequest, TellRequest},
+    forgetting::ForgetRequest,
     keys::{InstallRequest, InviteRequest},
     library::{RootRequest, ShareRequest, StartRequest},
     open::OpenRequest,
@@ -297,6 +298,8 @@ pub(crate) const ROUTES: &[Route] = &[
     post("/v1/join", "Connects to a node by its address", View("banyan.joined/v1"))
         .body(Json(schema_of::<JoinRequest>)),
     post("/v1/leave", "Leaves the mesh and shuts the node down gracefully", View("banyan.left/v1")),
+    post("/v1/forget", "Tells all nodes that peers are gone for good", View("banyan.forgotten/v1"))
+        .body(Json(schema_of::<ForgetRequest>)),
     put("/v1/log", "Changes the log filter", View("banyan.log/v1")).body(Json(schema_of::<Log>)),
     get("/v1/config", "The settings, and where each comes from", View("banyan.config/v1")),
     get("/v1/openapi.json", "This document", Other("application/json")).needs(Right::Read),

@@ -63,6 +63,9 @@ pub(crate) struct Hello {
     /// own instance, there was no restart: another process has the same key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaced: Option<u64>,
+    /// The digest of the sender's table of forgotten members. Nodes up to version 0.4.0 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) forgotten: Option<u64>,
 }
 
 /// Why the exchange of greetings failed.
@@ -147,6 +150,10 @@ impl LinkMessage {
     /// Whether the message may be dropped for a slow peer, because it is repeated or repaired later.
     pub(crate) const fn is_expendable(&self) -> bool {
         use Control::{Gossip, Ping, Pong, Probe, Probed};
+        // Only a new link repairs the loss of these.
+        if matches!(self, Self::Extension(Extension::Forgotten(_))) {
+            return false;
+        }
         matches!(self, Self::Extension(_) | Self::Control(Gossip(_) | Ping(_) | Pong(_) | Probe(_) | Probed(_)))
     }
 
@@ -339,6 +346,7 @@ mod tests {
             circuits: true,
             observed: None,
             replaced: None,
+            forgotten: None,
         };
         let mut hello = Vec::new();
         ciborium::into_writer(&own, &mut hello).expect("it is written");

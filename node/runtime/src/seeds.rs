@@ -142,6 +142,9 @@ async fn round(
     }
     let resolved = join_all(bootstraps.into_iter().map(|address| host::resolve_all(address, SEEDS_MAX))).await;
     let members = ask(core, ControlRequest::Members).await?;
+    if resolved.iter().flatten().any(|address| members.addresses.contains(&address.to_string())) {
+        ask(core, ControlRequest::BootstrapReached).await?;
+    }
     let chosen = rounds.choose(Instant::now(), resolved.concat(), &members);
     let asked = chosen.into_iter().zip(0..).map(async |(seed, place)| {
         sleep(STAGGER * place).await;
@@ -149,6 +152,9 @@ async fn round(
     });
     let (mut asked, mut answers) = (asked.collect::<FuturesUnordered<_>>(), Vec::new());
     while let Some((found, seed)) = asked.next().await {
+        if found.is_ok() {
+            ask(core, ControlRequest::BootstrapReached).await?;
+        }
         answers.push(match found {
             Ok(peer) if !members.peers.contains(&peer) => {
                 // Check again: gossip may have made the peer a member meanwhile.

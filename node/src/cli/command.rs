@@ -81,6 +81,8 @@ pub(crate) enum Command {
     Join(control::JoinArgs),
     /// Leave the mesh and shut the node down gracefully.
     Leave(control::LeaveArgs),
+    /// Tell all nodes that a machine is gone for good.
+    Forget(super::forget::Args),
     /// Change the running node's log level.
     Log(control::LogArgs),
     /// Show the settings, or check or create a configuration file.

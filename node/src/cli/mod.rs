@@ -15,6 +15,7 @@ mod dismiss;
 mod doctor;
 mod exit;
 mod follow;
+mod forget;
 mod habits;
 mod hidden;
 mod key;
@@ -166,6 +167,7 @@ async fn execute(asked: Invocation) -> Outcome {
         Command::Events(args) => show::events(args).await,
         Command::Debug(args) => debug::debug(args).await,
         Command::Doctor(args) => doctor::doctor(args).await,
+        Command::Forget(args) => forget::forget(args).await,
         Command::Dismiss(args) => dismiss::dismiss(args).await,
         Command::Wait(args) => wait::wait(args).await,
         Command::Why(args) => why::why(args).await,

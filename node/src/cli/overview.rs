@@ -14,7 +14,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Monitoring and troubleshooting",
         &["status", "peers", "top", "events", "wait", "why", "repairs", "doctor", "dismiss", "debug", "bench"],
     ),
-    ("Managing a node and its mesh", &["config", "key", "invite", "join", "leave", "tags", "capacity", "log"]),
+    (
+        "Managing a node and its mesh",
+        &["config", "key", "invite", "join", "leave", "forget", "tags", "capacity", "log"],
+    ),
     ("Other", &["completions", "man", "version"]),
 ];
 /// The width of the column of names.

@@ -111,6 +111,14 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-tags-unset", Shows(&["tags", "unset", "a"], "banyan.tags/v1", "banyan.tags/v1")),
     ("banyan-capacity", Shows(&["capacity", "4"], "banyan.capacity/v1", "banyan.capacity/v1")),
     ("banyan-join", Shows(&["join", "ADDRESS"], "banyan.joined/v1", "banyan.joined/v1")),
+    (
+        "banyan-forget",
+        Shows(
+            &["forget", "12D3KooWGzBdpAzh4NdGKgiPs2AG8LFD2bsqEvjNLTLBRVyjnB8E"],
+            "banyan.forgotten/v1",
+            "banyan.forgotten/v1",
+        ),
+    ),
     ("banyan-leave", Not("it comes last; see below")),
     ("banyan-log", Not("it has commands of its own")),
     ("banyan-log-level", Shows(&["log", "level", "warn"], "banyan.log/v1", "banyan.log/v1")),

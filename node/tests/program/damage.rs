@@ -11,10 +11,11 @@ use serde_json::Value;
 use crate::topics::mesh;
 
 /// The files that the node of [`used_data_dir`] can do without, each with a length above its bound.
-const FILES: [(&str, u64); 11] = [
+const FILES: [(&str, u64); 12] = [
     ("incarnation", 1 << 20),
     ("peers", 1 << 20),
     ("events", 1 << 20),
+    ("members", 5 << 20),
     ("uplinks", 1 << 20),
     ("publications", 5 << 20),
     ("libraries", 5 << 20),

@@ -25,6 +25,7 @@ mod library_jobs;
 mod library_kills;
 mod live;
 mod many_tracks;
+mod membership;
 mod monitoring;
 mod mqtt;
 mod one_mesh;

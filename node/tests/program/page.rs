@@ -1,6 +1,6 @@
-//! The node's page in a headless Chromium against a real mesh, in which a relay is killed.
+//! The node's page in a headless Chromium against a real mesh, in which nodes are killed.
 
-use banyan_testkit::{eventually, has_browser};
+use banyan_testkit::{eventually, has_browser, until};
 use serde_json::json;
 
 use crate::kit::{
@@ -149,4 +149,71 @@ fn page_shows_the_tree_and_how_it_repairs() {
     browser.shoot("page-narrow");
     let errors = browser.errors();
     assert!(errors.is_empty(), "{errors:?}");
+}
+
+#[test]
+fn page_shows_what_has_happened_before_it_was_opened() {
+    if !has_browser() {
+        return;
+    }
+    let mut fleet = Fleet::quiet(5);
+    fleet.kill(&[2, 3, 4]);
+    let problems = |fleet: &Fleet| fleet.view(0, "status").unwrap_or_default()["problem_list"].to_string();
+    until("the node reports the loss", || problems(&fleet).contains("partitioned"));
+    let mut browser = Browser::open(1280, 800);
+    let mut shows = |page: Option<&str>, what: &str, wanted: &[&str]| {
+        if let Some(page) = page {
+            browser.go(page);
+        }
+        // Times of day become `TIME`, also with the date that they have after midnight.
+        let script = format!(
+            r"return [...document.querySelectorAll('{what}')].map((it) => it.textContent).join('|')
+                .replace(/([A-Z][a-z]+ \d+ )?\d\d:\d\d:\d\d/g, 'TIME')"
+        );
+        until(&format!("{wanted:?} in {what}"), || {
+            browser.run(&script).as_str().is_some_and(|text| wanted.iter().all(|part| text.contains(part)))
+        });
+    };
+    shows(Some(&fleet.page()), "#problems", &["3 of 4 peers were lost at once: n2, n3, n4", "since TIME"]);
+    shows(None, "#peers tr:first-child td", &["n2|dead|||TIME|"]);
+    shows(None, "#events li", &["TIMEn4 joined", "TIMEn4 is gone", "TIMEerror: 3 of 4 peers"]);
+    shows(None, "#facts", &["the mesh is open"]);
+
+    assert!(fleet.command(1, "forget n2 n3").output().expect("it runs").status.success());
+    until("the problem has ended", || !problems(&fleet).contains("partitioned"));
+    shows(Some(&fleet.page()), "#events li", &["TIMEerror: 3 of 4 peers", "TIMEresolved after"]);
+    shows(None, "#peers tr:first-child td", &["n4|dead"]);
+    let errors = browser.errors();
+    assert!(errors.is_empty(), "{errors:?}");
+}
+
+/// Draws a chain of 100 nodes, every seventh with a leaf, and counts the names, those that overlap, and those that stick out.
+const CHAIN: &str = "return import('./page/tree.js').then(async ({ Tree }) => {
+    const canvas = document.getElementById('svg').cloneNode();
+    document.querySelector('.tracks').append(canvas);
+    const node = (id, parent, depth) => ({ peer_id: id, label: `machine-${id}`, parent, depth, attached: true, role: depth ? 'relay' : 'origin' });
+    const nodes = Array.from({ length: 100 }, (_, at) => node(`${at}`, at ? `${at - 1}` : null, at));
+    for (let at = 0; at < 100; at += 7) nodes.push(node(`${at}a`, `${at}`, at + 1));
+    new Tree(canvas, document.createElement('div')).show({ track: 'chain', origin: '0', nodes }, '0', { sites: [], links: [] });
+    for (const _ of [1, 2, 3]) await new Promise(requestAnimationFrame);
+    const boxes = [...canvas.querySelectorAll('.node text')].filter((it) => it.textContent).map((it) => it.getBoundingClientRect());
+    const touch = (a, b) => a !== b && a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+    const all = canvas.getBoundingClientRect();
+    const sticksOut = (it) => it.left < all.left || it.right > all.right || it.top < all.top || it.bottom > all.bottom;
+    canvas.remove();
+    return [boxes.length, boxes.filter((a) => boxes.some((b) => touch(a, b))).length, boxes.filter(sticksOut).length];
+})";
+
+#[test]
+fn every_name_of_a_long_chain_is_readable() {
+    if !has_browser() {
+        return;
+    }
+    let fleet = Fleet::quiet(1);
+    let mut browser = Browser::open(1280, 1000);
+    browser.go(&fleet.page());
+    for width in [1280, 390] {
+        browser.size(width, 1000);
+        assert_eq!(browser.run(CHAIN), json!([115, 0, 0]), "at a width of {width}");
+    }
 }

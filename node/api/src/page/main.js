@@ -11,6 +11,8 @@ import { Watch } from './watch.js';
 const EVERY_MS = 1000;
 const SOON_MS = 150;
 const MOVES_TOLD = 8;
+/** As many events as a node keeps. */
+const EARLY_MAX = 4096;
 
 const at = (id) => document.getElementById(id);
 const tree = new Tree(at('svg'), at('picked'));
@@ -22,6 +24,8 @@ const watch = new Watch({ root: at('player'), title: at('player-title'), sum: at
 let chosen = decodeURIComponent(location.hash.match(/^#track=(.*)$/)?.[1] ?? '') || null;
 let [library, reading, again] = [true, false, false];
 let [timer, due] = [0, 0];
+/** The events that wait for the node's uptime and its peers' names; `null` once those are known. */
+let early = [];
 
 function choose(track) {
   if (track === chosen) return;
@@ -56,12 +60,6 @@ function sum(found, offload) {
   return parts.join(' · ');
 }
 
-/** The height that a tree needs: a band for each level, and more where many leaves stand in rows or sites have headings. */
-function treeHeight(nodes, sites) {
-  const levels = Math.max(0, ...nodes.map((node) => node.depth ?? 0)) + (nodes.some((node) => !node.attached) ? 1 : 0);
-  return 76 + levels * (nodes.length > 24 ? 120 : 64) + (sites.sites.length > 1 ? 50 : 0);
-}
-
 async function readTree(self) {
   const track = chosen;
   let found = null;
@@ -86,7 +84,6 @@ async function readTree(self) {
     tree.clear();
     return;
   }
-  at('svg').style.height = `${treeHeight(found.nodes, sites)}px`;
   const moves = tree.show(found, self, sites);
   for (const { node, from, to } of moves.slice(0, MOVES_TOLD)) {
     if (node.peer_id === self) continue; // told by an event of its own
@@ -107,11 +104,17 @@ async function readLibrary() {
 }
 
 async function read() {
-  const [status, { peers }, { tracks }, sites] = await Promise.all(['status', 'peers', 'tracks', 'sites'].map((what) => view(`/v1/${what}`)));
+  const waiting = early;
+  const [status, { peers }, { tracks }, sites, listed] = await Promise.all(['status', 'peers', 'tracks', 'sites', 'problems'].map((what) => view(`/v1/${what}`)));
   panes.sites(sites);
   panes.status(status);
-  problems.show(status.problem_list);
+  problems.show(listed.problems, status.peers_lost);
   panes.peers(peers);
+  panes.history(listed);
+  if (waiting && waiting === early) {
+    early = null;
+    for (const event of waiting) panes.event(event);
+  }
   panes.tracks(tracks, rates.take(tracks, performance.now()));
   offer(tracks);
   await Promise.all([readTree(status.peer_id), readLibrary(), readTopics()]);
@@ -160,7 +163,11 @@ at('watch').addEventListener('click', () => {
 at('player-close').addEventListener('click', () => watch.close());
 document.addEventListener('visibilitychange', () => soon(0));
 follow((event) => {
-  panes.event(event);
+  if (!early) panes.event(event);
+  else if (early.push(event) > EARLY_MAX) early.shift();
   soon(SOON_MS);
+}, () => {
+  early = [...early ?? []];
+  soon(0);
 });
 turn();

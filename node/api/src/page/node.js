@@ -25,14 +25,23 @@ const KINDS = ['peer_joined', 'peer_suspected', 'peer_refuted', 'peer_lost', 'pe
   'child_joined', 'child_left', 'origin_changed', 'gap',
   'bootstrap_failed', 'library_job', 'library_changed', 'user', 'missed'];
 
-/** Calls `take` with every event from now on; the browser connects anew by itself. */
-export function follow(take) {
-  const source = new EventSource(`${PREFIX}/v1/events`);
-  for (const kind of KINDS) source.addEventListener(kind, (message) => take(JSON.parse(message.data).data));
+/**
+ * Calls `take` with the events that the node has kept, and then with every new one. The browser connects anew by itself.
+ * `opened` is called before the events of each connection, which may be to a node that has restarted.
+ */
+export function follow(take, opened, since = 'all') {
+  const source = new EventSource(`${PREFIX}/v1/events?since=${since}`);
+  source.addEventListener('open', opened);
+  for (const kind of KINDS) {
+    source.addEventListener(kind, (message) => {
+      since = message.lastEventId;
+      take(JSON.parse(message.data).data);
+    });
+  }
   // A page that is kept for the back button must not hold a connection.
   addEventListener('pagehide', () => {
     source.close();
-    addEventListener('pageshow', () => follow(take), { once: true });
+    addEventListener('pageshow', () => follow(take, opened, since), { once: true });
   }, { once: true });
 }
 
@@ -60,6 +69,19 @@ export function duration(seconds) {
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
   if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor(seconds / 60) % 60} min`;
   return `${Math.floor(seconds / 86400)} d ${Math.floor(seconds / 3600) % 24} h`;
+}
+
+/** A local time of day, with the date if that is not today. */
+export function timeOfDay(ms) {
+  const then = new Date(ms);
+  const time = then.toLocaleTimeString([], { hourCycle: 'h23' });
+  return then.toDateString() === new Date().toDateString() ? time : `${then.toLocaleDateString([], { month: 'short', day: 'numeric' })} ${time}`;
+}
+
+/** When something began that is `seconds` old. Ages are whole seconds, so the `known` time stays unless it is clearly wrong. */
+export function began(seconds, known) {
+  const ms = Date.now() - seconds * 1000;
+  return Math.abs(ms - known) < 3000 ? known : ms;
 }
 
 /** An element with text or children; text never becomes markup. */

@@ -1,9 +1,11 @@
 // Tables and the feed of events.
 
-import { bytes, duration, element, bitRate, rate, shortId } from './node.js';
+import { began, bytes, duration, element, bitRate, rate, shortId, timeOfDay } from './node.js';
 import { siteMap, trunks } from './sites.js';
 
 const EVENTS_MAX = 300;
+/** These events make room first, so that a night of routine does not push out a failure. */
+const ROUTINE = ['link_up', 'link_down', 'bootstrap_failed', 'library_job', 'library_changed', 'child_joined', 'child_left'];
 const TITLES_MAX = 500;
 const CLIENTS_MAX = 500;
 /** Fewer peers than this fit their pane, and need no filter. */
@@ -40,7 +42,8 @@ class Table {
   }
 }
 
-const STATES = { alive: 'good', live: 'good', suspect: 'dim', waiting: 'dim', dead: 'dim', left: 'dim', ended: 'dim' };
+const STATES = { alive: 'good', live: 'good', suspect: 'warn', waiting: 'dim', dead: 'bad', left: 'dim', ended: 'dim' };
+const isGone = ({ state }) => state === 'dead' || state === 'left';
 const count = (number, one, many) => `${number} ${number === 1 ? one : many}`;
 /** A node's place in a tree. The reason for a search is among the events: here it would push the figures out of the pane. */
 const place = ({ role, state }) => (role === state ? role : `${role}, ${state.split(':')[0]}`);
@@ -66,8 +69,9 @@ export class Panes {
     this.peersTable = new Table(at('peers'), (peer) => peer.peer_id,
       (peer) => [
         [this.nameOf(peer.peer_id), peer.label ? '' : 'mono'], [peer.state, STATES[peer.state] ?? ''],
-        [['dead', 'left'].includes(peer.state) ? '' : `${peer.capacity - peer.slots_free}/${peer.capacity}`, 'n'],
+        [isGone(peer) ? '' : `${peer.capacity - peer.slots_free}/${peer.capacity}`, 'n'],
         [peer.rtt_ms === null ? '' : `${peer.rtt_ms.toFixed(1)} ms`, 'n'],
+        [this.lastSeen.has(peer.peer_id) ? timeOfDay(this.lastSeen.get(peer.peer_id)) : '', 'of-gone'],
         [peer.addresses[0] ?? '', 'mono dim'], [this.siteOf.get(peer.peer_id) ?? '', 'of-sites'],
       ]);
     this.sitesTable = new Table(at('sites'), (site) => site.name,
@@ -93,7 +97,10 @@ export class Panes {
     this.filter = at('peers-filter');
     this.filter.addEventListener('input', () => this.peersView && this.peers(this.peersView));
     this.names = new Map();
-    this.seen = 0;
+    this.lastSeen = new Map();
+    // The problems that the feed has: the listed ones, and the number of the next one to end.
+    this.noted = new Set();
+    this.nextEnded = 0;
   }
 
   nameOf(id) {
@@ -105,7 +112,10 @@ export class Panes {
     this.names.set(status.peer_id, label);
     this.at('name').textContent = label;
     document.title = `${status.problems.length ? `(${status.problems.length}) ` : ''}${label} – Banyan`;
-    const facts = { mesh: status.mesh, peers: status.peers, links: status.links,
+    const started = began(status.uptime_s, this.started);
+    if (status.uptime_s < this.uptime) this.nextEnded = 0;
+    [this.started, this.uptime] = [started, status.uptime_s];
+    const facts = { mesh: status.mesh, key: status.key === 'open' ? 'none, the mesh is open' : status.key, peers: status.peers, links: status.links,
       slots: `${status.capacity - status.slots_free}/${status.capacity} used`, up: duration(status.uptime_s),
       version: status.version };
     if (this.here) facts.site = this.here;
@@ -154,6 +164,9 @@ export class Panes {
 
   peers(peers) {
     this.peersView = peers;
+    const gone = peers.filter((peer) => isGone(peer) && peer.since_s !== null);
+    this.lastSeen = new Map(gone.map(({ peer_id: id, since_s: since }) => [id, began(since, this.lastSeen.get(id))]));
+    document.body.classList.toggle('has-gone', gone.length > 0);
     const counts = new Map([[this.at('name').textContent, 1]]);
     for (const { label } of peers) counts.set(label, (counts.get(label) ?? 0) + 1);
     for (const { peer_id: id, label } of peers) {
@@ -165,7 +178,7 @@ export class Panes {
     const wanted = this.filter.value.trim().toLowerCase();
     const site = (peer) => this.siteOf.get(peer.peer_id) ?? '';
     const text = (peer) => [peer.label, peer.peer_id, peer.state, site(peer), ...peer.addresses].join(' ').toLowerCase();
-    const rank = { suspect: 0, alive: 1, dead: 2, left: 3 };
+    const rank = { dead: 0, suspect: 1, alive: 2, left: 3 };
     const compare = new Intl.Collator('en', { numeric: true }).compare;
     const shown = peers.filter((peer) => text(peer).includes(wanted)).sort((a, b) =>
       (rank[a.state] ?? 4) - (rank[b.state] ?? 4) || compare(site(a), site(b)) || compare(this.nameOf(a.peer_id), this.nameOf(b.peer_id)));
@@ -208,18 +221,37 @@ export class Panes {
   }
 
   event({ event, ...facts }) {
+    if (event === 'peer_joined' && facts.label && !this.names.has(facts.peer_id)) this.names.set(facts.peer_id, facts.label);
     const [text, kind] = this.sentence(event, facts);
-    this.note(text, kind);
+    this.note(text, ROUTINE.includes(event) ? 'routine' : kind, Math.min(this.started + facts.at_ms, Date.now()));
   }
 
-  /** Adds a line to the feed. */
-  note(text, kind = '') {
+  /** Adds the start of each problem to the feed, and its end. */
+  history({ problems, ended = [] }) {
+    const key = ({ kind, severity, subject }) => `${kind} ${severity} ${subject}`;
+    const start = ({ severity, text, since_s: since }) =>
+      this.note(`${severity === 'harm' ? 'error' : 'warning'}: ${text}`, severity === 'harm' ? 'bad' : 'warn', began(since));
+    for (const problem of ended.filter(({ number }) => number >= this.nextEnded)) {
+      if (!this.noted.delete(key(problem))) start(problem);
+      this.note(`resolved after ${duration(problem.lasted_s)}: ${problem.text}`, 'good', began(problem.since_s - problem.lasted_s));
+      this.nextEnded = problem.number + 1;
+    }
+    for (const problem of problems) if (!this.noted.has(key(problem))) start(problem);
+    this.noted = new Set(problems.map(key));
+  }
+
+  /** Adds a line to the feed, which is sorted by time. */
+  note(text, kind = '', ms = Date.now()) {
     const list = this.at('events');
-    const time = element('time', {}, new Date().toLocaleTimeString([], { hour12: false }));
-    list.prepend(element('li', { class: kind }, time, element('span', {}, text)));
-    while (list.children.length > EVENTS_MAX) list.lastChild.remove();
-    this.seen += 1;
-    this.at('events-sum').textContent = `${this.seen} since this page was opened`;
+    let older = list.firstElementChild;
+    while (older && Number(older.dataset.ms) > ms) older = older.nextElementSibling;
+    list.insertBefore(element('li', { class: kind, 'data-ms': ms }, element('time', {}, timeOfDay(ms)), element('span', {}, text)), older);
+    if (list.children.length > EVENTS_MAX) {
+      let least = list.lastElementChild;
+      while (least && least.className !== 'routine') least = least.previousElementSibling;
+      (least ?? list.lastElementChild).remove();
+    }
+    this.at('events-sum').textContent = `since ${list.lastElementChild.firstChild.textContent}`;
   }
 
   sentence(event, facts) {
@@ -251,7 +283,7 @@ export class Panes {
       library_job: () => [`${facts.kind} ${facts.name}: ${facts.state}, ${facts.phase}`, ''],
       user: () => [`${facts.name}${facts.payload ? `: ${facts.payload}` : ''}`, ''],
       library_changed: () => [`the mesh offers ${count(facts.packages, 'package', 'packages')}`, ''],
-      missed: () => [`${facts.events} events were missed here`, 'warn'],
+      missed: () => [`${facts.events} events were missed here, or are no longer kept`, 'warn'],
     };
     return (told[event] ?? (() => [event, '']))();
   }

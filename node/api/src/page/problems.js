@@ -1,6 +1,6 @@
 // The node's list of problems, at the top of the page. The page judges nothing itself.
 
-import { duration, element } from './node.js';
+import { began, duration, element, timeOfDay } from './node.js';
 
 const SHOWN_MAX = 8;
 
@@ -9,15 +9,15 @@ const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? ele
 
 export class Problems {
   constructor(list, dot) {
-    Object.assign(this, { list, dot, told: null, ages: [] });
+    Object.assign(this, { list, dot, told: null, ages: [], starts: [] });
   }
 
-  /** Shows the problems that the node lists, the worst first. */
-  show(problems) {
+  /** Shows the problems that the node lists, the worst first. `dead` is the number of dead peers. */
+  show(problems, dead) {
     this.dot.className = `dot ${problems[0]?.severity ?? 'up'}`;
     const shown = problems.slice(0, SHOWN_MAX);
     // Only the ages change each second. New elements would end a selection, and be read aloud again.
-    const told = JSON.stringify([problems.length, shown.map(({ kind, text, remedy }) => [kind, text, remedy])]);
+    const told = JSON.stringify([problems.length, dead, shown.map(({ kind, text, remedy }) => [kind, text, remedy])]);
     if (told !== this.told) {
       this.told = told;
       this.ages = shown.map(() => element('span', { class: 'soft', 'aria-live': 'off' }));
@@ -26,11 +26,13 @@ export class Problems {
       if (problems.length > SHOWN_MAX) {
         items.push(element('li', { class: 'notice' }, element('span', {}, ...withCode(`and ${problems.length - SHOWN_MAX} more, which \`banyan status\` lists`))));
       }
-      if (!problems.length) items.push(element('li', { class: 'notice well' }, 'All is well.'));
+      const well = dead ? `This node has no problem, but ${dead === 1 ? '1 peer is' : `${dead} peers are`} dead.` : 'All is well.';
+      if (!problems.length) items.push(element('li', { class: dead ? 'notice' : 'notice well' }, well));
       this.list.replaceChildren(...items);
     }
     shown.forEach(({ kind, severity, since_s: since }, index) => {
-      this.ages[index].textContent = `${severity === 'harm' ? 'error' : 'warning'} · ${kind} · ${duration(since)}`;
+      this.starts[index] = began(since, this.starts[index]);
+      this.ages[index].textContent = `${severity === 'harm' ? 'error' : 'warning'} · ${kind} · since ${timeOfDay(this.starts[index])} (${duration(since)})`;
     });
   }
 

@@ -1,4 +1,4 @@
-// Draws a tree by level; nodes glide to their new places when it changes.
+// Draws a tree by level, and a long chain in rows; nodes glide to their new places when it changes.
 
 import { summary } from './lag.js';
 import { element, bitRate, shortId } from './node.js';
@@ -11,8 +11,68 @@ const ROWS_MAX = 6;
 const PAD = { top: 26, bottom: 26, left: 44, right: 22 };
 // With several sites: the room for their headings, between their boxes, and inside them.
 const SITE = { head: 48, gap: 12, inset: 14 };
+// A tree with more levels than this is deep: it gets all the height that it needs.
+const LEVELS_FITTING = 8;
+// A deep tree with at most this many nodes for each level is folded into rows.
+const CHAIN_WIDTH_MAX = 6;
+const ROW_HEIGHT = 48;
+const PATH_NAMES_MAX = 12;
 
 export const nameOf = (node) => node.label ?? shortId(node.peer_id);
+
+/** The height that a tree needs: a band for each level, and more where many leaves stand in rows or sites have headings. */
+function heightOf(nodes, sites) {
+  const levels = Math.max(0, ...nodes.map((node) => node.depth ?? 0)) + (nodes.some((node) => !node.attached) ? 1 : 0);
+  const band = levels > LEVELS_FITTING ? 64 : nodes.length > 24 ? 120 : 64;
+  return { height: 76 + levels * band + (sites.sites.length > 1 ? 50 : 0), deep: levels > LEVELS_FITTING };
+}
+
+/**
+ * The layout of a deep and narrow tree, or `null` for any other. It runs like a snake: to the right in one row, and to the left
+ * in the next. Side branches come before the longest one, so that each stays close to its parent.
+ */
+function folded(nodes, origin, width) {
+  const kids = new Map(nodes.map((node) => [node.peer_id, []]));
+  for (const node of nodes) if (node.attached && node.peer_id !== origin) kids.get(node.parent)?.push(node.peer_id);
+  if (!kids.has(origin)) return null;
+  const walk = (id, depth) => {
+    const branches = kids.get(id).toSorted().map((kid) => walk(kid, depth + 1)).sort((a, b) => a.length - b.length);
+    return [{ id, depth }, ...branches.flat()];
+  };
+  const order = walk(origin, 0);
+  const depth = Math.max(...order.map((one) => one.depth));
+  if (depth <= LEVELS_FITTING || order.length > CHAIN_WIDTH_MAX * depth) return null;
+  const inner = width - PAD.left - PAD.right;
+  const letters = Math.min(Math.max(...nodes.map((node) => nameOf(node).length)), 18);
+  const columns = Math.max(2, Math.floor(inner / Math.max(6.6 * letters + 14, 64)));
+  const [places, names] = [new Map(), []];
+  const put = (id, index, more) => {
+    const [row, step] = [Math.floor(index / columns), index % columns];
+    const x = PAD.left + ((row % 2 ? columns - 1 - step : step) + 0.5) * (inner / columns);
+    places.set(id, { x, y: PAD.top + 6 + row * ROW_HEIGHT, ...more });
+    return step === 0 && { y: places.get(id).y, arrow: row % 2 ? '←' : '→' };
+  };
+  order.forEach(({ id, depth: level }, index) => {
+    const row = put(id, index, { leaf: kids.get(id).length === 0 });
+    if (row) names.push({ y: row.y, text: `${row.arrow} ${level}` });
+  });
+  const loose = nodes.filter((node) => !places.has(node.peer_id));
+  const below = names.length * columns;
+  loose.forEach((node, index) => {
+    const row = put(node.peer_id, below + index, { leaf: true, loose: true });
+    if (row) names.push({ y: row.y, text: 'none', loose: true });
+  });
+  const height = names.at(-1).y + PAD.bottom;
+  return { places, radius: 6, names, boxes: [], labelled: new Set(places.keys()), height, step: inner / columns };
+}
+
+/** The line from a parent to its child. In a folded tree, where nodes are `step` apart, it passes below those in between. */
+function edgePath(parent, child, step) {
+  const point = (x, y) => `${x.toFixed(1)} ${y.toFixed(1)}`;
+  const passes = step && Math.abs(child.ty - parent.ty) < 1 && Math.abs(child.tx - parent.tx) > 1.5 * step;
+  const middle = (child.y + parent.y) / 2 + (passes ? 26 : 0);
+  return `M${point(parent.x, parent.y)}C${point(parent.x, middle)} ${point(child.x, middle)} ${point(child.x, child.y)}`;
+}
 
 /**
  * Where everyone goes: by depth from top to bottom, children below their parent. Leaves of one parent stand
@@ -181,7 +241,8 @@ export class Tree {
     this.still = matchMedia('(prefers-reduced-motion: reduce)');
     this.moving = false;
     this.view = null;
-    new ResizeObserver(() => this.view && this.settle(true)).observe(canvas);
+    // Not at once, because a new width may change the height.
+    new ResizeObserver(() => requestAnimationFrame(() => this.view && this.settle(true))).observe(canvas);
     canvas.addEventListener('keydown', (event) => this.onKey(event));
     canvas.addEventListener('click', (event) => this.pick(event.target.closest('.node')?.dataset.peer ?? null));
   }
@@ -260,14 +321,20 @@ export class Tree {
 
   /** Finds everyone's place and lets them glide there. */
   settle(at_once = false) {
-    const { clientWidth: width, clientHeight: height } = this.canvas;
+    const { clientWidth: width } = this.canvas;
     if (!width) return;
+    const chain = folded(this.view.nodes, this.view.origin, width);
+    const wanted = chain ? { height: chain.height, deep: true } : heightOf(this.view.nodes, this.sites);
+    this.canvas.classList.toggle('deep', wanted.deep);
+    this.canvas.style.height = `${wanted.height}px`;
+    const { clientHeight: height } = this.canvas;
     this.canvas.setAttribute('viewBox', `0 0 ${width} ${height}`);
-    this.plan = layout(this.view.nodes, this.view.origin, width, height, this.siteOf);
+    this.plan = chain ?? layout(this.view.nodes, this.view.origin, width, height, this.siteOf);
     this.boxes.replaceChildren(...this.plan.boxes.map((box) => this.box(box, height)));
     this.levels.replaceChildren(...this.plan.names.flatMap(({ y, text, loose }) => {
       const name = svg('text', { class: loose ? 'level-name loose' : 'level-name', x: 8, y: y + 3 });
       name.textContent = text;
+      if (chain) return [name];
       return [svg('line', { class: 'level', x1: PAD.left, x2: width - (this.plan.boxes.length ? PAD.right : 8), y1: y, y2: y }), name];
     }));
     this.onPath = this.path;
@@ -320,7 +387,7 @@ export class Tree {
     if (this.chosen === node.peer_id) classes.push('picked');
     set(group, 'class', classes.join(' '));
     set(group, 'data-parent', node.parent ?? '');
-    const above = !item.leaf && node.role !== 'origin';
+    const above = this.plan.step || (!item.leaf && node.role !== 'origin');
     const shown = this.plan.labelled.has(node.peer_id) || this.chosen === node.peer_id || lag?.holds_up;
     const name = nameOf(node);
     write(item.text, shown ? (name.length > 18 ? `${name.slice(0, 17)}…` : name) : '');
@@ -354,8 +421,7 @@ export class Tree {
       if (!parent || item.loose) {
         item.edge.setAttribute('d', '');
       } else if (item.stirred || parent.stirred || item.drawnTo !== item.node.parent) {
-        const middle = (item.y + parent.y) / 2;
-        item.edge.setAttribute('d', `M${parent.x.toFixed(1)} ${parent.y.toFixed(1)}C${parent.x.toFixed(1)} ${middle.toFixed(1)} ${item.x.toFixed(1)} ${middle.toFixed(1)} ${item.x.toFixed(1)} ${item.y.toFixed(1)}`);
+        item.edge.setAttribute('d', edgePath(parent, item, this.plan.step));
         item.drawnTo = item.node.parent;
       }
     }
@@ -385,6 +451,7 @@ export class Tree {
     }
     const { node } = item;
     const path = [...this.path].reverse().map((id) => nameOf(this.items.get(id).node));
+    if (path.length > PATH_NAMES_MAX) path.splice(2, path.length - PATH_NAMES_MAX + 1, `(${path.length - PATH_NAMES_MAX + 1} more)`);
     const depth = node.attached ? `depth ${node.depth}` : 'not attached';
     const uplink = node.uplink_bytes_per_s ? ` · uplink ${bitRate(node.uplink_bytes_per_s)}` : '';
     const site = this.siteOf.has(node.peer_id) ? ` · in ${this.siteOf.get(node.peer_id)}` : '';

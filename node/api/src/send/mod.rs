@@ -131,7 +131,15 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
     let short = order.as_ref().filter(|bytes| bytes.len() <= FRAME_BYTES_MAX);
     if let Some(Retire { retire }) = short.and_then(|bytes| decode(bytes)) {
         check_choices(&retire)?;
-        let said = shared.node.sender().retire(&retire).await.map_or_else(|it| Said::Refused(it.view()), Said::Retired);
+        let said = match shared.node.sender().offline_nodes(&retire).await {
+            Ok(nodes) => {
+                let names =
+                    nodes.iter().map(|(peer, label)| label.clone().unwrap_or_else(|| peer.to_string())).collect();
+                shared.node.forget_peers(nodes).await?;
+                Said::Retired(names)
+            }
+            Err(error) => Said::Refused(error.view()),
+        };
         let bytes = frame(&[&encode(&said).unwrap_or_default()]);
         return Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response());
     }

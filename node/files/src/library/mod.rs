@@ -285,13 +285,16 @@ impl Library {
         self.sender.send(order, command).await
     }
 
-    /// Stops counting the nodes that `choices` select, and that are off, among those that are meant. Returns their names.
+    /// The nodes that are off, with their labels: those that `choices` select, or all if there are no choices.
     ///
     /// # Errors
-    /// A choice selects no node that is off, or the data directory cannot be written.
+    /// A choice selects no node that is off.
     #[doc(hidden)]
-    pub async fn retire(&self, choices: &[String]) -> Result<Vec<String>, LibraryError> {
-        self.sender.retire(choices).await
+    pub async fn offline_nodes(
+        &self,
+        choices: &[String],
+    ) -> Result<Vec<(banyan_gossip::PeerId, Option<String>)>, LibraryError> {
+        self.sender.offline_nodes(choices).await
     }
 
     /// The running and the recently finished jobs.

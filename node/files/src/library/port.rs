@@ -32,6 +32,8 @@ pub struct Rows {
     pub rows: Vec<PeerRow>,
     /// The peers whose last rows have no library, also those that are dead or have left.
     pub without_library: Vec<PeerId>,
+    /// The members that are gone for good.
+    pub forgotten: Vec<PeerId>,
     /// This node's own label, tags and site.
     pub own: Names,
 }
@@ -61,7 +63,7 @@ pub enum LibraryRequest {
         /// The reply channel.
         reply: oneshot::Sender<Option<Rows>>,
     },
-    /// Requests all known peers, including those that are dead or have left.
+    /// Requests all known peers, including those that are dead or have left, but not the forgotten ones.
     Peers(oneshot::Sender<Vec<Peer>>),
     /// Requests the peers that were lately seen as two processes at once.
     Twins(oneshot::Sender<Vec<PeerId>>),

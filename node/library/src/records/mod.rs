@@ -114,8 +114,6 @@ pub struct KnownReceiver {
     pub names: Names,
     /// The Unix time in seconds at which the signer has made the record.
     pub noted_s: u64,
-    /// Whether the user has said that the node is gone for good.
-    pub is_retired: bool,
 }
 
 /// A record with its signature, in the form in which it is stored and sent.

@@ -166,7 +166,7 @@ impl Table {
         named.map(|record| record.version).max().unwrap_or(0)
     }
 
-    /// The nodes that have lately taken a transfer, or were retired. A node takes the place of an earlier one with its label,
+    /// The nodes that have lately taken a transfer. A node takes the place of an earlier one with its label,
     /// except of a twin: the machine was set up anew.
     #[must_use]
     pub fn receivers(&self, now_s: u64) -> Vec<&KnownReceiver> {
@@ -176,9 +176,7 @@ impl Table {
         for record in records {
             if let Body::Receiver(receiver) = &record.body
                 && now_s.saturating_sub(receiver.noted_s) < REMEMBERED_S
-                && (receiver.names.label.as_ref().is_none_or(|label| labels.insert(label))
-                    || receiver.names.has_twin
-                    || receiver.is_retired)
+                && (receiver.names.label.as_ref().is_none_or(|label| labels.insert(label)) || receiver.names.has_twin)
             {
                 receivers.push(receiver);
             }

@@ -75,7 +75,7 @@ fn missed(name: &str, by: usize) -> Body {
 
 fn receiver(node: usize, label: &str, noted_s: u64) -> Body {
     let names = Names { label: Some(label.into()), ..Names::default() };
-    Body::Receiver(KnownReceiver { peer: peer(node), names, noted_s, is_retired: false })
+    Body::Receiver(KnownReceiver { peer: peer(node), names, noted_s })
 }
 
 fn table(records: impl IntoIterator<Item = SignedRecord>) -> Table {

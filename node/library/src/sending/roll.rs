@@ -252,7 +252,7 @@ impl Roll {
             (!self.unknown.is_empty(), "`banyan peers` shows the names, and --to @FILE reads a list"),
             (
                 are_too_few || !self.unknown.is_empty() || self.count(|target| target.state == State::Lost) > 0,
-                "--keep-offering 8h waits for offline nodes, and `banyan send --forget NAME` retires one",
+                "--keep-offering 8h waits for offline nodes, and `banyan forget NAME` retires one",
             ),
         ];
         let remedies: Vec<&str> = remedies.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect();

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Mesh,
     census::{Question, Returns, inquiry::Statement},
+    forgotten::Verdict,
     history::Ages,
     message::{self, ControlError},
     prefixes::WatchId,
@@ -65,6 +66,9 @@ pub enum Extension {
     /// The answer, in one or more messages. The last one has the question's count, and the sender's present one.
     #[serde(rename = "q")]
     Names(WatchId, Vec<TrackName>, Option<(u64, u64)>),
+    /// Entries of the table of forgotten members. Sent only to a peer whose greeting has the digest of that table.
+    #[serde(rename = "g")]
+    Forgotten(Vec<Verdict>),
 }
 
 impl Extension {
@@ -102,7 +106,7 @@ impl Mesh {
             Extension::Returns(id, returns, last) => self.on_returns(now, from, id, returns, last),
             Extension::Starving(track) => self.on_starving(now, from, &track),
             Extension::Vacate => self.on_vacate(now, from),
-            Extension::History(_) | Extension::Kept(..) => {}
+            Extension::History(_) | Extension::Kept(..) | Extension::Forgotten(_) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
             Extension::Echoed(round, floor_us, idle_us, _) => {
                 self.sites.on_echoed(now, from, round, [floor_us, idle_us])

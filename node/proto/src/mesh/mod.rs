@@ -16,6 +16,7 @@ mod deeds;
 mod explain;
 mod extension;
 mod fairness;
+mod forgotten;
 mod history;
 mod inputs;
 mod io;
@@ -52,6 +53,7 @@ use explain::offload::{Forwarded, Offload};
 pub use explain::{inspect, offload, repairs, select, why};
 use extension::Extension;
 use fairness::Fairness;
+use forgotten::Forgotten;
 pub use io::{CAPACITY_CEILING, Config, Event, Input, Output, RequestError, TRACKS_MAX};
 pub use links::{
     Link, LinkConfig, Links,
@@ -79,6 +81,7 @@ pub mod unstable {
             tally::{Goal, RECEIVERS_MAX, Tally},
         },
         extension::Extension,
+        forgotten::{Forgotten, VERDICTS_MAX, Verdict},
         history::{Ages, History},
         prefixes::WatchId,
         replica::{Handed, Replica, Tended},
@@ -103,6 +106,7 @@ pub struct Mesh {
     prefixes: Prefixes,
     census: Census,
     fairness: Fairness,
+    forgotten: Forgotten,
     /// The origins' signed proofs of publication, for each track that has a tree.
     deeds: BTreeMap<TrackName, Deeds>,
     /// The relays' forwarding totals, for each track that has a tree.
@@ -182,6 +186,7 @@ impl Mesh {
             prefixes: Prefixes::default(),
             census: Census::default(),
             fairness: Fairness::default(),
+            forgotten: Forgotten::default(),
             deeds: BTreeMap::new(),
             offload: BTreeMap::new(),
             life,
@@ -270,8 +275,8 @@ impl Mesh {
 
     /// Updates `book` and returns whether it changed. `reached` gives the address at which a peer was dialled.
     pub fn refresh_book(&mut self, book: &mut AddressBook, reached: impl Fn(&PeerId) -> Option<String>) -> bool {
-        let connector = &self.connector;
-        book.refresh(self.me, self.gossip.table(), &mut self.rng, reached, |peer| connector.is_redialled(peer))
+        let sought = |peer: &PeerId| self.connector.is_redialled(peer) && !self.forgotten.contains(peer);
+        book.refresh(self.me, self.gossip.table(), &mut self.rng, reached, sought)
     }
 
     // --- Time --------------------------------------------------------------------------------

@@ -107,6 +107,9 @@ impl Mesh {
                     }
                     if let banyan_gossip::Event::Died { peer, .. } = event {
                         self.connector.on_peer_died(now, self.gossip.table(), peer);
+                        if self.forgotten.contains(&peer) {
+                            self.connector.on_peer_forgotten(&peer);
+                        }
                     }
                     self.outputs.push_back(Output::Event(Event::Gossip(event)));
                     if let banyan_gossip::Event::Misbehaved { peer, offence: Offence::ForgedOp } = event {

@@ -6,6 +6,8 @@ pub mod checkup;
 pub mod control;
 pub mod delivery;
 mod events;
+#[doc(hidden)]
+pub mod forgetting;
 mod health;
 pub mod keys;
 #[doc(hidden)]

@@ -10,6 +10,21 @@ use super::View;
 pub struct ProblemList {
     /// Errors (`harm`) before warnings (`doubt`), and then the oldest first.
     pub problems: Vec<Problem>,
+    /// The last problems that were listed and have ended, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended: Vec<EndedProblem>,
+}
+
+/// A problem whose cause has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EndedProblem {
+    /// Its number among the problems that have ended since the node's start.
+    pub number: u64,
+    /// The problem, as it was last listed.
+    #[serde(flatten)]
+    pub problem: Problem,
+    /// For how many seconds it has lasted.
+    pub lasted_s: u64,
 }
 
 impl View for ProblemList {

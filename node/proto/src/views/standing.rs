@@ -38,6 +38,10 @@ pub struct StatusReport {
     /// What the node knows of its link, beside `uplink_bytes_per_s`. Nodes up to version 0.4.0 leave it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<LinkSpeed>,
+    /// Whom the node admits: `open` for anybody, or else the fingerprint of the mesh key in use. Nodes up to version 0.4.0
+    /// leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 /// What a node knows of the speed of its link.

@@ -17,7 +17,7 @@ use banyan_transport::host::Multiaddr;
 use banyan_tree::Rules;
 use tokio::sync::oneshot;
 
-use super::{Core, events::event_id, links::DialFor};
+use super::{Core, events::event_id, forgetting::Member, links::DialFor};
 use crate::types::NodeError;
 
 /// A change that a user of the node asks for.
@@ -43,10 +43,16 @@ pub(crate) enum ControlRequest {
     Join(Multiaddr, oneshot::Sender<Result<PeerId, NodeError>>),
     /// Replace the bootstrap addresses that the user gave. The addresses from an invitation are kept.
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
+    /// Record that a bootstrap address leads to a member.
+    BootstrapReached(oneshot::Sender<()>),
     /// List the nodes of the mesh and their addresses.
     Members(oneshot::Sender<Members>),
     /// List the live peers that are too old to enforce the removal of a mesh key.
     CannotRevoke(oneshot::Sender<Vec<PeerName>>),
+    /// List all nodes that this one has heard of.
+    KnownMembers(oneshot::Sender<BTreeMap<PeerId, Member>>),
+    /// Tell the mesh that these peers, each with its label, are gone for good.
+    Forget(Vec<(PeerId, Option<String>)>, oneshot::Sender<()>),
 }
 
 /// The mesh as this node knows it: itself, and the members that have not left.
@@ -94,6 +100,10 @@ impl Core {
                 self.joining.insert(dial, reply);
                 self.try_dial(dial, None, vec![address]);
             }
+            ControlRequest::BootstrapReached(reply) => {
+                self.on_bootstrap_reached();
+                let _ = reply.send(());
+            }
             ControlRequest::Members(reply) => {
                 // Dead peers count as members, so that the caller does not dial them. The mesh already redials them, and
                 // if an overload caused their loss, more dials would worsen it.
@@ -111,10 +121,18 @@ impl Core {
                 let older = table.iter_live().filter(|row| row.peer != self.mesh.me() && !enforces(&row.peer));
                 let _ = reply.send(older.map(|row| inspect::name(&self.mesh, &row.peer)).collect());
             }
+            ControlRequest::KnownMembers(reply) => drop(reply.send(self.known_members())),
+            ControlRequest::Forget(peers, reply) => {
+                self.forget(peers);
+                self.judge_followers(now, true);
+                let _ = reply.send(());
+            }
             ControlRequest::Bootstraps(addresses, reply) => {
                 self.dials.retain(|_, purpose| !matches!(purpose, DialFor::Bootstrap(_)));
                 self.bootstraps.send_modify(|all| drop(all.splice(..self.bootstraps_named, addresses.iter().cloned())));
                 self.bootstraps_named = addresses.len();
+                self.evidence.has_reached_bootstrap = false;
+                self.evidence.bootstrap_failure = None;
                 self.mesh.set_bootstraps(now, self.bootstraps.borrow().len());
                 let _ = reply.send(());
             }

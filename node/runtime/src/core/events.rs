@@ -7,7 +7,7 @@ use banyan_proto::{
     mesh::{self, why::event_view},
     views::Event,
 };
-use banyan_system::logging;
+use banyan_system::{logging, now_ms};
 use banyan_tree::MoveReason;
 
 use super::{Core, tracks::Repair};
@@ -18,6 +18,12 @@ impl Core {
             mesh::Event::Gossip(banyan_gossip::Event::Doubled) => self.on_duplicate_identity(),
             mesh::Event::Gossip(event) => {
                 self.roster.on_event(Instant::now(), &event, self.mesh.table());
+                self.evidence.crashes.on_event(now_ms(), &event, self.mesh.table());
+                if let banyan_gossip::Event::Died { peer, .. } = event
+                    && self.mesh.forgotten().contains(&peer)
+                {
+                    self.roster.forget(&peer);
+                }
                 if let banyan_gossip::Event::Joined { peer, .. } = event {
                     self.unreached.forget(&peer);
                     self.on_peer_returned(peer);
@@ -75,6 +81,9 @@ impl Core {
             }
             Gossip::Suspected { peer, .. } => Event::PeerSuspected { peer_id: peer.to_string() },
             Gossip::Refuted { peer, .. } => Event::PeerRefuted { peer_id: peer.to_string() },
+            Gossip::Died { peer, .. } if self.mesh.forgotten().contains(peer) => {
+                Event::PeerLeft { peer_id: peer.to_string() }
+            }
             Gossip::Died { peer, .. } => Event::PeerLost { peer_id: peer.to_string() },
             Gossip::Left { peer, .. } => Event::PeerLeft { peer_id: peer.to_string() },
             Gossip::Misbehaved { peer, offence } => {

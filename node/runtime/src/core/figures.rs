@@ -38,7 +38,7 @@ impl Core {
     pub(super) fn figures(&mut self) -> Figures {
         let count = |wanted: PeerStatus| {
             let others = self.mesh.table().iter().filter(|(_, row)| row.peer != self.mesh.me());
-            others.filter(|(state, _)| *state == wanted).count()
+            others.filter(|(state, row)| self.mesh.membership(&row.peer, *state) == wanted).count()
         };
         let peers = [
             ("alive", count(PeerStatus::Alive)),

@@ -57,6 +57,7 @@ impl Core {
         let now = Instant::now();
         match message {
             Extension::Kept(track, message) => return self.on_history_message(from, &track, message),
+            Extension::Forgotten(verdicts) => return self.take_verdicts(Some(from), verdicts),
             Extension::History(ref ages) => self.compare_history(ages),
             _ => {}
         }

@@ -36,6 +36,8 @@ pub(crate) struct LinkHandle {
     pub(super) activity: Arc<Activity>,
     /// Whether the peer knows the protocol of circuits.
     pub(super) knows_circuits: bool,
+    /// Whether the peer keeps the table of forgotten members.
+    pub(super) knows_forgetting: bool,
     /// Set if the connection is a circuit.
     pub(super) forwarding: Option<Forwarding>,
 }
@@ -215,8 +217,9 @@ impl Core {
                 let to_self = *reason == DialFailure::SelfDial && !shared;
                 self.mesh.handle_input(now, mesh::Input::BootstrapFailed { index, to_self });
                 if shared || to_self {
-                    return;
+                    return self.on_bootstrap_reached();
                 }
+                self.evidence.bootstrap_failure = Some((address.clone(), reason.clone()));
                 self.emit(Event::BootstrapFailed { address, reason: reason.to_string() });
             }
             Some(DialFor::Join) => self.on_join_failed(dial, &reason.to_string()),
@@ -245,7 +248,8 @@ impl Core {
     ) {
         let (hello, tasks, host) = (self.hello.clone(), self.tasks.clone(), self.host.clone());
         let (observed, replaced) = (Some(address.to_string()), self.mismatches.replaced_instance(&peer));
-        let own = Hello { incarnation: self.mesh.incarnation(), observed, replaced, ..hello };
+        let forgotten = Some(self.mesh.forgotten().digest());
+        let own = Hello { incarnation: self.mesh.incarnation(), observed, replaced, forgotten, ..hello };
         banyan_system::spawn(async move {
             let event = match control::greet(&mut stream, &own).await {
                 Ok(hello) => {
@@ -296,6 +300,10 @@ impl Core {
             _ => None,
         };
         let now = Instant::now();
+        if bootstrap.is_some() {
+            self.evidence.bootstrap_failure = None;
+            self.on_bootstrap_reached();
+        }
         if let Some(waiting) = dial.and_then(|dial| self.joining.remove(&dial)) {
             let _ = waiting.send(Ok(peer));
         }
@@ -336,12 +344,16 @@ impl Core {
             is_local,
             activity,
             knows_circuits: hello.circuits,
+            knows_forgetting: hello.forgotten.is_some(),
             forwarding: forwarder.map(|forwarder| self.begin_forwarding(peer, forwarder)),
         };
         self.links.insert(peer, link);
         self.mesh.handle_input(now, mesh::Input::LinkUp { peer, dialer, bootstrap });
         if !hello.asks {
             self.mesh.handle_input(now, mesh::Input::Mute { peer });
+        }
+        if let Some(digest) = hello.forgotten {
+            self.offer_verdicts(peer, digest);
         }
         self.doors_link_up(peer);
         self.on_probe_link_up(peer);
@@ -365,6 +377,7 @@ impl Core {
                     _ => {}
                 }
                 self.mesh.handle_input(Instant::now(), mesh::Input::Message { from: from.peer, message });
+                self.readmit(from.peer);
             }
             None if current => self.on_link_closed(from.peer, from.connection),
             _ => {}

@@ -12,6 +12,7 @@ mod circuits;
 mod doors;
 mod events;
 pub mod figures;
+pub(crate) mod forgetting;
 mod handover;
 mod heartbeat;
 mod holds;
@@ -57,7 +58,7 @@ use banyan_proto::{
         why::{PeerDetail, Why},
     },
 };
-use banyan_system::{logging, pace::SharedPace, problems::Problems};
+use banyan_system::{logging, now_ms, pace::SharedPace, problems::Problems};
 use banyan_transport::host::{Host, HostEvent, Multiaddr, Stranger, Stream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -76,7 +77,7 @@ use super::{
     meters::Meters,
     publisher::Publisher,
     resumable::Publishing,
-    state::{data_dir::DataDir, publications::Publications, uplinks::Uplinks},
+    state::{data_dir::DataDir, members, publications::Publications, saver::Saver, uplinks::Uplinks},
     subscriber::Subscriber,
     types::{From, NodeError},
 };
@@ -223,6 +224,8 @@ pub(crate) struct Parts {
     pub(crate) problems: Problems,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
+    /// How long a peer may be dead before this node has it forgotten.
+    pub(crate) forget_after: Option<Duration>,
     /// Receives the error if the node cannot deliver its remaining objects at shutdown.
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
@@ -308,7 +311,10 @@ pub(crate) struct Core {
     mismatches: Mismatches,
     unreached: Unreached,
     roster: Roster,
-    cable: review::Cable,
+    members_saver: Saver,
+    forgotten_saver: Saver,
+    forget_after: Option<Duration>,
+    evidence: review::Evidence,
     heartbeat: Option<Heartbeat>,
     book_keeper: Option<BookKeeper>,
     uplinks: Uplinks,
@@ -351,6 +357,7 @@ pub(crate) async fn run(parts: Parts) {
         problems,
         heartbeat,
         book_keeper,
+        forget_after,
         undelivered,
     } = parts;
     let (inbox, mut from_links) = mpsc::channel(INBOX_MESSAGES);
@@ -360,6 +367,8 @@ pub(crate) async fn run(parts: Parts) {
     let publications = Publications::load(data_dir.as_ref());
     let followers = tracks::followers::Followers::load(data_dir.as_ref(), &problems);
     let uplinks = Uplinks::load(data_dir.as_ref());
+    let (saved, members_saver) = members::open_members(data_dir.as_ref(), &mesh.config().mesh);
+    let (verdicts, forgotten_saver) = members::open_forgotten(data_dir.as_ref(), &mesh.config().mesh);
     let mut core = Core {
         mesh,
         host,
@@ -413,8 +422,11 @@ pub(crate) async fn run(parts: Parts) {
         user_events,
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),
-        roster: Roster::default(),
-        cable: review::Cable::default(),
+        roster: Roster::restore(started, now_ms(), &saved),
+        members_saver,
+        forgotten_saver,
+        forget_after,
+        evidence: review::Evidence::restore(now_ms(), &saved),
         inbox,
         tasks,
         canvasser: Canvasser(canvasser),
@@ -427,6 +439,15 @@ pub(crate) async fn run(parts: Parts) {
     if let Some(epoch) = core.publications.register().greatest_epoch() {
         core.mesh.recall_epoch(epoch);
     }
+    for verdict in core.mesh.merge_forgotten(verdicts).iter().filter(|verdict| !verdict.has_returned) {
+        core.roster.forget(&verdict.peer);
+    }
+    core.share_forgotten();
+    // Version 0.4.0 has not stored whether it had joined. Its address book shows that it had peers.
+    if saved.saved_ms == 0 && core.mesh.config().address_book.contacts().next().is_some() {
+        core.note_joined();
+    }
+    core.save_members(true);
     core.declare_site(Instant::now());
     let mut requests_open = true;
     loop {
@@ -702,7 +723,8 @@ impl Core {
         self.doors.stop().await;
         self.save_book_at_shutdown().await;
         self.followers.save_at_shutdown().await;
-        self.user_events.close().await;
+        self.save_members(false);
+        tokio::join!(self.user_events.saver.close(), self.members_saver.close(), self.forgotten_saver.close());
         self.links.clear();
         tokio::time::sleep(FLUSH_AT_SHUTDOWN).await;
         self.doors.close();

@@ -1,64 +1,181 @@
-//! When each peer joined or went, and the peers that are gone. The peer table forgets a dead peer after 15 minutes, and an
-//! operator who looks the next morning must still see that a node is missing.
+//! When each peer joined or went, and the peers that are gone. The peer table drops a dead peer after 15 minutes and at a
+//! restart, and an operator who looks the next morning must still see that a node is missing.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
 use banyan_gossip::{
     Event, PeerId, Row,
     table::{PeerTable, Status},
+    unstable::sort,
 };
-use banyan_proto::views::Peer;
+use banyan_proto::{unstable::age_ms, views::Peer};
 
-/// Maximum number of dead or departed peers that are remembered, at up to 4 KiB each.
-const GONE_MAX: usize = 256;
-/// A dead or departed peer is remembered for as long as the mesh redials a dead one.
-const GONE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+use crate::state::members::{SavedGone, SavedMembers};
+
+/// Maximum number of dead or departed peers that are remembered, at up to 4 KiB each, and of live peers that are stored.
+const PEERS_MAX: usize = 256;
+/// A dead peer is listed for as long as the mesh redials it. After that it can still be forgotten by its name.
+const LISTED_FOR: Duration = Duration::from_secs(24 * 3600);
+/// Peers that die within this time have gone together. A partition is noticed on all links within a few seconds, and some
+/// seconds later for the peers without a link.
+const TOGETHER: Duration = Duration::from_secs(20);
+/// A node that was off for less than this has only restarted. After longer, the others may have been switched off as well.
+const RESTART_MAX: Duration = Duration::from_secs(600);
+/// While peers are cut off, the roster is stored at this interval, so that a start after a crash can tell how long ago that was.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The history of the peers, as this node has seen it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Roster {
     /// When each peer last joined, died or left. Holds at most twice as many peers as the table.
     changed: BTreeMap<PeerId, Instant>,
     gone: BTreeMap<PeerId, Gone>,
+    /// The peers that were live before this node's start, and of which it has heard nothing since, with their labels.
+    former: BTreeMap<PeerId, Option<String>>,
+    started: Instant,
+    /// Those of them that were live only a restart ago, for as long as their silence is a sign of a partition.
+    expected: BTreeSet<PeerId>,
+    /// When the roster was last stored; `None` if it has changed since.
+    saved: Option<Instant>,
 }
 
 /// A peer that has died or left.
 #[derive(Debug)]
 struct Gone {
     since: Instant,
-    has_left: bool,
+    fate: Fate,
     view: Peer,
 }
 
+/// How a peer went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// It was shut down gracefully, or is forgotten.
+    Left,
+    /// It is dead, and that says nothing about this node's connection.
+    Dead,
+    /// It has died while this node was watching.
+    Lost,
+    /// It was lost together with a large part of the mesh.
+    CutOff,
+}
+
+impl Gone {
+    fn name(&self) -> String {
+        self.view.label.as_ref().unwrap_or(&self.view.peer_id).clone()
+    }
+}
+
 impl Roster {
+    /// The roster of a node that starts `now`, at the Unix time `now_ms`.
+    pub(super) fn restore(now: Instant, now_ms: u64, saved: &SavedMembers) -> Self {
+        let age = |then_ms| Duration::from_millis(now_ms.saturating_sub(then_ms));
+        let has_restarted = age(saved.saved_ms) < RESTART_MAX;
+        let mut gone = BTreeMap::new();
+        for SavedGone { since_ms, has_left, is_cut_off, view } in saved.gone.iter().take(PEERS_MAX) {
+            let Ok(peer) = view.peer_id.parse() else { continue };
+            let fate = if *has_left {
+                Fate::Left
+            } else if *is_cut_off && has_restarted {
+                Fate::CutOff
+            } else {
+                Fate::Dead
+            };
+            gone.insert(peer, Gone { since: now.checked_sub(age(*since_ms)).unwrap_or(now), fate, view: view.clone() });
+        }
+        let former = saved.live.iter().chain(&saved.unseen).take(PEERS_MAX).cloned().collect();
+        let expected =
+            saved.live.iter().take(if has_restarted { PEERS_MAX } else { 0 }).map(|(peer, _)| *peer).collect();
+        Self { changed: BTreeMap::new(), gone, former, expected, started: now, saved: None }
+    }
+
+    /// Has the file `members` written at the next review.
+    pub(super) const fn mark_unsaved(&mut self) {
+        self.saved = None;
+    }
+
+    /// Whether it is time for [`Self::save`].
+    pub(super) fn is_unsaved(&self, now: Instant) -> bool {
+        let is_cut_off = || !self.expected.is_empty() || self.gone.values().any(|gone| gone.fate == Fate::CutOff);
+        self.saved.is_none_or(|at| now >= at + SAVE_INTERVAL && is_cut_off())
+    }
+
+    /// The roster's part of the file `members`.
+    pub(super) fn save(&mut self, now: Instant, now_ms: u64, me: PeerId, table: &PeerTable) -> SavedMembers {
+        self.saved = Some(now);
+        let mut saved = SavedMembers { saved_ms: now_ms, ..SavedMembers::default() };
+        for row in table.iter_live().filter(|row| row.peer != me).take(PEERS_MAX) {
+            saved.live.push((row.peer, row.label.as_ref().map(ToString::to_string)));
+        }
+        for (peer, label) in &self.former {
+            let list = if self.expected.contains(peer) { &mut saved.live } else { &mut saved.unseen };
+            list.push((*peer, label.clone()));
+        }
+        for gone in self.gone.values() {
+            saved.gone.push(SavedGone {
+                since_ms: now_ms.saturating_sub(age_ms(now, gone.since)),
+                has_left: gone.fate == Fate::Left,
+                is_cut_off: gone.fate == Fate::CutOff,
+                view: gone.view.clone(),
+            });
+        }
+        saved
+    }
+
     /// Records an event of gossip, which `table` already reflects.
     pub(super) fn on_event(&mut self, now: Instant, event: &Event, table: &PeerTable) {
         let (Event::Joined { peer, .. } | Event::Died { peer, .. } | Event::Left { peer }) = *event else { return };
         if self.changed.len() >= 2 * table.len() {
             self.changed.retain(|peer, _| table.row(peer).is_some());
         }
-        self.changed.insert(peer, now);
-        self.gone.remove(&peer);
-        let Some(row) = table.row(&peer) else { return };
-        match table.status(&peer) {
-            Some(Status::Dead) => self.remember(now, peer, false, last_view(row)),
-            Some(Status::Left) => self.remember(now, peer, true, last_view(row)),
+        self.saved = None;
+        let before = self.gone.remove(&peer);
+        self.former.remove(&peer);
+        let was_expected = self.expected.remove(&peer);
+        let was_live = self.changed.insert(peer, now).is_some() || was_expected;
+        let Some(view) = table.row(&peer).map(last_view) else { return };
+        match (table.status(&peer), before) {
+            (Some(Status::Dead), Some(known)) if known.fate != Fate::Left => self.remember(peer, known),
+            (Some(Status::Dead), None) if was_live => self.remember(peer, Gone { since: now, fate: Fate::Lost, view }),
+            (Some(Status::Dead), _) => self.remember(peer, Gone { since: now, fate: Fate::Dead, view }),
+            (Some(Status::Left), _) => self.remember(peer, Gone { since: now, fate: Fate::Left, view }),
             _ => {}
         }
     }
 
+    /// Records the departures for which gossip has no event, because this node did not take the peer for live.
+    pub(super) fn note_departures(&mut self, now: Instant, table: &PeerTable) {
+        let dead = self.gone.iter().filter(|(_, gone)| gone.fate != Fate::Left).map(|(peer, _)| peer);
+        let left = dead.chain(self.former.keys()).filter(|peer| table.status(peer) == Some(Status::Left));
+        for peer in left.copied().collect::<Vec<_>>() {
+            self.on_event(now, &Event::Left { peer }, table);
+        }
+    }
+
     /// Remembers a peer that is gone. At the limit, the departed peers make room before the dead, and the oldest first.
-    fn remember(&mut self, now: Instant, peer: PeerId, has_left: bool, view: Peer) {
-        self.gone.retain(|_, gone| now < gone.since + GONE_LIFETIME);
-        self.gone.insert(peer, Gone { since: now, has_left, view });
-        if self.gone.len() > GONE_MAX
-            && let Some((&least, _)) = self.gone.iter().min_by_key(|(_, gone)| (!gone.has_left, gone.since))
+    fn remember(&mut self, peer: PeerId, gone: Gone) {
+        let now = gone.since;
+        self.gone.insert(peer, gone);
+        let worth = |gone: &Gone| (now < gone.since + LISTED_FOR, gone.fate != Fate::Left, gone.since);
+        if self.gone.len() > PEERS_MAX
+            && let Some((&least, _)) = self.gone.iter().min_by_key(|(_, gone)| worth(gone))
         {
             self.gone.remove(&least);
         }
+    }
+
+    /// Counts `peer` as one that has left, if it is absent. Returns whether it was dead.
+    pub(super) fn forget(&mut self, peer: &PeerId) -> bool {
+        let was_dead =
+            self.gone.get_mut(peer).is_some_and(|it| std::mem::replace(&mut it.fate, Fate::Left) != Fate::Left);
+        self.expected.remove(peer);
+        if self.former.remove(peer).is_some() || was_dead {
+            self.saved = None;
+        }
+        was_dead
     }
 
     /// When this node saw `peer` join, die or leave.
@@ -68,29 +185,98 @@ impl Roster {
 
     /// Whether this node saw `peer` leave in order.
     pub(super) fn has_left(&self, peer: &PeerId) -> bool {
-        self.gone.get(peer).is_some_and(|gone| gone.has_left)
+        self.gone.get(peer).is_some_and(|gone| gone.fate == Fate::Left)
     }
 
     /// Whether the last peer with this label that went has left in order, and is not back.
     pub(super) fn has_label_left(&self, label: &str) -> bool {
         let named = self.gone.values().filter(|gone| gone.view.label.as_deref() == Some(label));
-        named.max_by_key(|gone| gone.since).is_some_and(|gone| gone.has_left)
+        named.max_by_key(|gone| gone.since).is_some_and(|gone| gone.fate == Fate::Left)
     }
 
-    /// When the last peer went that is still gone, and whether it left in order.
-    pub(super) fn last_gone(&self) -> Option<(Instant, bool)> {
-        self.gone.values().map(|gone| (gone.since, gone.has_left)).max()
+    /// All peers that are gone or have not been seen since the start, with their labels.
+    pub(super) fn absent(&self) -> impl Iterator<Item = (PeerId, Option<&str>)> {
+        let gone = self.gone.iter().map(|(peer, gone)| (*peer, gone.view.label.as_deref()));
+        gone.chain(self.former.iter().map(|(peer, label)| (*peer, label.as_deref())))
     }
 
-    /// The names of the peers that died at most `span` before `at`, and are still dead.
-    pub(super) fn died_within(&self, span: Duration, at: Instant) -> impl Iterator<Item = String> {
-        let dead = self.gone.values().filter(move |gone| !gone.has_left && gone.since + span >= at);
-        dead.map(|gone| gone.view.label.as_ref().unwrap_or(&gone.view.peer_id).clone())
+    /// The peers that have been dead or unseen for at least `span`, with their labels.
+    pub(super) fn dead_for(&self, span: Duration, now: Instant) -> Vec<(PeerId, Option<String>)> {
+        let is_due = |since: Instant| now.saturating_duration_since(since) >= span;
+        let dead = self.gone.iter().filter(|(_, gone)| gone.fate != Fate::Left && is_due(gone.since));
+        let mut due: Vec<_> = dead.map(|(peer, gone)| (*peer, gone.view.label.clone())).collect();
+        if is_due(self.started) {
+            due.extend(self.former.clone());
+        }
+        due
     }
 
-    /// The dead peers that `table` has forgotten.
-    pub(super) fn forgotten(&self, now: Instant, table: &PeerTable) -> impl Iterator<Item = (&PeerId, &Peer)> {
-        let dead = self.gone.iter().filter(move |(_, gone)| !gone.has_left && now < gone.since + GONE_LIFETIME);
+    /// The peers that went last since the start, and together: the names of the dead ones, and whether the last has left.
+    pub(super) fn last_gone(&self) -> (Vec<String>, bool) {
+        let recent = || self.gone.values().filter(|gone| gone.since > self.started);
+        let Some(last) = recent().max_by_key(|gone| gone.since) else { return (Vec::new(), false) };
+        let dead = recent().filter(|gone| gone.fate != Fate::Left && gone.since + TOGETHER >= last.since);
+        (dead.map(Gone::name).collect(), last.fate == Fate::Left)
+    }
+
+    /// The peers that were live just before a restart of this node, and have not been seen since, with their names.
+    pub(super) fn unseen_since_restart(&self) -> Vec<(PeerId, String)> {
+        let former = self.former.iter().filter(|(peer, _)| self.expected.contains(peer));
+        former.map(|(peer, label)| (*peer, label.clone().unwrap_or_else(|| peer.to_string()))).collect()
+    }
+
+    /// Stops expecting the peers from before a restart: the node has found its mesh without them.
+    pub(super) fn end_restart(&mut self) {
+        if !std::mem::take(&mut self.expected).is_empty() {
+            self.saved = None;
+        }
+    }
+
+    /// The number of former peers that have not been seen since the start.
+    pub(super) fn unseen(&self) -> usize {
+        self.former.len()
+    }
+
+    /// The names of the peers that are cut off, while this node has `live` others: at least two that were lost together, and
+    /// at least half of all. They stay cut off until most are back or forgotten.
+    pub(super) fn cut_off(&mut self, now: Instant, live: usize) -> Vec<String> {
+        let is_recent = |gone: &Gone| now < gone.since + TOGETHER;
+        let is_lost = |gone: &Gone| gone.fate == Fate::CutOff || gone.fate == Fate::Lost && is_recent(gone);
+        let lost = self.gone.values().filter(|gone| is_lost(gone)).count();
+        // When many stop at once, some farewells are lost.
+        let is_new = self.gone.values().all(|gone| gone.fate != Fate::CutOff);
+        let leaving = self.gone.values().filter(|gone| is_new && gone.fate == Fate::Left && is_recent(gone)).count();
+        let is_large = lost >= (live + leaving).max(2);
+        let mut names = Vec::new();
+        for gone in self.gone.values_mut().filter(|gone| is_lost(gone)) {
+            let fate = match gone.fate {
+                _ if is_large => Fate::CutOff,
+                Fate::CutOff => Fate::Dead,
+                fate => fate,
+            };
+            if std::mem::replace(&mut gone.fate, fate) != fate {
+                self.saved = None;
+            }
+            if is_large {
+                names.push(gone.name());
+            }
+        }
+        sort::ascending(&mut names);
+        names
+    }
+
+    /// Records that this node has slept or moved, so that its losses so far are no sign of a partition.
+    pub(super) fn excuse_losses(&mut self) {
+        self.end_restart();
+        for gone in self.gone.values_mut().filter(|gone| matches!(gone.fate, Fate::Lost | Fate::CutOff)) {
+            gone.fate = Fate::Dead;
+            self.saved = None;
+        }
+    }
+
+    /// The dead peers that `table` has dropped.
+    pub(super) fn swept(&self, now: Instant, table: &PeerTable) -> impl Iterator<Item = (&PeerId, &Peer)> {
+        let dead = self.gone.iter().filter(move |(_, gone)| gone.fate != Fate::Left && now < gone.since + LISTED_FOR);
         dead.filter(|(peer, _)| table.row(peer).is_none()).map(|(peer, gone)| (peer, &gone.view))
     }
 }
@@ -120,7 +306,13 @@ mod tests {
         PeerId::from_key_bytes(key)
     }
 
-    fn remember(roster: &mut Roster, now: Instant, number: usize, has_left: bool) {
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    fn empty(now: Instant) -> Roster {
+        Roster::restore(now, NOW_MS, &SavedMembers::default())
+    }
+
+    fn remember(roster: &mut Roster, since: Instant, number: usize, fate: Fate) {
         let view = Peer {
             peer_id: peer(number).to_string(),
             label: None,
@@ -132,34 +324,79 @@ mod tests {
             linked: false,
             rtt_ms: None,
         };
-        roster.remember(now, peer(number), has_left, view);
+        roster.remember(peer(number), Gone { since, fate, view });
     }
 
-    fn forgotten(roster: &Roster, now: Instant) -> Vec<PeerId> {
-        roster.forgotten(now, &PeerTable::default()).map(|(peer, _)| *peer).collect()
+    fn swept(roster: &Roster, now: Instant) -> Vec<PeerId> {
+        roster.swept(now, &PeerTable::default()).map(|(peer, _)| *peer).collect()
+    }
+
+    /// A roster in which peers have gone in these ways, `apart` from each other, and the time of the last.
+    fn after(fates: &[Fate], apart: Duration) -> (Roster, Instant) {
+        let mut now = Instant::now();
+        let mut roster = empty(now);
+        for (number, fate) in fates.iter().enumerate() {
+            now += apart;
+            remember(&mut roster, now, number, *fate);
+        }
+        (roster, now)
     }
 
     #[test]
-    fn a_dead_peer_outlasts_its_row_for_a_day_or_until_it_is_back() {
-        let (start, mut roster) = (Instant::now(), Roster::default());
-        for (number, has_left) in [(1, false), (2, true), (3, false)] {
-            remember(&mut roster, start, number, has_left);
-        }
-        let later = start + GONE_LIFETIME / 2;
-        assert_eq!(forgotten(&roster, later), [peer(1), peer(3)]);
+    fn a_dead_peer_outlasts_its_row_for_a_day_or_until_it_is_back_or_forgotten() {
+        let (mut roster, start) = after(&[Fate::Dead, Fate::Lost, Fate::Left, Fate::Lost], Duration::ZERO);
+        let later = start + LISTED_FOR / 2;
+        assert_eq!(swept(&roster, later), [peer(0), peer(1), peer(3)]);
         roster.on_event(later, &Event::Joined { peer: peer(3), incarnation: 2 }, &PeerTable::default());
-        assert_eq!(forgotten(&roster, later), [peer(1)]);
+        assert_eq!([0, 2].map(|number| roster.forget(&peer(number))), [true, false]);
+        assert_eq!(swept(&roster, later), [peer(1)]);
         assert_eq!([1, 3].map(|number| roster.since(&peer(number))), [Some(start), Some(later)]);
-        assert_eq!(forgotten(&roster, start + GONE_LIFETIME), []);
+        assert_eq!(swept(&roster, start + LISTED_FOR), []);
+        assert_eq!(roster.dead_for(LISTED_FOR, later), []);
+        assert_eq!(roster.dead_for(LISTED_FOR, start + LISTED_FOR), [(peer(1), None)]);
     }
 
     #[test]
     fn departed_peers_do_not_push_out_a_dead_one() {
-        let (start, mut roster) = (Instant::now(), Roster::default());
-        remember(&mut roster, start, 0, false);
-        for number in 1..=2 * GONE_MAX {
-            remember(&mut roster, start + Duration::from_secs(1), number, true);
+        let fates = [vec![Fate::Dead], vec![Fate::Left; 2 * PEERS_MAX]].concat();
+        let (roster, now) = after(&fates, Duration::from_secs(1));
+        assert_eq!((roster.gone.len(), swept(&roster, now)), (PEERS_MAX, vec![peer(0)]));
+    }
+
+    #[test]
+    fn only_half_of_the_peers_lost_together_are_cut_off() {
+        use Fate::{Dead, Left, Lost};
+        let cut_off = |fates: &[Fate], apart, live| {
+            let (mut roster, now) = after(fates, apart);
+            roster.cut_off(now, live).len()
+        };
+        let at_once = Duration::ZERO;
+        assert_eq!([1, 5, 6, 7].map(|live| cut_off(&[Lost; 6], at_once, live)), [6, 6, 6, 0]);
+        assert_eq!(cut_off(&[Lost], at_once, 1), 0);
+        assert_eq!(cut_off(&[Lost; 6], TOGETHER, 1), 0, "one by one");
+        assert_eq!(cut_off(&[Dead; 6], at_once, 1), 0, "before this node has joined");
+        assert_eq!(cut_off(&[Left, Left, Lost, Left, Lost], at_once, 0), 0, "a classroom is shut down");
+    }
+
+    #[test]
+    fn peers_stay_cut_off_across_a_restart_but_not_overnight_or_after_a_journey() {
+        let (mut roster, now) = after(&[Fate::Lost; 3], Duration::ZERO);
+        assert_eq!([now, now + 2 * LISTED_FOR].map(|at| roster.cut_off(at, 1).len()), [3, 3]);
+        let saved = roster.save(now, NOW_MS, peer(9), &PeerTable::default());
+        let restored = |off_s: u64| Roster::restore(now, NOW_MS + off_s * 1000, &saved);
+        assert_eq!([5, 8 * 3600].map(|off_s| restored(off_s).cut_off(now, 1).len()), [3, 0]);
+        assert_eq!(swept(&restored(8 * 3600), now).len(), 3);
+        roster.excuse_losses();
+        assert_eq!(roster.cut_off(now, 0).len(), 0);
+    }
+
+    #[test]
+    fn a_partition_that_has_healed_does_not_come_back_when_the_others_leave() {
+        let (mut roster, now) = after(&[Fate::Lost; 6], Duration::ZERO);
+        assert_eq!(roster.cut_off(now, 5).len(), 6);
+        for number in 2..6 {
+            roster.on_event(now, &Event::Joined { peer: peer(number), incarnation: 2 }, &PeerTable::default());
         }
-        assert_eq!((roster.gone.len(), forgotten(&roster, start)), (GONE_MAX, vec![peer(0)]));
+        assert_eq!([9, 0].map(|live| roster.cut_off(now, live).len()), [0, 0]);
     }
 }

@@ -94,26 +94,26 @@ impl Core {
         let mut suspect = 0;
         let mut lost = Vec::new();
         for (state, row) in table.iter().filter(|(_, row)| row.peer != self.mesh.me()) {
-            match state {
+            match self.mesh.membership(&row.peer, state) {
                 PeerStatus::Suspect => suspect += 1,
                 PeerStatus::Dead => lost.push(inspect::name(&self.mesh, &row.peer)),
                 PeerStatus::Alive | PeerStatus::Left => {}
             }
         }
-        for (_, peer) in self.roster.forgotten(Instant::now(), table) {
+        for (_, peer) in self.roster.swept(Instant::now(), table) {
             lost.push(PeerName { peer_id: peer.peer_id.clone(), label: peer.label.clone() });
         }
         Standing { link: self.mesh.link_speed(), status, is_leaving: self.stopping, suspect, lost }
     }
 
-    /// The peers of the table, and the dead peers that the table has forgotten.
+    /// The peers of the table, and the dead peers that the table has dropped.
     pub(super) fn peer_list(&self) -> PeerList {
         let now = Instant::now();
         let table = self.mesh.table();
         let known = self.peers();
-        let forgotten = self.roster.forgotten(now, table).map(|(_, peer)| peer.clone());
+        let swept = self.roster.swept(now, table).map(|(_, peer)| peer.clone());
         let mut peers: Vec<ListedPeer> =
-            known.peers.into_iter().chain(forgotten).map(|peer| self.listed(now, peer)).collect();
+            known.peers.into_iter().chain(swept).map(|peer| self.listed(now, peer)).collect();
         sort::by(&mut peers, |a, b| a.peer.peer_id.cmp(&b.peer.peer_id));
         PeerList { peers, unreachable: known.unreachable }
     }

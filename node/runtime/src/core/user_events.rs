@@ -10,11 +10,13 @@ use banyan_proto::{
     mesh::unstable::{Ages, Extension, History},
     views::Event,
 };
-use banyan_system::{logging, now_ms, spawn_blocking, state_file::StateFile};
-use tokio::{sync::watch, task::JoinHandle};
+use banyan_system::{logging, now_ms};
 
 use super::{Core, events::event_id};
-use crate::{control::LinkMessage, state::data_dir::DataDir};
+use crate::{
+    control::LinkMessage,
+    state::{data_dir::DataDir, saver::Saver},
+};
 
 /// A peer that joins or comes back is sent the history of user events, provided that its link comes up within this time.
 const HISTORY_WINDOW: Duration = Duration::from_secs(10);
@@ -27,52 +29,27 @@ pub(super) struct UserEvents {
     pub(super) deadline: Option<Instant>,
     /// Peers that have joined or come back, and when.
     returned: BTreeMap<PeerId, Instant>,
-    writer: Option<(watch::Sender<String>, JoinHandle<()>)>,
+    pub(super) saver: Saver,
 }
 
 impl UserEvents {
     pub(super) fn load(data_dir: Option<&DataDir>) -> Self {
         let text = data_dir.map(DataDir::event_history).unwrap_or_default();
-        let writer = data_dir.map(|dir| {
-            let (texts, latest) = watch::channel(text.clone());
-            (texts, banyan_system::spawn(write(dir.event_history_file(), latest)))
-        });
+        let start = |dir: &DataDir| Saver::start(dir.event_history_file(), text.clone(), "which events were shown");
+        let saver = data_dir.map(start).unwrap_or_default();
         let events =
-            Self { history: History::parse(&text, now_ms()), deadline: None, returned: BTreeMap::new(), writer };
+            Self { history: History::parse(&text, now_ms()), deadline: None, returned: BTreeMap::new(), saver };
         events.store();
         events
     }
 
     fn store(&self) {
-        if let Some((texts, _)) = &self.writer {
-            let text = self.history.to_text();
-            if *texts.borrow() != text {
-                texts.send_replace(text);
-            }
-        }
+        self.saver.save(self.history.to_text());
     }
 
     fn update_deadline(&mut self) {
         self.deadline =
             self.history.due_ms().map(|due| Instant::now() + Duration::from_millis(due.saturating_sub(now_ms())));
-    }
-
-    /// Waits until the history file is written, and stops the writer.
-    pub(super) async fn close(&mut self) {
-        if let Some((texts, writer)) = self.writer.take() {
-            drop(texts);
-            let _ = writer.await;
-        }
-    }
-}
-
-/// Writes each new text from `latest` to `file`, one write at a time. Skips texts that are replaced meanwhile.
-async fn write(file: StateFile, mut latest: watch::Receiver<String>) {
-    while latest.changed().await.is_ok() {
-        let (file, text) = (file.clone(), latest.borrow_and_update().clone());
-        if let Ok(Err(error)) = spawn_blocking(move || file.write(text.as_bytes())).await {
-            logging::warn!(%error, "cannot store which events were shown; is the disk full?");
-        }
     }
 }
 

@@ -54,6 +54,13 @@ impl Admission {
         }
     }
 
+    /// The fingerprint of the key in use, or `open` if there is no key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn summary(&self) -> String {
+        self.door.keyring().keys().first().map_or_else(|| "open".to_owned(), |key| key.fingerprint().to_string())
+    }
+
     /// Adds `key` to the accepted keys. In an open mesh it also becomes the active key, which ends all access
     /// without it, as [`Admission::remove`] does.
     ///

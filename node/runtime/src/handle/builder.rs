@@ -109,6 +109,7 @@ pub struct Builder {
     pub(crate) max_delay: Duration,
     pub(crate) max_depth: u8,
     pub(crate) max_links: u16,
+    forget_after: Option<Duration>,
     pub(crate) keys: Option<Keyring>,
     pub(crate) key_file: Option<PathBuf>,
     pub(crate) library: Vec<PathBuf>,
@@ -263,6 +264,14 @@ impl Builder {
         self
     }
 
+    /// Has the whole mesh forget each peer that this node has seen dead for `time`. Default: never.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn forget_after(mut self, time: Option<Duration>) -> Self {
+        self.forget_after = time;
+        self
+    }
+
     /// A mesh key that is kept in memory only. Nodes without the key are refused. Default: the
     /// keys of [`Builder::key_file`].
     #[must_use]
@@ -379,6 +388,7 @@ impl Builder {
             circuits: true,
             observed: None,
             replaced: None,
+            forgotten: None,
         };
         let door = self.door()?;
         let host_config = HostConfig {
@@ -469,6 +479,7 @@ impl Builder {
             problems,
             heartbeat: self.heartbeat,
             book_keeper,
+            forget_after: self.forget_after,
             undelivered: Arc::clone(&node.undelivered),
         }));
         node.start_watch();
@@ -579,6 +590,7 @@ impl Default for Builder {
             max_delay: TrackConfig::default().behind_max,
             max_depth: mesh.tree.max_depth,
             max_links: u16::try_from(mesh.connector.max_links).expect("the default is small"),
+            forget_after: None,
             mesh: mesh.mesh,
             keys: None,
             key_file: None,

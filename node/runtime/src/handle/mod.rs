@@ -5,6 +5,7 @@ pub mod builder;
 mod change;
 mod checkup;
 mod feeds;
+pub mod forget;
 pub mod join;
 mod lag;
 pub mod node;

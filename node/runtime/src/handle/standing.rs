@@ -40,10 +40,11 @@ impl Node {
             viewers: self.video.viewers(),
             recorders: self.video.recorders(),
             link: Some(standing.link),
+            key: Some(self.admission().summary()),
         })
     }
 
-    /// As [`Node::peers`], with each peer's version and age, and with the dead peers that the table has forgotten.
+    /// As [`Node::peers`], with each peer's version and age, and with the dead peers that the table has dropped.
     #[doc(hidden)]
     pub async fn peer_list(&self) -> Result<PeerList, NodeError> {
         self.ask(|reply| Request::Census(Subject::Question(Question::Slots), reply)).await?;

@@ -38,6 +38,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use banyan_library::unstable::Target;
+pub(crate) use problems::WRITER_ABSENT;
 
 pub use self::pulse::Pulse;
 pub use self::{

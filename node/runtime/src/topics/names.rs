@@ -54,6 +54,11 @@ impl Directory {
         self.names.get(peer).cloned().unwrap_or_default()
     }
 
+    /// All noted peers, with their labels.
+    pub(super) fn labels(&self) -> Vec<(PeerId, Option<String>)> {
+        self.names.iter().map(|(peer, names)| (*peer, names.label.clone())).collect()
+    }
+
     pub(super) fn pack(&mut self, out: &mut Packer) {
         self.is_unsaved = false;
         for (peer, Names { label, tags, is_shared }) in &self.names {

@@ -1,6 +1,7 @@
 //! What topics add to the node's list of problems: dead writers, and messages and last values that this node has lost.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{Hub, State};
 
-const WRITER_ABSENT: Kind = Kind::doubt("writer_absent").after(RESTART).remote();
+pub(crate) const WRITER_ABSENT: Kind = Kind::doubt("writer_absent").after(RESTART).remote();
 /// The subject is the writer, or empty for the node's own last values.
 const MESSAGES_MISSING: Kind = Kind::loss("messages_missing");
 const MESSAGES_IN_DOUBT: Kind = Kind::doubt("messages_missing").past();
@@ -27,20 +28,9 @@ pub(super) async fn keep_listed(hub: Arc<Hub>) {
     hub.problems.set_dismissible(WRITER_ABSENT, move || {
         let Some(hub) = weak.upgrade() else { return Vec::new() };
         hub.with_state(|state, now| {
-            let writers = state.topics.dismissible_writers(now);
+            let writers = state.topics.absent_writers(now);
             writers.into_iter().map(|writer| missed(&state.subject(writer))).collect()
         })
-    });
-    let weak = Arc::downgrade(&hub);
-    hub.problems.on_dismiss(WRITER_ABSENT, move |subject| {
-        let Some(hub) = weak.upgrade() else { return };
-        hub.with_state(|state, now| {
-            for writer in state.topics.dismissible_writers(now) {
-                if state.subject(writer) == subject {
-                    state.topics.dismiss_writer(now, writer);
-                }
-            }
-        });
     });
     let weak = Arc::downgrade(&hub);
     hub.problems.on_dismiss(MESSAGES_MISSING, move |subject| {
@@ -81,7 +71,7 @@ fn absent(name: &str) -> Report {
             "{name} has published to topics or replied to requests, and is unreachable; it may have newer retained \
              messages"
         ),
-        format!("start or reconnect that node; if it is gone permanently, run `banyan dismiss writer_absent {name}`"),
+        format!("start or reconnect that node; if it is gone permanently, run `banyan forget {name}`"),
     )
 }
 
@@ -89,7 +79,7 @@ fn absent(name: &str) -> Report {
 fn missed(name: &str) -> Report {
     Report::new(
         name,
-        format!("{name} is unreachable, and is not reported as absent until it has returned"),
+        format!("{name} is unreachable, and all nodes forget it until it returns"),
         "start or reconnect that node",
     )
 }
@@ -114,6 +104,34 @@ fn missing(name: &str, gap: &Gap) -> (Kind, Report) {
     };
     let (kind, verb) = if gap.is_certain { (MESSAGES_MISSING, "are") } else { (MESSAGES_IN_DOUBT, "may be") };
     (kind, Report::new(name, format!("messages of {name} {verb} missing here: {why}"), remedy))
+}
+
+impl Hub {
+    /// Sets the members that are gone for good, and ends the doubts about them.
+    pub(crate) fn set_forgotten(self: &Arc<Self>, peers: BTreeSet<PeerId>) {
+        let names: Vec<String> = self.with_state(|state, now| {
+            let is_new = |peer: &&PeerId| state.topics.has_noted(**peer) && !state.topics.is_forgotten(peer);
+            let names = peers.iter().filter(is_new).map(|peer| state.subject(*peer)).collect();
+            state.topics.set_forgotten(now, peers);
+            names
+        });
+        for name in names {
+            self.problems.clear(WRITER_ABSENT, &name);
+            self.problems.clear(MESSAGES_IN_DOUBT, &name);
+        }
+    }
+
+    /// The nodes that can be dismissed as absent writers, with their labels.
+    pub(crate) fn absent_writers(self: &Arc<Self>) -> Vec<(PeerId, Option<String>)> {
+        self.with_state(|state, now| {
+            state.topics.absent_writers(now).into_iter().map(|peer| (peer, state.names.get(&peer).label)).collect()
+        })
+    }
+
+    /// The writers and responders that this node remembers, with their labels.
+    pub(crate) fn noted_peers(self: &Arc<Self>) -> Vec<(PeerId, Option<String>)> {
+        self.with_state(|state, _| state.names.labels())
+    }
 }
 
 impl State {

@@ -53,7 +53,7 @@ struct Candidate {
 
 impl Node {
     /// Sends a question to the nodes that `options` selects. [`Target::All`] includes this node only if it has a responder.
-    /// A dead node is included unless a live node has its label. A node that has left gracefully is included only if it is
+    /// A dead node is included unless a live node has its label. A node that has left or is forgotten is included only if it is
     /// selected by its id.
     ///
     /// # Errors
@@ -105,7 +105,9 @@ impl Node {
             nodes.insert(id, Candidate { id, label, tags, presence });
         }
         let mut absent = self.topics.with(|topics, now| topics.forgotten_responders(now, name));
-        self.topics.with(|topics, _| absent.extend(topics.missed_peers()));
+        self.topics.with(|topics, _| {
+            absent.extend(topics.missed_peers().iter().filter(|peer| !topics.is_forgotten(peer)));
+        });
         for id in absent {
             let Names { label, tags, .. } = self.topics.names(&id);
             nodes.entry(id).or_insert(Candidate { id, label, tags, presence: Presence::Dead });

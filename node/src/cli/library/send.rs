@@ -111,7 +111,7 @@ pub(crate) struct Send {
     /// Overwrite files that were changed or created on a receiver, without keeping a copy as NAME.old
     #[arg(long)]
     overwrite: bool,
-    /// Send nothing, and stop waiting for these permanently offline nodes; the syntax is that of --to
+    /// Send nothing, and forget these offline nodes as `banyan forget` does; the syntax is that of --to
     #[arg(long, value_name = "TARGETS", conflicts_with_all = ["paths", "dry_run"])]
     forget: Vec<String>,
     /// Do not wait for the receivers; the node continues the transfer in the background

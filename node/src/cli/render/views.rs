@@ -25,12 +25,15 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
         ("label", or_dash(status.label.as_deref())),
         ("tags", list(&status.tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>())),
         ("mesh", status.mesh.clone()),
+    ];
+    lines.extend(report.key.as_deref().map(|key| ("key", mesh_key(key))));
+    lines.extend([
         ("version", status.version.clone()),
         ("up", seconds(status.uptime_s)),
         ("addresses", list(&status.addresses)),
         ("slots", format!("{} used", slots(status.slots_free, status.capacity))),
         ("uplink", link::uplink(status.uplink_bytes_per_s, report.link.as_ref())),
-    ];
+    ]);
     lines.extend(
         report.link.as_ref().and_then(|link| link.downlink_bytes_per_s).map(|rate| ("downlink", bit_rate(rate))),
     );
@@ -57,6 +60,11 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
         }
     }
     text
+}
+
+/// The `key` of a status, in words.
+pub(crate) fn mesh_key(key: &str) -> String {
+    if key == "open" { "none: the mesh is open to anyone who can reach it".to_owned() } else { key.to_owned() }
 }
 
 /// The problems of a node. One of version 0.3.0 has only their texts.

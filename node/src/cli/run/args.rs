@@ -110,6 +110,9 @@ pub(crate) struct Run {
     /// The number of links to random peers, in addition to those that trees need [default: 6]
     #[arg(long, value_name = "N", help_heading = MESH)]
     pub(crate) max_links: Option<u16>,
+    /// Have all nodes forget a peer that has been dead for this long, as `banyan forget` does: 10m, 2h [default: never]
+    #[arg(long, value_name = "TIME", value_parser = query::parse_timeout, help_heading = MESH)]
+    pub(crate) forget_after: Option<Duration>,
     /// A folder to share, whose sub-folders are packages; may be repeated. Downloads go into the first one
     #[arg(long, value_name = "DIR", value_parser = path(), help_heading = LIBRARY)]
     pub(crate) library: Vec<PathBuf>,

@@ -11,7 +11,7 @@ use banyan_api::socket;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::args::Run;
-use crate::{Node, views::Status};
+use crate::{Node, cli::render::views::mesh_key, views::Status};
 
 /// How long the banner waits for the listeners' addresses, and then for standard output.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,13 +32,19 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
         sleep(ADDRESS_SILENCE).await;
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
-    let banner = banner(&status, socket, ports, default);
+    let banner = banner(&status, &node.admission().summary(), socket, ports, default);
     // Write on a blocking thread and ignore errors, so that a closed or stalled standard output cannot block the node.
     let writing = banyan_system::spawn_blocking(move || io::stdout().write_all(banner.as_bytes()));
     let _ = timeout(ADDRESS_TIMEOUT, writing).await;
 }
 
-fn banner(status: &Status, socket: &Path, [page, metrics, mqtt]: [Option<SocketAddr>; 3], default: bool) -> String {
+fn banner(
+    status: &Status,
+    key: &str,
+    socket: &Path,
+    [page, metrics, mqtt]: [Option<SocketAddr>; 3],
+    default: bool,
+) -> String {
     let at = if default { String::new() } else { format!(" --socket {}", socket.display()) };
     let label = status.label.as_ref().map(|label| format!(" as {label}")).unwrap_or_default();
     let mut addresses = status.addresses.join("\n           ");
@@ -51,6 +57,7 @@ fn banner(status: &Status, socket: &Path, [page, metrics, mqtt]: [Option<SocketA
     format!(
         "banyan {}, in mesh {}{label}\n\
          peer       {}\n\
+         key        {}\n\
          listens on {addresses}\n\
          socket     {}\n\
          {page}{metrics}{mqtt}\n\
@@ -62,6 +69,7 @@ fn banner(status: &Status, socket: &Path, [page, metrics, mqtt]: [Option<SocketA
         status.version,
         status.mesh,
         status.peer_id,
+        mesh_key(key),
         socket.display(),
     )
 }
@@ -89,9 +97,14 @@ mod tests {
             uptime_s: 0,
             uplink_bytes_per_s: None,
         };
-        let text = banner(&status, Path::new("/x.sock"), [None; 3], false);
+        let text = banner(&status, "open", Path::new("/x.sock"), [None; 3], false);
         assert!(text.contains("banyan tree demo/clock --socket /x.sock\n"), "{text}");
-        assert!(text.starts_with("banyan 1.2.3, in mesh lab as h1\npeer       12D3KooWx\n"), "{text}");
-        assert!(!banner(&status, Path::new("/x.sock"), [None; 3], true).contains("--socket"));
+        assert!(
+            text.starts_with(
+                "banyan 1.2.3, in mesh lab as h1\npeer       12D3KooWx\nkey        none: the mesh is open"
+            ),
+            "{text}"
+        );
+        assert!(!banner(&status, "open", Path::new("/x.sock"), [None; 3], true).contains("--socket"));
     }
 }

@@ -122,7 +122,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     if let Some(links) = args.max_links {
         builder = builder.max_links(links);
     }
-    Ok(builder)
+    Ok(builder.forget_after(args.forget_after))
 }
 
 /// The label for a machine called `host`: its name without the domain. `None` if that is no name of its own, or no label.

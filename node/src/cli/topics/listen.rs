@@ -128,7 +128,7 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         None if hearing.has_doubt && args.strict => Err(Failure::new(
             Exit::Partial,
             "messages or retained messages may be missing",
-            "see `banyan peers`; if a writer is gone permanently, run `banyan dismiss writer_absent`",
+            "see `banyan peers`; if a writer is gone permanently, run `banyan forget PEER`",
         )),
         None if is_quiet => Err(no_message()),
         None => Ok(()),

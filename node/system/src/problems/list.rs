@@ -1,12 +1,12 @@
 //! When a problem is listed, and when it is no more. Time is an argument here.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use banyan_gossip::unstable::sort;
-use banyan_proto::views::problems::{Problem, Severity};
+use banyan_proto::views::problems::{EndedProblem, Problem, Severity};
 
 use super::{Kind, Report};
 
@@ -16,6 +16,8 @@ const LOSS_LIFE: Duration = Duration::from_secs(24 * 3600);
 const KEPT_MAX: usize = 1024;
 /// Maximum number of problems of one kind that are shown. One more entry counts the others.
 const SHOWN_MAX: usize = 64;
+/// Maximum number of ended problems that are kept.
+const ENDED_MAX: usize = 64;
 
 /// A change that belongs in the log.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub(super) struct List {
     /// The problem of the node that explains the remote ones.
     cause: Option<Kind>,
     news: Vec<News>,
+    /// The last listed problems that have ended, each with its number and the time of its end.
+    ended: VecDeque<(u64, Entry, Instant)>,
 }
 
 #[derive(Debug)]
@@ -89,7 +93,21 @@ impl List {
             && entry.state == State::Listed
         {
             self.news.push(News::Ended(entry.view(now)));
+            let number = self.ended.back().map_or(0, |(last, ..)| last + 1);
+            if self.ended.len() == ENDED_MAX {
+                self.ended.pop_front();
+            }
+            self.ended.push_back((number, entry, now));
         }
+    }
+
+    pub(super) fn ended(&self, now: Instant) -> Vec<EndedProblem> {
+        let view = |(number, entry, end): &(u64, Entry, Instant)| EndedProblem {
+            number: *number,
+            problem: entry.view(now),
+            lasted_s: end.saturating_duration_since(entry.since).as_secs(),
+        };
+        self.ended.iter().map(view).collect()
     }
 
     pub(super) fn replace(&mut self, now: Instant, kind: Kind, reports: Vec<Report>) {
@@ -235,6 +253,20 @@ mod tests {
             matches!(&news[..], [News::Begun(a), News::Ended(b)] if a.since_s == 10 && b.since_s == 20),
             "{news:?}"
         );
+    }
+
+    #[test]
+    fn the_last_listed_problems_are_remembered_after_their_end() {
+        let (start, mut list, second) = (Instant::now(), List::default(), Duration::from_secs(1));
+        for kind in [Kind::harm("test_listed"), Kind::harm("test_brief").after(9 * second)] {
+            for _ in 0..=ENDED_MAX {
+                list.raise(start, kind, Report::new("", "", ""));
+                list.clear(start + 2 * second, kind, "");
+            }
+        }
+        let ended = list.ended(start + 5 * second);
+        assert!(ended.len() == ENDED_MAX && ended.iter().all(|it| it.problem.kind == "test_listed"));
+        assert_eq!((ended[0].number, ended[0].problem.since_s, ended[0].lasted_s), (1, 5, 2));
     }
 
     #[test]

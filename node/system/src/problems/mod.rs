@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_proto::views::problems::{Problem, Severity};
+use banyan_proto::views::problems::{EndedProblem, Problem, Severity};
 
 use crate::{lock, logging, text::is_unprintable};
 use list::{List, News};
@@ -194,6 +194,11 @@ impl Problems {
             list.handle_time(now);
             list.listed(now)
         })
+    }
+
+    /// The last problems that were listed and have ended, the oldest first.
+    pub fn ended(&self) -> Vec<EndedProblem> {
+        self.change(|list, now| list.ended(now))
     }
 
     /// The problems that are not listed, because their delay has not passed or they were dismissed. Their texts say which.

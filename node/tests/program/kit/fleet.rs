@@ -128,6 +128,13 @@ impl Fleet {
         tree["nodes"].as_array().map_or(0, |nodes| nodes.iter().filter(|node| node["attached"] == true).count())
     }
 
+    /// Kills these nodes at once.
+    pub(crate) fn kill(&mut self, nodes: &[usize]) {
+        for at in nodes {
+            self.nodes[*at].kill().expect("it runs");
+        }
+    }
+
     /// Kills a node that feeds others but is not the origin; answers its id, and its name.
     pub(crate) fn kill_relay(&mut self) -> (String, String) {
         self.kill_relay_of("cam/1")

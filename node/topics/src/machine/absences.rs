@@ -73,7 +73,7 @@ impl Topics {
         }
         let Some(mut interest) = self.interests.remove(&id) else { return };
         let is_own = sender == absence.source.writer;
-        let is_missed = if !interest.is_told_of_absences() || !is_own && self.is_dismissed(absence.source) {
+        let is_missed = if !interest.is_told_of_absences() || !is_own && self.is_written_off(absence.source) {
             false
         } else if is_own && absence.keeps != Levels::NONE {
             // The writer speaks of values that it has lost.
@@ -175,12 +175,12 @@ impl Topics {
             // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
             for (source, place) in &interest.places {
                 let is_cut_off = place.span.is_some() || !self.is_current(*source);
-                if place.state == State::Idle && !place.gap_reported && is_cut_off && !self.is_dismissed(*source) {
+                if place.state == State::Idle && !place.gap_reported && is_cut_off && !self.is_written_off(*source) {
                     lost.push(source.writer);
                 }
             }
         }
-        self.drop_dismissed(&mut lost);
+        self.drop_forgotten(&mut lost);
         sort::ascending(&mut lost);
         lost.dedup();
         lost
@@ -205,7 +205,7 @@ impl Topics {
     fn unheard_peers(&self) -> Vec<PeerId> {
         match self.missed_peers() {
             [] if self.is_alone() => vec![self.me.writer],
-            former => former.iter().copied().filter(|peer| !self.is_last_dismissed(*peer)).collect(),
+            former => former.iter().copied().filter(|peer| !self.is_last_written_off(*peer)).collect(),
         }
     }
 

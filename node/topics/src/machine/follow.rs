@@ -214,7 +214,7 @@ impl Topics {
         let is_synced_now = reached == Phase::Synced && phase != reached && tells_synced;
         if is_synced_now {
             review.unreached.extend(self.missed_writers(&mut interest));
-            self.drop_dismissed(&mut review.unreached);
+            self.drop_forgotten(&mut review.unreached);
             review.unreached.extend(self.damaged_writers(&mut interest));
             sort::ascending(&mut review.unreached);
             review.unreached.dedup();

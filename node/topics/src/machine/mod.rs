@@ -8,8 +8,8 @@
 
 mod absences;
 mod damage;
-mod dismissals;
 mod follow;
+mod forgotten;
 mod io;
 mod last_values;
 mod listeners;

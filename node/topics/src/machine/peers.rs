@@ -169,7 +169,6 @@ impl Topics {
     /// Updates the known peers from the whole peer table, and sets this node's own tags.
     pub fn set_peers<'a>(&mut self, now: Now, tags: &Tags, rows: impl Iterator<Item = PeerRow<'a>>) {
         self.advance(now);
-        // By the former rows: an old dismissal of a node that has stayed must not cover its death now.
         self.sweep_missed();
         let me = self.me.writer;
         self.peers.entry(me).or_default().tags.clone_from(tags);

@@ -3,14 +3,16 @@
 //! The peer table forgets an absent node after minutes, and at a restart. So each node notes the first levels of every writer
 //! itself, and the driver keeps these notes on disk. A node also notes its own epochs, whose logs a crash destroys.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use banyan_gossip::PeerId;
 
 use super::{
     Now, PeerRow, Presence, Topics,
     damage::Damage,
-    dismissals::Missed,
     follow::{EPOCHS_MAX, epochs},
     peers::Peer,
 };
@@ -49,8 +51,10 @@ pub(super) struct Writers {
     /// The first levels of this node's stored values before its start; `None` without saved notes.
     pub(super) kept_before: Option<Levels>,
     pub(super) damage: Damage,
-    /// The nodes that were missed or dismissed, and have not been seen since.
-    pub(super) missed: BTreeMap<PeerId, Missed>,
+    /// The nodes that a listener has missed and that have not been seen since, each with when that last happened.
+    pub(super) missed: BTreeMap<PeerId, Micros>,
+    /// The members that are gone for good.
+    pub(super) forgotten: BTreeSet<PeerId>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -123,7 +127,7 @@ impl Topics {
             return false;
         }
         let source = Source { writer: row.peer, epoch: advert.epoch };
-        if row.presence != Presence::Live && self.is_dismissed(source) {
+        if row.presence != Presence::Live && self.is_written_off(source) {
             return false;
         }
         let (known, was_noted) = (self.writers.notes.get(&source).copied(), self.has_noted(row.peer));
@@ -135,7 +139,7 @@ impl Topics {
             (note.has_left, note.gone) = (true, Some(self.now));
         }
         self.writers.set(source, note);
-        // A new epoch ends a dismissal, even if the writer has gone again before this node hears of it.
+        // A writer in a new epoch was seen, even if it has gone again before this node hears of it.
         if known.is_none() && (was_noted || row.presence == Presence::Live) {
             self.writers.missed.remove(&row.peer);
         }
@@ -144,7 +148,7 @@ impl Topics {
 
     /// Notes which writers have gone or returned.
     pub(super) fn review_writers(&mut self) {
-        self.empty_dismissed_notes();
+        self.empty_forgotten_notes();
         let mut changed = Vec::new();
         for (source, note) in self.writers.notes.iter().filter(|(source, _)| source.writer != self.me.writer) {
             let is_up_to_date = |peer: &Peer| note.writes.without(peer.advert.writes) == Levels::NONE;
@@ -254,7 +258,7 @@ impl Topics {
         responders
     }
 
-    /// The writers and responders that have gone without stopping in good order, and are neither back nor dismissed.
+    /// The writers and responders that have gone without stopping in good order, and are neither back nor forgotten.
     #[doc(hidden)]
     #[must_use]
     pub fn dead_writers(&self) -> Vec<PeerId> {
@@ -285,13 +289,11 @@ impl Topics {
         losses
     }
 
-    /// Lets the notes on dismissed writers name no level. One with a live row keeps its notes, since it may only be slow.
-    fn empty_dismissed_notes(&mut self) {
-        for (writer, missed) in &self.writers.missed {
-            if !missed.is_dismissed || self.rows.get(writer) == Some(&Presence::Live) {
-                continue;
-            }
-            for (_, note) in self.writers.notes.range_mut(epochs(*writer)) {
+    /// Lets the notes on forgotten writers name no level. One with a live row keeps its notes, since it may only be slow.
+    fn empty_forgotten_notes(&mut self) {
+        for (source, note) in &mut self.writers.notes {
+            if self.writers.forgotten.contains(&source.writer) && self.rows.get(&source.writer) != Some(&Presence::Live)
+            {
                 let empty = Note { gone: note.gone, ..Note::default() };
                 self.writers.is_unsaved |= *note != empty;
                 *note = empty;
@@ -299,15 +301,16 @@ impl Topics {
         }
     }
 
-    /// Whether the last noted epoch of `writer` was dismissed.
-    pub(super) fn is_last_dismissed(&self, writer: PeerId) -> bool {
-        self.writers.notes.range(epochs(writer)).next_back().is_some_and(|(last, _)| self.is_dismissed(*last))
+    /// Whether the last noted epoch of `writer` is [written off](Self::is_written_off).
+    pub(super) fn is_last_written_off(&self, writer: PeerId) -> bool {
+        self.writers.notes.range(epochs(writer)).next_back().is_some_and(|(last, _)| self.is_written_off(*last))
     }
 
-    /// Whether nothing of `source` is missed here, whatever other nodes say.
-    pub(super) fn is_dismissed(&self, source: Source) -> bool {
+    /// Whether nothing of `source` is missed here, whatever other nodes say: its writer is forgotten, or was after that epoch.
+    pub(super) fn is_written_off(&self, source: Source) -> bool {
         let mut from_then_on = self.writers.notes.range(source..=*epochs(source.writer).end());
-        from_then_on.any(|(_, note)| note.levels() == Levels::NONE && !note.has_left)
+        self.is_forgotten(&source.writer)
+            || from_then_on.any(|(_, note)| note.levels() == Levels::NONE && !note.has_left)
     }
 
     /// Whether this node has a note on `peer`.

@@ -506,7 +506,7 @@ fn a_dead_node_that_has_answered_only_for_its_viewers_is_not_missed() {
 }
 
 #[test]
-fn a_dismissed_writer_is_not_missed_until_it_is_lost_again() {
+fn a_forgotten_writer_is_not_missed_until_it_is_lost_again() {
     for crashes in [true, false] {
         let mut world = World::new(1, 4, Config::default());
         let missed = |world: &mut World| (world.with(0, |topics, _| topics.dead_writers()), told(world, 0, "a"));
@@ -521,12 +521,14 @@ fn a_dismissed_writer_is_not_missed_until_it_is_lost_again() {
             }
             world.run(10 * S);
             assert_eq!(missed(&mut world), (vec![peer(2)], vec![peer(2)]));
-            world.with(0, |topics, now| topics.dismiss_writer(now, peer(2)));
+            set_forgotten(&mut world, &[peer(2)]);
             assert_eq!(missed(&mut world), (vec![], vec![]));
             world.leave(0);
             world.start(0);
+            set_forgotten(&mut world, &[peer(2)]);
             world.run(10 * S);
             assert_eq!(missed(&mut world), (vec![], vec![]));
+            set_forgotten(&mut world, &[]);
             if crashes {
                 world.start(2)
             } else {
@@ -537,13 +539,9 @@ fn a_dismissed_writer_is_not_missed_until_it_is_lost_again() {
     }
 }
 
-/// Dismisses all that the user of `node` may dismiss, and returns them.
-fn dismiss_all(world: &mut World, node: usize) -> Vec<PeerId> {
-    let writers = world.with(node, Topics::dismissible_writers);
-    for writer in &writers {
-        world.with(node, |topics, now| topics.dismiss_writer(now, *writer));
-    }
-    writers
+/// Tells node 0 which members the mesh has forgotten.
+fn set_forgotten(world: &mut World, peers: &[PeerId]) {
+    world.with(0, |topics, now| topics.set_forgotten(now, peers.iter().copied().collect()));
 }
 
 /// Restarts node 0, which has known only node 1, and does not find it.
@@ -555,7 +553,7 @@ fn restart_alone(world: &mut World) {
 }
 
 #[test]
-fn whoever_a_listener_has_missed_can_be_dismissed_for_good() {
+fn whoever_a_listener_has_missed_can_be_forgotten_for_good() {
     for seed in seeds(0..40) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut world = World::new(seed, 2, Config::default());
@@ -570,21 +568,24 @@ fn whoever_a_listener_has_missed_can_be_dismissed_for_good() {
             restart_alone(&mut world);
         }
         assert_eq!(told(&mut world, 0, "a"), [peer(1)], "seed {seed}");
-        assert_eq!(dismiss_all(&mut world, 0), [peer(1)], "seed {seed}");
+        assert_eq!(world.with(0, Topics::absent_writers), [peer(1)], "seed {seed}");
+        set_forgotten(&mut world, &[peer(1)]);
         assert_eq!(told(&mut world, 0, "a"), [], "seed {seed}");
         restart_alone(&mut world);
+        set_forgotten(&mut world, &[peer(1)]);
         assert_eq!(told(&mut world, 0, "a"), [], "seed {seed}");
-        assert_eq!(dismiss_all(&mut world, 0), [], "seed {seed}");
+        assert_eq!(world.with(0, Topics::absent_writers), [], "seed {seed}");
     }
 }
 
 #[test]
-fn a_dismissal_that_comes_before_the_death_is_known_holds_only_if_that_follows() {
-    for (wait, expected) in [(0, vec![]), (HOUR, vec![peer(1)])] {
+fn a_writer_that_is_forgotten_before_its_death_is_known_is_missed_only_if_it_was_taken_back() {
+    for (later, expected) in [(vec![peer(1)], vec![]), (vec![], vec![peer(1)])] {
         let mut world = World::new(1, 2, Config::default());
         retain(&mut world, 1, "a", "x");
-        world.with(0, |topics, now| topics.dismiss_writer(now, peer(1)));
-        world.run(wait);
+        set_forgotten(&mut world, &[peer(1)]);
+        world.run(S);
+        set_forgotten(&mut world, &later);
         world.kill(1);
         world.run(10 * S);
         assert_eq!(told(&mut world, 0, "a"), expected);

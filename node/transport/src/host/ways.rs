@@ -103,6 +103,11 @@ impl Ways {
         dormant.flat_map(Interface::ips).collect()
     }
 
+    /// Whether `ip` belongs to an interface.
+    pub fn has_address(&self, ip: IpAddr) -> bool {
+        self.interface_with(ip).is_some()
+    }
+
     /// Whether `ip` belongs to an interface that is switched on and has a carrier.
     pub fn has_carrier(&self, ip: IpAddr) -> bool {
         self.interfaces.iter().any(|(_, it)| !self.down.contains(&it.index) && it.ips().any(|own| own == ip))

@@ -47,7 +47,7 @@ impl Files {
             former.read(|bytes| serde_json::from_slice(bytes)).unwrap_or_default().unwrap_or_default();
         let recent = nodes.into_iter().filter(|(_, (_, noted_s))| now_s().saturating_sub(*noted_s) < REMEMBERED_S);
         state.table.merge(recent.filter_map(|(peer, (names, noted_s))| {
-            let receiver = KnownReceiver { peer: peer.parse().ok()?, names, noted_s, is_retired: false };
+            let receiver = KnownReceiver { peer: peer.parse().ok()?, names, noted_s };
             // A version below all others, so that any later record replaces this one.
             signer.sign(noted_s, Body::Receiver(receiver))
         }));

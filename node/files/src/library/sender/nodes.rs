@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Audience, Body, Known, KnownReceiver, Names, Question, Standing};
+use banyan_library::unstable::{Audience, Known, Names, Question, Standing};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -20,15 +20,15 @@ const MEETING_TIME: Duration = Duration::from_secs(2);
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Sender {
-    /// The other nodes: those of the peer table, and the receivers that the transfer records name.
+    /// The other nodes: those of the peer table, and the receivers that the transfer records name, unless they are forgotten.
     pub(crate) async fn known_nodes(&self) -> Result<Known, LibraryError> {
-        let Rows { rows: live, without_library, .. } =
+        let Rows { rows: live, without_library, forgotten, .. } =
             self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
         let peers = self.cx.port.peers().await.ok_or(LibraryError::Unavailable)?;
         let state = self.records.state();
-        let (retired, receivers): (Vec<_>, Vec<_>) =
-            state.table.receivers(now_s()).into_iter().partition(|it| it.is_retired);
-        let mut known: Known = receivers
+        let mut known: Known = state
+            .table
+            .receivers(now_s())
             .into_iter()
             .map(|it| (it.peer, (Names { has_taken: true, ..it.names.clone() }, Standing::Gone)))
             .collect();
@@ -52,8 +52,8 @@ impl Sender {
             }
         }
         known.remove(&self.cx.me);
-        let retired: BTreeSet<PeerId> = retired.into_iter().map(|it| it.peer).collect();
-        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !retired.contains(peer));
+        let forgotten = BTreeSet::from_iter(forgotten);
+        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !forgotten.contains(peer));
         Ok(known)
     }
 
@@ -135,23 +135,22 @@ impl Sender {
             .await
     }
 
-    /// Stops counting the nodes that `choices` select, and that are off, among those that are meant. Returns their names.
-    pub(crate) async fn retire(self: &Arc<Self>, choices: &[String]) -> Result<Vec<String>, LibraryError> {
+    /// The nodes that are off, with their labels: those that `choices` select, or all if there are no choices.
+    pub(crate) async fn offline_nodes(
+        &self,
+        choices: &[String],
+    ) -> Result<Vec<(PeerId, Option<String>)>, LibraryError> {
         self.records.catch_up().await;
         let mut gone = self.known_nodes().await?;
         gone.retain(|_, (_, standing)| *standing == Standing::Gone);
+        if choices.is_empty() {
+            return Ok(gone.into_iter().map(|(peer, (names, _))| (peer, names.label)).collect());
+        }
         let audience = Audience::new(choices);
         let unmatched = audience.unmatched(&gone);
         if !unmatched.is_empty() {
             return Err(LibraryError::NoTarget(format!("no offline node is known as {}", unmatched.join(" or "))));
         }
-        let retired: Vec<KnownReceiver> = audience
-            .select(&gone)
-            .map(|(peer, names, _)| KnownReceiver { peer, names: names.clone(), noted_s: now_s(), is_retired: true })
-            .collect();
-        let names = retired.iter().map(|it| it.names.label.clone().unwrap_or_else(|| it.peer.to_string())).collect();
-        self.records.publish(retired.into_iter().map(Body::Receiver).collect()).await?;
-        self.records.hand_over(&[]).await;
-        Ok(names)
+        Ok(audience.select(&gone).map(|(peer, names, _)| (peer, names.label.clone())).collect())
     }
 }

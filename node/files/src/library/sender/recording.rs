@@ -131,11 +131,9 @@ impl Sender {
         let (peers, mut news): (Vec<PeerId>, _) = (receivers.iter().map(|(peer, _)| *peer).collect(), Vec::new());
         for (peer, names) in receivers {
             let names = Names { has_taken: false, lacks_library: false, ..names };
-            let is_known = |it: &&KnownReceiver| {
-                it.names == names && !it.is_retired && noted_s.abs_diff(it.noted_s) < RENEWED_AFTER_S
-            };
+            let is_known = |it: &&KnownReceiver| it.names == names && noted_s.abs_diff(it.noted_s) < RENEWED_AFTER_S;
             if !known.get(&peer).is_some_and(is_known) {
-                news.push(Body::Receiver(KnownReceiver { peer, names, noted_s, is_retired: false }));
+                news.push(Body::Receiver(KnownReceiver { peer, names, noted_s }));
             }
         }
         if !news.is_empty() {

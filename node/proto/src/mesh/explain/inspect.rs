@@ -71,7 +71,7 @@ pub fn peers(mesh: &Mesh) -> Peers {
             peer_id: row.peer.to_string(),
             label: row.label.as_ref().map(ToString::to_string),
             tags: row.tags.clone(),
-            state: self::state(state).to_owned(),
+            state: self::state(mesh.membership(&row.peer, state)).to_owned(),
             addresses: row.addresses.clone(),
             capacity: row.capacity,
             slots_free: mesh.free_slots_of(&Question::Slots, row),

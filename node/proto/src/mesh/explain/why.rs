@@ -157,7 +157,7 @@ pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, No
         peer_id: peer.to_string(),
         label: row.label.as_ref().map(ToString::to_string),
         me: *peer == mesh.me(),
-        state: inspect::state(status).to_owned(),
+        state: inspect::state(mesh.membership(peer, status)).to_owned(),
         incarnation: row.incarnation,
         version: row.version,
         addresses: row.addresses.clone(),

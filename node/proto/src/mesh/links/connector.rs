@@ -276,6 +276,13 @@ impl Connector {
         self.remember_gone(now, peers, peer, true);
     }
 
+    /// Treats a dead member like one that has left. It is still redialled, since it may only be behind a partition.
+    pub(crate) fn on_peer_forgotten(&mut self, peer: &PeerId) {
+        if let Some(lost) = self.gone.get_mut(peer) {
+            lost.left = true;
+        }
+    }
+
     fn remember_gone(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, left: bool) {
         let addresses = peers.row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
         if self.gone.len() >= REMEMBERED_MAX && !self.gone.contains_key(&peer) {

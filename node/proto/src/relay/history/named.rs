@@ -157,6 +157,12 @@ impl NamedFollowers {
         true
     }
 
+    /// Whether any track has a follower of this name.
+    #[must_use]
+    pub fn contains(&self, name: &Label) -> bool {
+        self.tracks.values().any(|names| names.contains_key(name))
+    }
+
     /// Forgets a follower on all tracks.
     pub fn forget(&mut self, name: &Label) {
         self.tracks.retain(|_, names| {

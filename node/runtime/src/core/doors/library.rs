@@ -15,7 +15,13 @@ impl Core {
         let now = Instant::now();
         match request {
             LibraryRequest::Rows { since, reply } => drop(reply.send(self.library_rows(since))),
-            LibraryRequest::Peers(reply) => drop(reply.send(self.peers().peers)),
+            LibraryRequest::Peers(reply) => {
+                let mut peers = self.peers().peers;
+                peers.retain(|peer| {
+                    peer.state != "left" || !peer.peer_id.parse().is_ok_and(|id| self.mesh.forgotten().contains(&id))
+                });
+                let _ = reply.send(peers);
+            }
             LibraryRequest::Twins(reply) => drop(reply.send(self.mismatches.twins(now).collect())),
             LibraryRequest::Positions { is_flowing, reply } => {
                 if is_flowing {
@@ -53,7 +59,8 @@ impl Core {
             let me = self.mesh.me();
             let tags = table.row(&me).map(|row| row.tags.clone()).unwrap_or_default();
             let own = Names { label, tags, site: table.site(&me).map(str::to_owned), ..Names::default() };
-            Rows { revision, rows: rows.collect(), without_library, own }
+            let forgotten = self.mesh.forgotten().iter().map(|verdict| verdict.peer).collect();
+            Rows { revision, rows: rows.collect(), without_library, forgotten, own }
         })
     }
 

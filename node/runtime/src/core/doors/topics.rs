@@ -58,6 +58,11 @@ impl Core {
         }
     }
 
+    /// Tells the topics which members are gone for good.
+    pub(in crate::core) fn share_forgotten(&self) {
+        self.doors.topics.hub.set_forgotten(self.mesh.forgotten().iter().map(|verdict| verdict.peer).collect());
+    }
+
     /// When to pass the changed peer table to the topics; `None` if it has not changed.
     pub(super) fn topics_due(&self) -> Option<Instant> {
         (self.doors.topics.revision != Some(self.mesh.table().revision())).then_some(self.doors.topics.next_scan)

@@ -1,20 +1,25 @@
 //! Whether the node has its place in the mesh.
 //!
-//! Machines come and go, so a lost peer is no problem while others remain. A node without any link is harmed only if something
-//! shows that it should have one.
+//! Machines come and go, so a lost peer is no problem while most others remain. A node is harmed only if something shows that it
+//! should reach more of its mesh than it does. The texts say what the node has observed, and leave the causes to the remedy.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
-use banyan_proto::views::{Unreachable, standing::ListedPeer};
+use banyan_proto::views::Unreachable;
 use banyan_system::{
     problems::{Kind, Problems, RESTART, Report},
     text::some_of,
 };
-use banyan_transport::host::Stranger;
 
 pub(crate) const NOT_LISTENING: Kind = Kind::harm("not_listening").after(RESTART);
 pub(crate) const CUT_OFF: Kind = Kind::harm("cut_off").after(RESTART);
 pub(crate) const ALONE: Kind = Kind::doubt("cut_off").after(RESTART);
+/// The deaths have taken up to 15 s to show, so this delay is less than a restart.
+pub(crate) const PARTITIONED: Kind = Kind::harm("partitioned").after(Duration::from_secs(10));
+pub(crate) const NEVER_JOINED: Kind = Kind::harm("not_joined").after(RESTART);
+pub(crate) const NOT_REJOINED: Kind = Kind::doubt("not_joined").after(RESTART);
+/// A machine's replacement may start before the machine is declared dead.
+pub(crate) const LABEL_SHARED: Kind = Kind::doubt("label_shared").after(RESTART);
 pub(crate) const NOT_ADMITTED: Kind = Kind::harm("not_admitted");
 pub(crate) const NODES_REFUSED: Kind = Kind::doubt("not_admitted");
 pub(crate) const IDENTITY_COPIED: Kind = Kind::harm("identity_copied");
@@ -23,29 +28,64 @@ pub(crate) const IDENTITY_COPIED: Kind = Kind::harm("identity_copied");
 pub(crate) const NAMES_MAX: usize = 5;
 
 /// What the node knows of the other nodes.
-#[derive(Debug)]
-pub(super) struct Company<'a> {
+#[derive(Debug, Default)]
+pub(super) struct Company {
     pub(super) is_listening: bool,
     /// `None` while the node has a link.
     pub(super) solitude: Option<Solitude>,
+    pub(super) split: Option<Split>,
     /// The reasons for failed greetings, each with its count.
     pub(super) refusals: Vec<(String, u64)>,
     /// The nodes that have failed admission.
-    pub(super) strangers: &'a [Stranger],
-    /// The peers of the mesh. Needed only if there are strangers.
-    pub(super) known: Vec<ListedPeer>,
+    pub(super) refused: Vec<Refused>,
+    /// Whether the node at a bootstrap address has failed admission.
+    pub(super) is_bootstrap_foreign: bool,
+    /// Whether the peer table has another row than this node's.
+    pub(super) has_met_peers: bool,
     /// Whether another node has this node's identity.
     pub(super) is_doubled: bool,
     /// The peers that were seen running as two processes at once.
     pub(super) twins: Vec<String>,
+    /// The labels of several running nodes, each with their short ids.
+    pub(super) namesakes: Vec<(String, Vec<String>)>,
     pub(super) data_dir: Option<PathBuf>,
+}
+
+/// What shows that a node is apart from much of its mesh.
+#[derive(Debug)]
+pub(super) enum Split {
+    /// These peers were lost together, and `live` others are left.
+    Lost { names: Vec<String>, live: usize },
+    /// These peers were live before a restart. Since then neither their machines nor a bootstrap address have answered.
+    Silent { names: Vec<String>, live: usize },
+    /// No bootstrap address has ever led to a member.
+    NeverJoined { failure: String },
+    /// None has since the start, and most former peers have not been seen either. They may all be switched off.
+    Unseen { count: usize, failure: String },
+}
+
+/// A node that has failed admission.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Refused {
+    pub(super) was_member: bool,
+    pub(super) was_dialled: bool,
+    /// Whether multicast DNS has found it.
+    pub(super) is_neighbour: bool,
+}
+
+/// What has become of the address by which a node had its last links.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Cable {
+    NoCarrier(IpAddr),
+    NoAddress(IpAddr),
+    /// The machine has a new address instead.
+    Moved(IpAddr),
 }
 
 /// What is known of why a node has no link.
 #[derive(Debug, Default)]
 pub(super) struct Solitude {
-    /// The node's address, if its interface is down.
-    pub(super) unplugged: Option<IpAddr>,
+    pub(super) cable: Option<Cable>,
     /// Live peers that this node cannot connect to.
     pub(super) unreachable: Vec<Unreachable>,
     /// The port on which this node listens.
@@ -54,19 +94,18 @@ pub(super) struct Solitude {
     pub(super) was_left: bool,
     /// The peers that went last, and together.
     pub(super) vanished: Vec<String>,
+    /// Whether those are several of which some are not declared dead yet, and the node was awake when they went.
+    pub(super) is_losing_several: bool,
     pub(super) bootstrap_failure: Option<String>,
     /// The number of peers that the node remembers from earlier runs.
     pub(super) former: usize,
 }
 
-impl Company<'_> {
+impl Company {
     pub(super) fn judge(&self, problems: &Problems) {
         let refusal = self.refusal();
-        let solitude = match (&refusal, &self.solitude) {
-            (Some((NOT_ADMITTED, _)), _) | (_, None) => None,
-            (_, Some(solitude)) => solitude.problem(),
-        };
-        let mut found: Vec<(Kind, Report)> = [refusal, solitude].into_iter().flatten().collect();
+        let separation = if matches!(refusal, Some((NOT_ADMITTED, _))) { None } else { self.separation() };
+        let mut found: Vec<(Kind, Report)> = [refusal, separation].into_iter().flatten().collect();
         if !self.is_listening {
             let remedy = "give an address of this machine: banyan run --listen /ip4/0.0.0.0/tcp/4001";
             found.push((
@@ -75,30 +114,65 @@ impl Company<'_> {
             ));
         }
         found.extend(self.copies().into_iter().map(|report| (IDENTITY_COPIED, report)));
-        problems.replace_all(&[NOT_LISTENING, CUT_OFF, ALONE, NOT_ADMITTED, NODES_REFUSED, IDENTITY_COPIED], found);
-        let has_cause_here = self.solitude.as_ref().is_some_and(Solitude::has_cause_here);
-        problems.set_cause(has_cause_here.then_some(CUT_OFF));
+        for (label, ids) in &self.namesakes {
+            let text = format!("{} nodes have the label {label}: {}", ids.len(), some_of(ids, NAMES_MAX, ", "));
+            let remedy = "give each its own --label or host name, since commands and logs tell nodes apart by it";
+            found.push((LABEL_SHARED, Report::new(label, text, remedy)));
+        }
+        let kinds = [
+            NOT_LISTENING,
+            CUT_OFF,
+            ALONE,
+            PARTITIONED,
+            NEVER_JOINED,
+            NOT_REJOINED,
+            NOT_ADMITTED,
+            NODES_REFUSED,
+            IDENTITY_COPIED,
+            LABEL_SHARED,
+        ];
+        problems.replace_all(&kinds, found);
+        problems.set_cause(self.has_cause_here().then_some(CUT_OFF));
+    }
+
+    /// Whether the cause is at this node's end, so that its peers and their tracks are not to blame.
+    fn has_cause_here(&self) -> bool {
+        let Some(solitude) = &self.solitude else { return false };
+        matches!(solitude.cable, Some(Cable::NoCarrier(_) | Cable::NoAddress(_)))
+            || solitude.is_losing_several
+            || matches!(self.split, Some(Split::Lost { .. }))
+    }
+
+    /// The problem of a node that reaches none of its mesh, or too little.
+    fn separation(&self) -> Option<(Kind, Report)> {
+        match &self.solitude {
+            Some(solitude) => solitude.problem(self.split.as_ref()),
+            None => self.split.as_ref().map(Split::problem),
+        }
     }
 
     fn refusal(&self) -> Option<(Kind, Report)> {
         // A node that has lost its peers was admitted once.
-        let is_alone = self.solitude.is_some() && self.known.is_empty();
+        let is_outside = self.solitude.is_some() && !self.has_met_peers;
+        let is_rejected =
+            is_outside && self.refused.iter().any(|it| it.was_dialled && (it.was_member || self.is_bootstrap_foreign));
+        // Nodes dial all their neighbours. Only one that has never had a peer may have been meant to join them.
+        let is_new = is_outside && self.solitude.as_ref().is_some_and(|solitude| solitude.former == 0);
         let mut reasons: Vec<String> =
             self.refusals.iter().map(|(reason, times)| format!("{reason} ({times} times)")).collect();
-        let kinds: Vec<Kind> = self.strangers.iter().filter_map(|it| kind_of(it, &self.known, is_alone)).collect();
-        match kinds.len() {
+        match self.refused.iter().filter(|it| it.was_member || !it.is_neighbour || is_new || is_rejected).count() {
             0 if reasons.is_empty() => return None,
             0 => {}
             1 => reasons.push("1 node belongs to another mesh, or has a different key".to_owned()),
             count => reasons.push(format!("{count} nodes belong to another mesh, or have a different key")),
         }
-        let (kind, what) = if kinds.contains(&NOT_ADMITTED) {
+        let (kind, what) = if is_rejected {
             (NOT_ADMITTED, "the node has no mesh, because every peer has rejected it")
         } else {
             (NODES_REFUSED, "connections failed during the handshake")
         };
         let remedy =
-            "give all nodes the same --mesh, key and version; `banyan key list` shows the fingerprints of the keys";
+            "nodes of one mesh need the same --mesh, key and version; `banyan status` shows the key's fingerprint";
         Some((kind, Report::new("", format!("{what}: {}", reasons.join("; ")), remedy)))
     }
 
@@ -123,46 +197,73 @@ impl Company<'_> {
     }
 }
 
-/// What the refusal of `stranger` amounts to. Nothing if the node has joined the mesh since, or only shares the network.
-fn kind_of(stranger: &Stranger, known: &[ListedPeer], is_alone: bool) -> Option<Kind> {
-    let peer_id = stranger.peer.to_string();
-    let member = known.iter().find(|listed| listed.peer.peer_id == peer_id);
-    let refused_s = stranger.refused.elapsed().as_secs();
-    match member {
-        Some(member) if member.peer.state == "alive" && member.since_s.is_some_and(|since_s| since_s < refused_s) => {
-            None
-        }
-        _ if is_alone && stranger.was_dialled => Some(NOT_ADMITTED),
-        None if stranger.is_neighbour && !is_alone => None,
-        _ => Some(NODES_REFUSED),
+const CHECK_NETWORK: &str =
+    "check those machines and the network to them. If they are gone permanently, run `banyan forget` with their names";
+
+impl Split {
+    /// The problem of a node that still has links.
+    fn problem(&self) -> (Kind, Report) {
+        const CHECK_BOOTSTRAP: &str = "check that node and the network to it, or correct --bootstrap";
+        let of = |names: &[String], live: &usize| format!("{} of {} peers", names.len(), names.len() + live);
+        let (kind, text, remedy) = match self {
+            Self::Lost { names, live } => {
+                let text = format!("{} were lost at once: {}", of(names, live), some_of(names, NAMES_MAX, ", "));
+                (PARTITIONED, text, CHECK_NETWORK)
+            }
+            Self::Silent { names, live } => {
+                let (share, names) = (of(names, live), some_of(names, NAMES_MAX, ", "));
+                (PARTITIONED, format!("{share} have not answered since this node's restart: {names}"), CHECK_NETWORK)
+            }
+            Self::NeverJoined { failure } => {
+                let text = format!("the node has peers, but has never reached one at a bootstrap address; {failure}");
+                (NEVER_JOINED, text, CHECK_BOOTSTRAP)
+            }
+            Self::Unseen { count, failure } => {
+                let text = format!("the node has not seen {count} of its former peers since its start, and {failure}");
+                (NOT_REJOINED, text, CHECK_BOOTSTRAP)
+            }
+        };
+        (kind, Report::new("", text, remedy))
     }
 }
 
 impl Solitude {
-    /// Whether the cause is at this node's end, so that its peers and their tracks are not to blame.
-    const fn has_cause_here(&self) -> bool {
-        self.unplugged.is_some() || !self.was_left && self.vanished.len() > 1
-    }
-
-    fn problem(&self) -> Option<(Kind, Report)> {
+    fn problem(&self, split: Option<&Split>) -> Option<(Kind, Report)> {
         const ASK: &str = "check that the other nodes are running and the network is up; see `banyan peers`";
-        let names = some_of(&self.vanished, NAMES_MAX, ", ");
-        let (kind, text, remedy) = if let Some(ip) = self.unplugged {
-            let text = format!("this machine's network is down: the interface of {ip} has no link");
-            (CUT_OFF, text, "check this machine's cable or Wi-Fi".to_owned())
+        const CHECK_CABLE: &str = "check this machine's cable or Wi-Fi";
+        let lost_at_once = |names: &[String]| {
+            format!("no other node is left: {} were lost at once ({})", names.len(), some_of(names, NAMES_MAX, ", "))
+        };
+        let (kind, text, remedy) = if let Some(cable) = self.cable {
+            let (kind, text, remedy) = match cable {
+                Cable::NoCarrier(ip) => {
+                    (CUT_OFF, format!("this machine's network is down: the interface of {ip} has no link"), CHECK_CABLE)
+                }
+                Cable::NoAddress(ip) => (CUT_OFF, format!("this machine has lost its address {ip}"), CHECK_CABLE),
+                Cable::Moved(ip) => (
+                    ALONE,
+                    format!("this machine has a new address instead of {ip}, and reaches no peer from there"),
+                    "the node rejoins when the machine is back in its network; from elsewhere, use `banyan join`",
+                ),
+            };
+            (kind, text, remedy.to_owned())
         } else if let Some(far) = self.unreachable.first() {
             (CUT_OFF, unreachable(far, self.unreachable.len()), self.firewall_advice())
+        } else if let Some(Split::Lost { names, .. }) = split {
+            (CUT_OFF, lost_at_once(names), CHECK_NETWORK.to_owned())
+        } else if self.is_losing_several {
+            (CUT_OFF, lost_at_once(&self.vanished), CHECK_NETWORK.to_owned())
+        } else if let Some(silent @ Split::Silent { .. }) = split {
+            return Some((CUT_OFF, silent.problem().1));
         } else if self.was_left {
             return None;
-        } else if self.vanished.len() > 1 {
-            let text = format!("no other node is left: {} were lost at once ({names})", self.vanished.len());
-            (CUT_OFF, text, "check the network between this machine and the others".to_owned())
         } else if let Some(failure) = &self.bootstrap_failure {
             // Some machine is the first to be up in the morning. But one that has never joined was told to, and cannot.
             let has_had_peers = self.former > 0 || !self.vanished.is_empty();
             (if has_had_peers { ALONE } else { CUT_OFF }, format!("the node has no mesh: {failure}"), ASK.to_owned())
         } else if !self.vanished.is_empty() {
-            (ALONE, format!("no other node is left: {names} is offline, or the network is partitioned"), ASK.to_owned())
+            let names = some_of(&self.vanished, NAMES_MAX, ", ");
+            (ALONE, format!("no other node is left: the connection to {names} was lost"), ASK.to_owned())
         } else if self.former > 0 {
             (ALONE, format!("the node has no mesh: none of its {} former peers answers", self.former), ASK.to_owned())
         } else {
@@ -190,37 +291,50 @@ fn unreachable(far: &Unreachable, count: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
-    use banyan_gossip::PeerId;
-
     use super::*;
 
+    fn names(count: usize) -> Vec<String> {
+        vec!["attic".to_owned(); count]
+    }
+
     #[test]
-    fn a_second_mesh_on_the_network_is_no_problem_but_a_node_that_all_refuse_is_harmed() {
-        let kind = |is_neighbour, was_dialled, is_alone| {
-            let peer = PeerId::from_key_bytes([1; 32]);
-            kind_of(&Stranger { peer, refused: Instant::now(), was_dialled, is_neighbour }, &[], is_alone)
+    fn a_second_mesh_on_the_network_is_no_harm_but_a_node_that_its_own_mesh_refuses_is_harmed() {
+        let neighbour = Refused { was_member: false, was_dialled: true, is_neighbour: true };
+        // `former` is `None` for a node with a link.
+        let kind = |refused, former: Option<usize>, is_bootstrap_foreign| {
+            let solitude = former.map(|former| Solitude { former, ..Solitude::default() });
+            let company = Company { solitude, refused: vec![refused], is_bootstrap_foreign, ..Company::default() };
+            company.refusal().map(|(kind, _)| kind)
         };
-        assert_eq!(kind(true, true, false), None);
-        assert_eq!(kind(false, false, false), Some(NODES_REFUSED), "somebody was pointed at this node");
-        assert_eq!(kind(false, false, true), Some(NODES_REFUSED));
-        assert_eq!([kind(true, true, true), kind(false, true, true)], [Some(NOT_ADMITTED); 2]);
+        assert_eq!([None, Some(3), Some(0)].map(|it| kind(neighbour, it, false)), [None, None, Some(NODES_REFUSED)]);
+        assert_eq!(kind(neighbour, Some(0), true), Some(NOT_ADMITTED));
+        let member = Refused { was_member: true, ..neighbour };
+        assert_eq!([None, Some(3)].map(|it| kind(member, it, false)), [Some(NODES_REFUSED), Some(NOT_ADMITTED)]);
+        let caller = Refused { was_member: false, was_dialled: false, is_neighbour: false };
+        assert_eq!([None, Some(3)].map(|it| kind(caller, it, false)), [Some(NODES_REFUSED); 2]);
     }
 
     #[test]
     fn being_alone_is_harm_only_with_evidence() {
-        let judged = |solitude: Solitude| (solitude.problem().map(|(kind, _)| kind), solitude.has_cause_here());
-        let lost = |count| Solitude { vanished: vec!["attic".to_owned(); count], ..Solitude::default() };
-        let failure = || Some("it cannot join".to_owned());
+        let judged_with = |solitude: Solitude, split| {
+            let company = Company { solitude: Some(solitude), split, ..Company::default() };
+            (company.separation().map(|(kind, _)| kind), company.has_cause_here())
+        };
+        let judged = |solitude| judged_with(solitude, None);
+        let lost = |count| Solitude { vanished: names(count), ..Solitude::default() };
+        let (failure, ip) = (|| Some("it cannot join".to_owned()), [10, 0, 0, 1].into());
         assert_eq!(judged(lost(0)), (None, false));
         assert_eq!(judged(Solitude { former: 3, ..lost(0) }), (Some(ALONE), false));
-        assert_eq!(judged(lost(1)), (Some(ALONE), false));
-        assert_eq!(judged(lost(2)), (Some(CUT_OFF), true));
+        assert_eq!(judged(lost(2)), (Some(ALONE), false));
+        assert_eq!(judged(Solitude { is_losing_several: true, ..lost(2) }), (Some(CUT_OFF), true));
         assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(0) }), (Some(CUT_OFF), false));
         assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(1) }), (Some(ALONE), false));
         assert_eq!(judged(Solitude { bootstrap_failure: failure(), former: 3, ..lost(0) }), (Some(ALONE), false));
-        assert_eq!(judged(Solitude { unplugged: Some([10, 0, 0, 1].into()), ..lost(1) }), (Some(CUT_OFF), true));
-        assert_eq!(judged(Solitude { was_left: true, bootstrap_failure: failure(), ..lost(2) }), (None, false));
+        assert_eq!(judged(Solitude { cable: Some(Cable::NoCarrier(ip)), ..lost(1) }), (Some(CUT_OFF), true));
+        assert_eq!(judged(Solitude { cable: Some(Cable::Moved(ip)), ..lost(2) }), (Some(ALONE), false));
+        let left = || Solitude { was_left: true, bootstrap_failure: failure(), ..lost(2) };
+        assert_eq!(judged(left()), (None, false));
+        assert_eq!(judged_with(left(), Some(Split::Lost { names: names(3), live: 0 })), (Some(CUT_OFF), true));
+        assert_eq!(judged_with(lost(0), Some(Split::Silent { names: names(3), live: 0 })), (Some(CUT_OFF), false));
     }
 }

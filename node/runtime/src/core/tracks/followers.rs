@@ -25,8 +25,8 @@ use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
 
 /// A follower that returns, or comes for the oldest objects, is far behind for a moment.
 const CATCHING_UP: Duration = Duration::from_secs(5);
-const FOLLOWER_AWAY: Kind = Kind::doubt("follower_away").after(CATCHING_UP).remote();
-const FOLLOWER_BEHIND: Kind = Kind::harm("follower_behind").after(CATCHING_UP);
+pub(crate) const FOLLOWER_AWAY: Kind = Kind::doubt("follower_away").after(CATCHING_UP).remote();
+pub(crate) const FOLLOWER_BEHIND: Kind = Kind::harm("follower_behind").after(CATCHING_UP);
 
 /// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A
 /// machine reboots in less.
@@ -61,8 +61,10 @@ pub(in crate::core) struct Followers {
     save_at: Option<Instant>,
     saving: Option<BlockingHandle<()>>,
     judge_at: Instant,
-    /// The names whose problem the user has dismissed, and which are to be forgotten.
+    /// The names whose problem the user has dismissed, and which are to be dropped.
     dismissed: Arc<Mutex<Vec<Label>>>,
+    /// The labels of the nodes that were forgotten since the last judgement. A follower is named after its node by default.
+    forgotten: Vec<Label>,
 }
 
 impl Followers {
@@ -80,7 +82,23 @@ impl Followers {
             let dismissed = Arc::clone(&dismissed);
             problems.on_dismiss(kind, move |name| lock(&dismissed).extend(Label::new(name)));
         }
-        Self { named, stops: BTreeMap::new(), file, save_at: None, saving: None, judge_at: now, dismissed }
+        Self {
+            named,
+            stops: BTreeMap::new(),
+            file,
+            save_at: None,
+            saving: None,
+            judge_at: now,
+            dismissed,
+            forgotten: Vec::new(),
+        }
+    }
+
+    /// Has the follower dropped that is named after a forgotten node, unless another node has taken over the `label`.
+    pub(in crate::core) fn on_node_forgotten(&mut self, label: Label) {
+        if self.named.contains(&label) && !self.forgotten.contains(&label) {
+            self.forgotten.push(label);
+        }
     }
 
     pub(super) fn note_stop(&mut self, track: &TrackName, stop: Stop) {
@@ -194,7 +212,10 @@ impl Core {
             return;
         }
         self.followers.judge_at = now + JUDGE_INTERVAL;
-        for name in std::mem::take(&mut *lock(&self.followers.dismissed)) {
+        let mut dropped = std::mem::take(&mut self.followers.forgotten);
+        dropped.retain(|label| !self.is_label_taken(label));
+        dropped.append(&mut lock(&self.followers.dismissed));
+        for name in dropped {
             self.followers.named.forget(&name);
             self.followers.save_at = Some(now);
         }
@@ -295,7 +316,7 @@ fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> Standing {
 fn report(kind: Kind, name: &Label, tracks: &[String], what: &str) -> Report {
     let text = format!("the durable subscriber {name} {what} {}", some_of(tracks, TRACKS_NAMED_MAX, ", "));
     let remedy = format!(
-        "check its machine and its disk. If it is gone permanently, run: banyan dismiss {} {name}",
+        "check its machine and its disk. If the machine is gone permanently, run `banyan forget {name}`; if only the subscriber is, run: banyan dismiss {} {name}",
         kind.name()
     );
     Report::new(name, text, remedy)

@@ -186,9 +186,12 @@ impl Core {
                 TrackFault::Seeking | TrackFault::NotFed(_) => NOT_FED,
             };
             let remedy = match fault {
-                TrackFault::OriginGone => {
-                    publisher_remedy(kind, &track, local.health.origin.map(|origin| self.name_of(&origin)).as_deref())
-                }
+                TrackFault::OriginGone => match local.health.origin {
+                    Some(origin) if self.mesh.table().live(&origin).is_none() => {
+                        format!("check {0}. If it is gone permanently, run: banyan forget {0}", self.name_of(&origin))
+                    }
+                    origin => publisher_remedy(kind, &track, origin.map(|origin| self.name_of(&origin)).as_deref()),
+                },
                 _ => format!("see `banyan why {track}`"),
             };
             found.push((kind, Report::new(&track, format!("{track}: {fault}"), remedy)));

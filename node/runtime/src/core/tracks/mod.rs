@@ -1,6 +1,6 @@
 //! The tracks of the node: publishing and subscribing.
 
-pub(super) mod followers;
+pub(crate) mod followers;
 pub(crate) mod health;
 mod history;
 pub(super) mod lag;

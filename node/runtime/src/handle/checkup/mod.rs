@@ -41,13 +41,16 @@ const PROBES_INTERVAL: Duration = Duration::from_secs(20);
 /// check of its own name.
 const CHECKS: [(&str, &[Kind]); 12] = [
     ("node", &[mesh::NOT_LISTENING]),
-    ("peers", &[mesh::CUT_OFF, mesh::ALONE, probes::PEER_SILENT]),
+    (
+        "peers",
+        &[mesh::CUT_OFF, mesh::ALONE, mesh::PARTITIONED, mesh::NEVER_JOINED, mesh::NOT_REJOINED, probes::PEER_SILENT],
+    ),
     ("clock", &[probes::CLOCK_OFF]),
     ("version", &[probes::OTHER_VERSION]),
     ("reachable", &[]),
     ("packets", &[probes::PACKETS_LOST]),
     ("mesh", &[mesh::NOT_ADMITTED, mesh::NODES_REFUSED]),
-    ("identity", &[mesh::IDENTITY_COPIED]),
+    ("identity", &[mesh::IDENTITY_COPIED, mesh::LABEL_SHARED]),
     (
         "tracks",
         &[

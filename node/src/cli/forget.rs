@@ -1,0 +1,55 @@
+//! `banyan forget`: tells the mesh that machines are gone for good.
+
+use banyan_proto::views::forgetting::{ForgetRequest, ForgottenPeers};
+use hyper::Method;
+
+use super::{
+    args::Show,
+    exit::Outcome,
+    render::{short, style::Style, table::pairs},
+    show::{client, print_view},
+};
+use crate::views::peers::PeerName;
+
+/// Maximum number of older nodes that are named.
+const NAMED_MAX: usize = 16;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// A peer that is dead or has left: its label, its id, or a unique start or end of its id
+    #[arg(required = true, value_name = "PEER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    peers: Vec<String>,
+    #[command(flatten)]
+    show: Show,
+}
+
+const EXAMPLES: &str = "EXAMPLES:
+  banyan forget node-7                            no node waits for it or reports it any more
+  banyan forget node-7 node-8 --format json
+
+A forgotten machine joins again if it returns. To lock it out, change the key: see `banyan key`.
+
+EXIT CODES:
+  3 no such peer is known, 7 the peer is running";
+
+pub(crate) async fn forget(Args { peers, show }: Args) -> Outcome {
+    let forgotten = client(&show)?.send(Method::POST, "/v1/forget", Some(&ForgetRequest { peers })).await?;
+    print_view(show.format, forgotten, text)
+}
+
+fn text(style: Style, forgotten: &ForgottenPeers) -> String {
+    let mut lines = Vec::new();
+    for PeerName { peer_id, label } in &forgotten.peers {
+        let id = short(peer_id);
+        lines.push(("forgot", label.as_ref().map_or_else(|| id.to_string(), |label| format!("{label} ({id})"))));
+    }
+    let mut text = pairs(style, &lines);
+    if !forgotten.cannot_forget.is_empty() {
+        let name = |peer: &PeerName| peer.label.clone().unwrap_or_else(|| short(&peer.peer_id).to_string());
+        let names: Vec<String> = forgotten.cannot_forget.iter().map(name).collect();
+        let names = banyan_system::text::some_of(&names, NAMED_MAX, ", ");
+        text += &format!("too old to learn of this, so they still count it as dead: {names}\n");
+    }
+    text
+}
