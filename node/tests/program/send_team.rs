@@ -187,11 +187,12 @@ fn only_a_machine_that_was_meant_catches_up_and_update_claims_no_more_than_it_kn
     lab.fill("course", &["week/x", "c"]);
     lab.expect(&["course/week", "course/c", "--into", "course", "--to", "pc*"], 9, "1 added");
     let meant = lab.start("pc2");
-    until("it has the whole and both parts", || {
-        update(&meant, "course");
-        lab.holds("pc2.lib/course", &["week/x", "c"]) && lab.read("pc2.lib/course/a") == "exam"
+    until("it has caught up on the whole and both parts", || {
+        let jobs = meant.json(&["library", "jobs"]).unwrap_or_default()["jobs"].take();
+        let is_over = jobs.as_array().is_some_and(|jobs| jobs.iter().all(|job| job["state"] == "done"));
+        is_over && ["week", "c"].iter().all(|part| jobs.as_array().into_iter().flatten().any(|it| it["name"] == *part))
     });
-    assert_eq!(lab.read("pc2.lib/course/c"), "c");
+    assert_eq!(["a", "c", "week/x"].map(|file| lab.read(&format!("pc2.lib/course/{file}"))), ["exam", "c", "week/x"]);
 
     assert!(update(&other, "course").contains("cannot tell whether course is the newest"));
     assert_eq!(other.run(&["library", "get", "week"]).status.code(), Some(3));
@@ -202,6 +203,8 @@ fn only_a_machine_that_was_meant_catches_up_and_update_claims_no_more_than_it_kn
     assert!(text.contains("nothing of course is here to update; `banyan library get` fetches it"), "{text}");
     assert!(meant.run(&["library", "get", "course"]).status.success());
     assert_eq!(lab.read("pc2.lib/course/a"), "exam");
+    let text = update(&meant, "course");
+    assert!(lab.holds("pc2.lib/course", &["week/x", "c"]), "{text}");
 }
 
 #[test]
@@ -283,12 +286,12 @@ fn update_of_two_weeks(files: [&str; 2]) {
         lab.expect(&[course], 0, "1 added");
     }
     stop(&mut off);
-    // New parts never come unasked.
     for (course, file) in ["algo", "stats"].into_iter().zip(files) {
         lab.fill(course, &[file]);
         lab.expect(&[&format!("{course}/week"), "--into", course], 9, "1 added");
     }
     let late = lab.start("pc2");
+    // The node catches up by itself at the same time.
     until("it has both", || {
         let text = update(&late, "week");
         assert!(!text.contains("is running"), "{text}");

@@ -343,6 +343,11 @@ impl Job {
         self.subject.sending().is_some()
     }
 
+    /// Whether the job fetches a sending that its sender has not pushed.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.is_sending() && self.pushed.is_none() && matches!(self.kind, Kind::Get | Kind::Update)
+    }
+
     /// Whether the job's package is a sending of `peer`.
     pub(crate) fn is_sent_by(&self, peer: PeerId) -> bool {
         self.subject.sending().is_some_and(|heading| heading.sender == Sender::of_peer(peer))

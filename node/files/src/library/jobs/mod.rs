@@ -48,25 +48,26 @@ impl Jobs {
         subject: Subject,
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
-        let mut jobs = lock(&self.jobs);
-        if let Some(job) = jobs.values().find(|job| works_on(job, &subject)) {
-            let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
-            return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
-        }
-        self.add(&mut jobs, (kind, package, subject), pushed)
+        self.add((kind, package, subject), pushed, |_| true)
     }
 
-    /// Registers a job that the caller runs only after those on the same title have ended. Fails if too many jobs are running.
+    /// Registers a job that catches up on a transfer. Commands and the node itself begin such jobs independently, so one on the
+    /// same title is no obstacle: the caller runs the new job once none is [ahead](Self::ahead_of) of it.
     pub(crate) fn enqueue(&self, kind: Kind, package: PackageId, subject: Subject) -> Result<Arc<Job>, LibraryError> {
-        self.add(&mut lock(&self.jobs), (kind, package, subject), None)
+        self.add((kind, package, subject), None, |other| !other.is_catching_up())
     }
 
     fn add(
         &self,
-        jobs: &mut BTreeMap<u64, Arc<Job>>,
         (kind, package, subject): (Kind, PackageId, Subject),
         pushed: Option<Pushed>,
+        is_obstacle: impl Fn(&Job) -> bool,
     ) -> Result<Arc<Job>, LibraryError> {
+        let mut jobs = lock(&self.jobs);
+        if let Some(job) = jobs.values().find(|job| works_on(job, &subject) && is_obstacle(job)) {
+            let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
+            return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
+        }
         let running = jobs.values().filter(|job| !job.is_over());
         let is_sent = kind == Kind::Push && subject.sending().is_some();
         let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
@@ -100,6 +101,17 @@ impl Jobs {
     /// The running job on `subject`, or on another version of it.
     pub(crate) fn on_subject(&self, subject: &Subject) -> Option<Arc<Job>> {
         self.oldest(&|job| works_on(job, subject))
+    }
+
+    /// The oldest running job on the same title that has begun before `job`.
+    pub(crate) fn ahead_of(&self, job: &Job) -> Option<Arc<Job>> {
+        self.oldest(&|other| other.id < job.id && works_on(other, &job.subject))
+    }
+
+    /// The newest running job that catches up on a transfer called `name`.
+    pub(crate) fn catching_up_on(&self, name: &str) -> Option<Arc<Job>> {
+        let jobs = lock(&self.jobs);
+        jobs.values().rev().find(|job| job.name == name && job.is_catching_up() && !job.is_over()).cloned()
     }
 
     fn oldest(&self, suits: &dyn Fn(&Job) -> bool) -> Option<Arc<Job>> {

@@ -88,6 +88,9 @@ impl Receiver {
             if !newer.is_empty() {
                 return self.catch_up(Kind::Get, newer);
             }
+            if let Some(job) = self.jobs.catching_up_on(package.as_str()) {
+                return Ok(job.view());
+            }
         }
         self.get(Kind::Get, package, install)
     }

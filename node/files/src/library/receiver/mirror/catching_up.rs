@@ -19,7 +19,7 @@ use banyan_library::{
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::site::{held_for, mirror_around, sender_of};
 use crate::library::{
@@ -44,7 +44,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 const SLEPT_MS: i64 = 20_000;
 
 /// A sending that peers have told of.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     summary: Summary,
     /// When it began, by this node's clock.
@@ -188,57 +188,96 @@ impl Receiver {
         mut newer: Vec<Candidate>,
     ) -> Result<JobView, LibraryError> {
         sort::by_key(&mut newer, |candidate| candidate.begun_ms);
-        let mut jobs: Vec<(Arc<Job>, Candidate)> = Vec::new();
-        let (mut joined, mut failure) = (None, None);
+        // Each job with what it is to fetch, or with `None` if it was running already.
+        let (mut jobs, mut failure): (Vec<(Arc<Job>, Option<Candidate>)>, _) = (Vec::new(), None);
         for candidate in newer.into_iter().take(SENDINGS_MAX) {
-            let Summary { package, name, sender, .. } = candidate.summary.clone();
-            let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
+            let Summary { package, name, into, sender, .. } = candidate.summary.clone();
             // One name may have been sent into several folders, also with the same content.
-            let begun = if jobs.iter().any(|(job, _)| job.subject == subject) {
-                self.jobs.enqueue(kind, package, subject)
-            } else if let Some(job) = self.jobs.on_package(package) {
-                job.note_offered_by(candidate.holders.iter().copied());
-                joined = Some(job.view());
-                continue;
-            } else {
-                self.jobs.begin(kind, package, subject, None)
+            let is_same = |job: &Arc<Job>| {
+                jobs.iter().all(|(own, _)| own.id != job.id) && job.wishes.get().is_none_or(|it| it.into == into)
             };
-            match begun {
+            if let Some(job) = self.jobs.on_package(package).filter(is_same) {
+                job.note_offered_by(candidate.holders);
+                jobs.push((job, None));
+                continue;
+            }
+            let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
+            match self.jobs.enqueue(kind, package, subject) {
                 Ok(job) => {
                     job.note_offered_by(candidate.holders.iter().copied());
-                    jobs.push((job, candidate));
+                    jobs.push((job, Some(candidate)));
                 }
                 Err(error) => failure = Some(error),
             }
         }
-        let Some(last) = jobs.last().map(|(job, _)| job.view()) else {
+        let Some(last) = jobs.iter().rfind(|(_, candidate)| candidate.is_some()).map(|(job, _)| Arc::clone(job)) else {
             return match failure {
                 Some(error) => Err(error),
-                None => joined.ok_or(LibraryError::Unavailable),
+                None => jobs.last().map(|(job, _)| job.view()).ok_or(LibraryError::Unavailable),
             };
         };
-        let (receiver, last_id) = (Arc::clone(self), last.id);
+        let (receiver, view) = (Arc::clone(self), last.view());
         self.cx.spawn(async move {
+            // A part that came first would make its older whole fail, so one job follows the other.
             for (job, candidate) in jobs {
-                let mut result = receiver.fetch_missed(&job, candidate).await;
+                let result = match candidate {
+                    Some(candidate) => receiver.fetch_missed(&job, candidate).await,
+                    // Jobs wait only for earlier ones, so they cannot wait for each other.
+                    None if job.id > last.id => continue,
+                    None => {
+                        failure = failure.or(receiver.wait_for(&job, &last).await.err()).or(job.error());
+                        continue;
+                    }
+                };
                 if let Err(error) = &result {
                     logging::info!(job = job.id, name = job.name, %error, "cannot catch up on a missed transfer");
                     failure.get_or_insert_with(|| error.clone());
                 }
-                if job.id == last_id
-                    && let Some(error) = failure.take()
-                {
-                    result = Err(error);
+                if job.id != last.id {
+                    job.end(result);
+                    receiver.transfers.announce();
                 }
-                job.end(result);
-                receiver.transfers.announce();
             }
+            last.end(failure.map_or(Ok(()), Err));
+            receiver.transfers.announce();
         });
-        Ok(last)
+        Ok(view)
+    }
+
+    /// Waits until no earlier job works on the title of `job`, which was [enqueued](crate::library::jobs::Jobs::enqueue).
+    pub(super) async fn wait_for_turn(&self, job: &Job) -> Result<(), LibraryError> {
+        while let Some(earlier) = self.jobs.ahead_of(job) {
+            self.wait_for(&earlier, job).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `earlier` has ended. Fails if the `waiting` job is cancelled first.
+    async fn wait_for(&self, earlier: &Job, waiting: &Job) -> Result<(), LibraryError> {
+        let mut had_source_at = Instant::now();
+        while !earlier.is_over() {
+            if waiting.cancelled.is_cancelled() || self.cx.stop.is_cancelled() {
+                return Err(LibraryError::Cancelled);
+            }
+            if !earlier.is_waiting() {
+                had_source_at = Instant::now();
+            } else if had_source_at.elapsed() > TIMEOUT && earlier.is_catching_up() {
+                // Its sources may have replaced what it asks for, and then it would wait for ever.
+                earlier.withdraw();
+            }
+            sleep(TICK_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Carries out the `job` for `candidate`, with the wishes that one of its holders tells.
     async fn fetch_missed(self: &Arc<Self>, job: &Arc<Job>, candidate: Candidate) -> Result<(), LibraryError> {
+        self.wait_for_turn(job).await?;
+        // Another job may have brought it meanwhile.
+        if !self.compare(vec![candidate.clone()]).await.outdated.is_empty() {
+            job.note([format!("{} is here already", job.name)]);
+            return Ok(());
+        }
         let Candidate { summary: Summary { package, name, into, .. }, begun_ms, holders } = candidate;
         let mut answers = FuturesUnordered::new();
         for peer in holders.into_iter().take(HOLDERS_MAX) {

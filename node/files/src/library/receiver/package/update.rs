@@ -31,6 +31,9 @@ impl Receiver {
         if !newer.is_empty() {
             return self.catch_up(Kind::Update, newer);
         }
+        if let Some(job) = self.jobs.catching_up_on(name) {
+            return Ok(job.view());
+        }
         let mut titles = self.packages.titles();
         titles.retain(|(_, title)| title.name == name);
         // Several places may hold a sending of that name.

@@ -88,8 +88,13 @@ impl Receiver {
         let heading =
             Heading { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
         let subject = Subject::Sending(heading);
-        self.stop_waiting_download(&subject);
-        let job = self.jobs.begin(Kind::Update, description.package, subject, None)?;
+        let job = if record.standing().is_some() {
+            self.stop_waiting_download(&subject);
+            self.jobs.begin(Kind::Update, description.package, subject, None)?
+        } else {
+            // If the attempt ended as busy, a later part would overtake this transfer.
+            self.jobs.enqueue(Kind::Update, description.package, subject)?
+        };
         job.wishes.get_or_init(|| description.wishes.clone());
         job.recorded.get_or_init(|| Recorded { sender: record.signer, description, permits });
         if record.standing().is_none() {
@@ -101,7 +106,11 @@ impl Receiver {
             Content::Sent(_, audit) => Some(audit),
             _ => None,
         };
-        let (mut fetching, first_scan, mut given_up) = (pin!(self.fetch_or_repair(&job, false)), last_scan(), None);
+        let fetch = async {
+            self.wait_for_turn(&job).await?;
+            self.fetch_or_repair(&job, false).await
+        };
+        let (mut fetching, first_scan, mut given_up) = (pin!(fetch), last_scan(), None);
         let result = loop {
             tokio::select! {
                 result = &mut fetching => break result,
