@@ -87,6 +87,11 @@ fn date_in(name: &str) -> Option<Range<usize>> {
     None
 }
 
+/// Whether the name of the file at `path` has a date that sorts as text.
+pub(super) fn has_sortable_date(path: &str) -> bool {
+    date_in(split(path).1).is_some()
+}
+
 fn is_date(text: &str) -> bool {
     let first = text.split(|c: char| !c.is_ascii_digit()).next().unwrap_or(text);
     let month = text.get(4..).and_then(|rest| rest.strip_prefix(SEPARATORS).unwrap_or(rest).get(..2)?.parse().ok());
@@ -111,7 +116,10 @@ pub(super) fn shape(path: &str) -> String {
 pub(super) fn count(name: &str, other: &str) -> Option<u32> {
     let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
     let rest = other.strip_prefix(name).or(other.strip_prefix(stem)).filter(|_| date_in(other).is_none())?;
-    rest.strip_prefix(SEPARATORS)?.split('.').next().filter(|digits| is_count(digits))?.parse().ok()
+    let mut parts = rest.strip_prefix(SEPARATORS)?.split('.');
+    let count = parts.next().filter(|digits| is_count(digits))?.parse().ok();
+    // `app.log.31.01.2027` has a date.
+    count.filter(|_| !parts.any(is_count))
 }
 
 #[cfg(test)]

@@ -153,7 +153,7 @@ impl<D: Folder> OutputFile<D> {
         let mut later = Vec::new();
         for rotated in rotated::list(&self.folder, &self.name)?.iter().rev() {
             let may_have = rotated.about.id.inode == note.inode || rotated.is_usual && note.end.end() > 0;
-            let Ok(Some(mut file)) = rotated.open(&self.folder) else { continue };
+            let Ok(Some(mut file)) = rotated::open(&self.folder, &rotated.name, rotated.about.id) else { continue };
             if may_have && note.end.is_in(&mut file) {
                 let mut rest = file.read_at(note.end.end(), AHEAD_BYTES_MAX)?;
                 for mut file in later.into_iter().rev() {

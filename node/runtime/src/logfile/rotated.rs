@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeSet, io};
 
 use banyan_gossip::unstable::sort;
 
-use super::{About, File, Folder, names};
+use super::{About, File, FileId, Folder, names};
 
 /// How often a folder is listed in search of two equal listings.
 pub(super) const LISTINGS_MAX: usize = 4;
@@ -23,12 +23,10 @@ pub(super) struct Rotated {
     count: Option<u32>,
 }
 
-impl Rotated {
-    /// Opens the file; `None` if a rotation has given its name to another one since the listing.
-    pub(super) fn open<D: Folder>(&self, folder: &D) -> io::Result<Option<D::File>> {
-        let Some(file) = folder.open(&self.name)? else { return Ok(None) };
-        Ok(if file.about()?.id == self.about.id { Some(file) } else { None })
-    }
+/// Opens the file at `path`; `None` if a rotation has given that name to another file than `id`.
+pub(super) fn open<D: Folder>(folder: &D, path: &str, id: FileId) -> io::Result<Option<D::File>> {
+    let Some(file) = folder.open(path)? else { return Ok(None) };
+    Ok(if file.about()?.id == id { Some(file) } else { None })
 }
 
 /// The files beside the log at `path` that may be earlier parts of it, the oldest first.
@@ -72,7 +70,8 @@ pub(super) fn list_once(folder: &impl Folder, path: &str) -> io::Result<Vec<Rota
     Ok(files)
 }
 
-/// Sorts the oldest file first. Counted files follow their counts, since a late write changes a file's date but not its age.
+/// Sorts the oldest file first. Files with a count or a sortable date in their names follow that, since a late write changes
+/// a file's modification time but not its age.
 pub(super) fn sort_by_age(files: &mut [Rotated]) {
     sort::by_cached_key(files, |file| (file.about.modified_ns, file.name.clone()));
     let shapes: BTreeSet<String> = files.iter().map(|file| names::shape(&file.name)).collect();
@@ -80,9 +79,9 @@ pub(super) fn sort_by_age(files: &mut [Rotated]) {
         let places: Vec<usize> = (0..files.len()).filter(|at| names::shape(&files[*at].name) == shape).collect();
         let mut alike: Vec<Rotated> = places.iter().map(|at| files[*at].clone()).collect();
         sort::by_cached_key(&mut alike, |file| (Reverse(file.count), file.name.clone()));
-        // Some programs count upwards, and not every date sorts as text. Then the dates disagree by more than a late write.
-        let late = alike.windows(2).filter(|pair| pair[0].about.modified_ns > pair[1].about.modified_ns).count();
-        if alike.iter().all(|file| file.is_usual) || 2 * late < alike.len() {
+        // Some programs count upwards. Then every pair disagrees, while one late write explains one pair.
+        let counts_upwards = alike.len() > 2 && alike.is_sorted_by(|a, b| a.about.modified_ns > b.about.modified_ns);
+        if alike.iter().all(|file| file.count.is_some() && !counts_upwards || names::has_sortable_date(&file.name)) {
             for (at, file) in places.into_iter().zip(alike) {
                 files[at] = file;
             }

@@ -410,8 +410,7 @@ impl<D: Folder> Tail<D> {
     /// Opens a file where the last survey found it; `None` if it is not there any more.
     fn open_by_name(&self, key: u64) -> io::Result<Option<D::File>> {
         let Some((path, about)) = self.sightings.get(&key).and_then(|it| it.named.as_ref()) else { return Ok(None) };
-        let Some(file) = self.folder.open(path)? else { return Ok(None) };
-        Ok(if file.about()?.id == about.id { Some(file) } else { None })
+        rotated::open(&self.folder, path, about.id)
     }
 
     /// Surveys the log's files without delay, also while a rotation is under way.

@@ -24,7 +24,8 @@ impl<D: Folder> Survey<'_, D> {
         }
         let is_same = |it: &Candidate| it.about.id.is(known.id) || seen == Some(it.about);
         let Some(at) = self.candidates.iter().position(|it| it.key.is_none() && is_same(it)) else { return Ok(()) };
-        let Candidate { about, is_current, ref path, .. } = self.candidates[at];
+        let Candidate { about, ref path, .. } = self.candidates[at];
+        let is_current = self.candidates[at].is_current();
         let has_content = if seen == Some(about) {
             true
         } else if known.role != Role::Part {
@@ -66,7 +67,7 @@ impl<D: Folder> Survey<'_, D> {
                 }
             }
             if let Some(at) = found {
-                if self.candidates[at].is_current {
+                if self.candidates[at].is_current() {
                     self.stale.insert(self.journal.files[index].key);
                 }
                 self.bind(index, at);
@@ -91,10 +92,10 @@ impl<D: Folder> Survey<'_, D> {
         }
         if known.role != Role::Part {
             let is_telling = known.role == Role::Earlier || !known.is_vague();
-            return Ok(is_telling && !self.candidates[at].is_current && self.has_sample(at, &known)?);
+            return Ok(is_telling && !self.candidates[at].is_current() && self.has_sample(at, &known)?);
         }
         let Some(mut file) = self.open(at)? else { return Ok(false) };
-        let is_current = self.candidates[at].is_current;
+        let is_current = self.candidates[at].is_current();
         // An open file is compared with its copies directly. A header is no evidence that it lives on in the new log.
         if self.is_open(known.key) && (!is_current || known.is_vague()) {
             return Ok(false);
@@ -103,7 +104,7 @@ impl<D: Folder> Survey<'_, D> {
             // Files with equal headers keep their order. An old one may have grown only if a later one shows its place.
             let places = |files: &[Known]| -> Vec<usize> {
                 let parts = files.iter().filter(|it| it.role == Role::Part).filter_map(|it| self.place_of(it.key));
-                parts.filter(|at| !self.candidates[*at].is_current).collect()
+                parts.filter(|at| !self.candidates[*at].is_current()).collect()
             };
             let (earlier, later) = (places(&self.journal.files[..index]), places(&self.journal.files[index + 1..]));
             let is_in_order = earlier.iter().all(|it| *it < at) && later.iter().all(|it| at < *it);

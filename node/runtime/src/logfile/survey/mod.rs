@@ -69,14 +69,19 @@ struct Candidate {
     about: About,
     /// How well its name fits the log before anything is learned.
     rank: Rank,
-    /// Whether it has the log's own name.
-    is_current: bool,
     /// Whether it lies in a place that was not known before this survey.
     is_in_new_place: bool,
     /// The key of its entry.
     key: Option<u64>,
     /// The prints before and after its first line, once they are read; `Some(None)` if it has none, or cannot be read.
     first_line: Option<Option<(Print, Print)>>,
+}
+
+impl Candidate {
+    /// Whether it has the log's own name.
+    fn is_current(&self) -> bool {
+        self.rank == Rank::Current
+    }
 }
 
 /// One look at a log's files. It changes nothing but its own copy of the journal.
@@ -133,11 +138,11 @@ impl<'a, D: Folder> Survey<'a, D> {
         if !self.is_unchanged(&listing)? {
             return Ok(None);
         }
-        let current = self.candidates.last().filter(|it| it.is_current).map(|it| it.about.id);
+        let current = self.candidates.last().filter(|it| it.is_current()).map(|it| it.about.id);
         self.journal.current = current.or(self.journal.current);
         if let Some(until) = self.journal.earlier_until_ns.take() {
             let earlier =
-                (0..self.candidates.len()).filter(|at| !self.candidates[*at].is_current && !self.is_wanted(*at));
+                (0..self.candidates.len()).filter(|at| !self.candidates[*at].is_current() && !self.is_wanted(*at));
             self.journal.earlier_ns =
                 earlier.map(|at| self.candidates[at].about.modified_ns).max().unwrap_or(0).min(until);
         }
@@ -185,7 +190,6 @@ impl<'a, D: Folder> Survey<'a, D> {
             path: path.to_owned(),
             about,
             rank,
-            is_current: rank == Rank::Current,
             is_in_new_place: !old_folders.contains(names::split(path).0),
             key: None,
             first_line: None,
@@ -212,7 +216,7 @@ impl<'a, D: Folder> Survey<'a, D> {
 
     /// Whether the files are still as the survey has found them.
     fn is_unchanged(&self, listing: &[Rotated]) -> io::Result<bool> {
-        let found = self.candidates.last().filter(|it| it.is_current);
+        let found = self.candidates.last().filter(|it| it.is_current());
         let mut current = self.folder.open(self.name)?;
         let about = current.as_ref().map(File::about).transpose()?;
         let known = found.and_then(|found| self.journal.files.iter().find(|known| Some(known.key) == found.key));
@@ -246,17 +250,16 @@ impl<'a, D: Folder> Survey<'a, D> {
 
     fn rank(&self, at: usize) -> Rank {
         let candidate = &self.candidates[at];
-        let is_learned = !candidate.is_current && self.journal.shapes.contains(&names::shape(&candidate.path));
+        let is_learned = !candidate.is_current() && self.journal.shapes.contains(&names::shape(&candidate.path));
         if is_learned { Rank::Learned } else { candidate.rank }
     }
 
     /// Opens a candidate; `None` if it has moved, or may not be read.
     fn open(&self, at: usize) -> io::Result<Option<D::File>> {
         let candidate = &self.candidates[at];
-        match self.folder.open(&candidate.path) {
-            Ok(Some(file)) if file.about()?.id == candidate.about.id => Ok(Some(file)),
-            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
-            Ok(_) | Err(_) => Ok(None),
+        match rotated::open(self.folder, &candidate.path, candidate.about.id) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+            opened => opened,
         }
     }
 

@@ -20,7 +20,7 @@ impl<D: Folder> Survey<'_, D> {
             let shape = names::shape(&self.candidates[at].path);
             learn(&mut self.journal.shapes, shape);
         }
-        let current = self.candidates.len().checked_sub(1).filter(|at| self.candidates[*at].is_current);
+        let current = self.candidates.len().checked_sub(1).filter(|at| self.candidates[*at].is_current());
         let is_renamed =
             current.is_none_or(|at| !self.before.current.is_some_and(|id| self.candidates[at].about.id.is(id)));
         let is_cut = self.before.files.iter().any(|known| self.stale.contains(&known.key))
@@ -34,7 +34,7 @@ impl<D: Folder> Survey<'_, D> {
             let Some((start, head)) = self.first_line(at)? else { continue };
             let Some(mut file) = self.open(at)? else { continue };
             // After a rename, a file with the usual name is a part even if it is only a header.
-            let is_part = self.candidates[at].is_current || is_renamed && self.rank(at) == Rank::Learned;
+            let is_part = self.candidates[at].is_current() || is_renamed && self.rank(at) == Rank::Learned;
             let (role, end) = match kind {
                 Kind::Unread | Kind::Other if !is_part && self.is_copy(at, &mut file)? => (Role::Copy, start),
                 Kind::Other => continue,
@@ -46,11 +46,11 @@ impl<D: Folder> Survey<'_, D> {
             };
             let sample = sample(&mut file)?;
             // The entry must not outlive a power cut that its content does not.
-            if kind == Kind::Unread || self.candidates[at].is_current {
+            if kind == Kind::Unread || self.candidates[at].is_current() {
                 file.sync()?;
             }
             let mut entry = self.journal.new_entry(role, self.candidates[at].about.id, [head, sample, end]);
-            if !self.candidates[at].is_current {
+            if !self.candidates[at].is_current() {
                 entry.is_done = kind != Kind::Unread;
                 entry.is_torn = kind != Kind::Unread;
                 entry.is_cut = kind == Kind::Unread && !is_renamed && current.is_some();
@@ -71,7 +71,7 @@ impl<D: Folder> Survey<'_, D> {
     fn judge(&self, at: usize, first_rotated: Option<usize>, is_rotated: bool) -> Kind {
         let candidate = &self.candidates[at];
         let is_first_survey = self.journal.earlier_until_ns.is_some();
-        if candidate.is_current || is_first_survey && self.is_wanted(at) {
+        if candidate.is_current() || is_first_survey && self.is_wanted(at) {
             return if is_first_survey && self.start.at_end { Kind::Past } else { Kind::Unread };
         }
         let rank = self.rank(at);
@@ -85,7 +85,8 @@ impl<D: Folder> Survey<'_, D> {
             }
             return if is_rotated && self.journal.shapes.is_empty() { Kind::Unread } else { Kind::Other };
         }
-        let is_before_known = first_rotated.filter(|first| !self.candidates[*first].is_current).map(|first| at < first);
+        let is_before_known =
+            first_rotated.filter(|first| !self.candidates[*first].is_current()).map(|first| at < first);
         let has_new_shape =
             candidate.rank != Rank::Usual && !self.before.shapes.contains(&names::shape(&candidate.path));
         // Files that come into view only now were there before, unless they follow a file that was not done with.
@@ -114,7 +115,7 @@ impl<D: Folder> Survey<'_, D> {
 
     /// See [`Findings::is_replaced`](super::Findings::is_replaced). An editor keeps the last lines, so these are compared.
     pub(super) fn is_replaced(&mut self) -> io::Result<bool> {
-        let is_new = |it: &Candidate| it.is_current && it.key.is_some_and(|key| key > self.before.entered);
+        let is_new = |it: &Candidate| it.is_current() && it.key.is_some_and(|key| key > self.before.entered);
         let former = self
             .before
             .files
@@ -155,7 +156,7 @@ impl<D: Folder> Survey<'_, D> {
     /// Puts the entry of a new file before those of all later files.
     fn insert(&mut self, at: usize, mut entry: Known, file: &mut D::File) -> io::Result<()> {
         self.candidates[at].key = Some(entry.key);
-        let current = self.candidates.iter().position(|it| it.is_current && it.key != Some(entry.key));
+        let current = self.candidates.iter().position(|it| it.is_current() && it.key != Some(entry.key));
         let of_current = current.and_then(|current| self.candidates[current].key);
         let index = self.journal.files.iter().position(|known| Some(known.key) == of_current);
         if entry.role != Role::Part || entry.is_done {

@@ -23,7 +23,7 @@ impl<D: Folder> Survey<'_, D> {
         let sought: Vec<Known> =
             (0..self.journal.files.len()).filter(is_sought).map(|at| self.journal.files[at]).collect();
         let former = self.before.current.filter(|id| self.candidates.iter().all(|it| !it.about.id.is(*id)));
-        if sought.is_empty() && former.is_none_or(|_| !self.candidates.last().is_some_and(|it| it.is_current)) {
+        if sought.is_empty() && former.is_none_or(|_| !self.candidates.last().is_some_and(|it| it.is_current())) {
             return Ok(None);
         }
         for place in self.nearby_places()? {
@@ -35,7 +35,10 @@ impl<D: Folder> Survey<'_, D> {
                 let has_content = sought.iter().any(|known| {
                     let may_be = !is_other_log || file.about.id.is(known.id);
                     may_be
-                        && file.open(self.folder).ok().flatten().is_some_and(|mut open| self.is_like(known, &mut open))
+                        && rotated::open(self.folder, &file.name, file.about.id)
+                            .ok()
+                            .flatten()
+                            .is_some_and(|mut open| self.is_like(known, &mut open))
                 });
                 if is_former || has_content {
                     return Ok(Some(place));

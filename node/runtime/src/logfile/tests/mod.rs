@@ -673,3 +673,27 @@ fn files_that_are_named_by_date_are_one_log_and_may_expire() {
     let mut tail = open_tail(&disk, 1 << 20);
     assert_eq!((drain(&mut tail, &mut now).concat(), tail.take_warnings()), (b"4 a\n4 b\n".to_vec(), Vec::new()));
 }
+
+#[test]
+fn several_unread_files_are_read_from_the_oldest_however_they_are_named() {
+    let schemes = [
+        ["log.3", "log.2", "log.1"],
+        ["log.1", "log.2", "log.3"],
+        ["log-20270131", "log-20270201", "log-20270202"],
+        ["log-31-01-2027", "log-01-02-2027", "log-02-02-2027"],
+        ["log.31.01.2027", "log.01.02.2027", "log.02.02.2027"],
+    ];
+    for names in schemes {
+        let (disk, mut now) = (Disk::default(), Instant::now());
+        disk.append("log", b"first\n");
+        drain(&mut open_tail(&disk, 1000), &mut now);
+        for name in names {
+            disk.append("log", format!("{name}\n").as_bytes());
+            let file = disk.files.borrow_mut().remove("log").expect("it was written");
+            disk.files.borrow_mut().insert(name.to_owned(), file);
+        }
+        disk.append("log", b"last\n");
+        let lines = drain(&mut open_tail(&disk, 1000), &mut now);
+        assert_eq!(lines, split(format!("{}\nlast\n", names.join("\n")).as_bytes()), "{names:?}");
+    }
+}

@@ -30,6 +30,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::patterns::Logs;
 use crate::{
     Keep, Node,
+    cli::output::file_stem,
     client::{
         Client, Failure,
         log::{self, News, Plan, SharedTail, Tell},
@@ -44,7 +45,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause before a log is published again that the node has refused.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// A log that has had no file for this long is forgotten, as that of a container that was removed.
+/// A log that has had no file, not even a rotated one, for this long is forgotten, as that of a container that was removed.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Bound of the file `logs/index`, in bytes.
 const INDEX_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -297,7 +298,9 @@ impl Shipper {
 
     fn forget_vanished(&mut self, index: &mut Index) {
         let now = Instant::now();
-        for running in self.running.values_mut().filter(|running| !running.tail.lock().is_missing()) {
+        // Without its position, a log that returns would publish its rotated files again.
+        let has_file = |tail: &log::DiskTail| !tail.is_missing() || tail.paths().next().is_some();
+        for running in self.running.values_mut().filter(|running| has_file(&running.tail.lock())) {
             running.seen_at = now;
         }
         let vanished = self.running.iter().filter(|(_, running)| now >= running.seen_at + FORGET_AFTER);
@@ -328,7 +331,7 @@ impl Shipper {
     }
 
     fn position(&self, path: &Path) -> PathBuf {
-        self.folder.join(format!("{}.position", self.track(path).as_str().replace('/', "+")))
+        self.folder.join(format!("{}.position", file_stem(self.track(path).as_str())))
     }
 }
 
