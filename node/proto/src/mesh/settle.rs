@@ -23,6 +23,7 @@ impl Mesh {
         loop {
             self.collect_gossip(now);
             if self.gossip.table().revision() != self.seen_table_revision {
+                self.restore_parts(now);
                 self.seen_table_revision = self.gossip.table().revision();
                 self.connector.wake(now + Duration::from_millis(20));
                 self.update_sparse();

@@ -24,6 +24,9 @@ use crate::mesh::{Control, Mesh, TRACKS_MAX};
 
 /// Minimum interval between rounds of queries and responses; changes in between are batched.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// A round visits every tree, so the interval grows by [`ROUND_INTERVAL`] for so many of them. Rounds then take the same share of
+/// the processor with any number of tracks.
+const TREES_PER_INTERVAL: usize = 1024;
 /// Delay before a change is sent, so that further changes are batched with it.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of tracks that one linked peer may ask about. Storing that many takes roughly 1.6 MiB.
@@ -55,7 +58,8 @@ pub(in crate::mesh) struct Parts {
     /// `(revision of the peer table, revision of the trees)` at the last round of queries.
     seen_revisions: (u64, u64),
     pub(in crate::mesh) at: Option<Instant>,
-    last_round: Option<Instant>,
+    /// The earliest time for the next round.
+    paused_until: Option<Instant>,
 }
 
 /// The track queries on one link, in both directions.
@@ -70,13 +74,22 @@ struct Exchange {
     /// The peer's row version, and whether the link was among the `FEW_LINKS` oldest, when all queries were last computed.
     /// While they stay the same, a query changes only with its track.
     query_inputs: Option<((u64, u64), bool)>,
+    /// The peer's incarnation when its responses were last in the table.
+    incarnation: u64,
     /// Whether some queries were left out for the limit.
     is_full: bool,
 }
 
+impl Exchange {
+    /// The peer's last responses that have an entry.
+    fn answers(&self) -> Vec<Part> {
+        self.own_queries.iter().filter_map(|(track, answer)| Some((track.clone(), Some(answer.clone()??)))).collect()
+    }
+}
+
 impl Parts {
     fn schedule_round(&mut self, at: Instant) {
-        let at = self.last_round.map_or(at, |last| at.max(last + ROUND_INTERVAL));
+        let at = self.paused_until.map_or(at, |until| at.max(until));
         self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
     }
 
@@ -163,7 +176,7 @@ impl Mesh {
     /// Runs one round: sends changed entries and updates the queries.
     pub(in crate::mesh) fn exchange_parts(&mut self, now: Instant) {
         self.parts.at = None;
-        self.parts.last_round = Some(now);
+        self.parts.paused_until = Some(now + ROUND_INTERVAL * (1 + self.trees.len() / TREES_PER_INTERVAL) as u32);
         self.send_changed_parts(now);
         let mut stepped = self.trees.take_stepped();
         stepped.append(&mut self.parts.new_lookups);
@@ -303,6 +316,19 @@ impl Mesh {
         }
     }
 
+    /// Puts the responses of linked peers back into the table, which drops them when a peer takes a new incarnation. A peer does
+    /// that to refute a suspicion, and its tracks must not seem to have lost their publisher. A restart ends the link.
+    pub(in crate::mesh) fn restore_parts(&mut self, now: Instant) {
+        for (peer, link) in self.parts.links.iter_mut().filter(|(_, link)| !link.own_queries.is_empty()) {
+            let Some(row) = self.gossip.table().live(peer) else { continue };
+            if std::mem::replace(&mut link.incarnation, row.incarnation) != row.incarnation {
+                let mut answers = link.answers();
+                answers.retain(|(track, _)| row.may_have(track));
+                self.gossip.take_parts(now, *peer, &answers);
+            }
+        }
+    }
+
     /// If the row of `peer` is sparse, drops the peer's member entries for `tracks`, which would go stale. Origin entries stay.
     fn forget_offers<'a>(&mut self, now: Instant, peer: PeerId, tracks: impl Iterator<Item = &'a TrackName>) {
         if !self.table().is_sparse(&peer) {
@@ -383,9 +409,7 @@ impl Mesh {
         link.own_queries.extend(more.iter().map(|track| (track.clone(), None)));
         if is_new_row && is_sparse {
             // Add the responses to the table again. The peer's previous row may have overridden some of them.
-            let answers =
-                link.own_queries.iter().filter_map(|(track, answer)| Some((track.clone(), Some(answer.clone()??))));
-            self.gossip.take_parts(now, peer, &answers.collect::<Vec<_>>());
+            self.gossip.take_parts(now, peer, &link.answers());
         }
         self.forget_offers(now, peer, less.iter());
         for less in less.chunks(MESSAGE_TRACKS) {

@@ -181,6 +181,26 @@ fn a_relay_of_unlisted_tracks_that_dies_is_replaced_at_once() {
 }
 
 #[test]
+fn unlisted_tracks_keep_their_publisher_while_it_refutes_a_suspicion() {
+    let mut world = World::new(3, |_| {});
+    world.run(Duration::from_secs(2));
+    publish(&mut world, 0, 0..100);
+    subscribe(&mut world, 1, 0..100);
+    world.run(Duration::from_secs(5));
+    let (publisher, accuser) = (world.order[0], world.order[2]);
+    let incarnation = |world: &mut World| world.mesh(1).table().row(&publisher).expect("it is known").incarnation;
+    let before = incarnation(&mut world);
+    world.unlink(publisher, accuser);
+    world.run(Duration::from_millis(2));
+    world.input(accuser, Input::DialFailed { peer: publisher, unreachable: true });
+    for _ in 0..2000 {
+        world.run(Duration::from_millis(1));
+        assert!((0..100).all(|index| inspect::has_origin(world.mesh(1), &name(index))));
+    }
+    assert!(incarnation(&mut world) > before);
+}
+
+#[test]
 fn of_two_origins_of_an_unlisted_track_the_lesser_learns_of_the_other() {
     let mut world = World::new(3, |_| {});
     world.run(Duration::from_secs(2));
