@@ -232,11 +232,9 @@ pub(crate) struct Parts {
 
 /// The capacity of the queue of messages from links. A full queue blocks the link readers, and so slows the peers.
 const INBOX_MESSAGES: usize = 1024;
-/// Maximum number of link messages handled in a row, before timers and other inputs get a turn.
-const BURST: usize = 256;
-/// Maximum time spent on one [`BURST`] of link messages.
+/// The time that each queue gets in one turn of the loop, unless the timers have taken longer.
 const BURST_TIME: Duration = Duration::from_millis(5);
-/// Maximum number of requests taken from each queue in one turn of the loop.
+/// Maximum number of requests taken from the library's and the topics' queue in one turn of the loop.
 const REQUESTS_MAX: usize = 16;
 /// The interval of the periodic work on tracks while any track is active.
 const TRACK_TICK: Duration = Duration::from_millis(50);
@@ -449,7 +447,7 @@ pub(crate) async fn run(parts: Parts) {
     }
     core.save_members(true);
     core.declare_site(Instant::now());
-    let mut requests_open = true;
+    let (mut requests_open, mut burst_time) = (true, BURST_TIME);
     loop {
         core.apply_outputs();
         core.meters.on_turn(core.turn_start.elapsed());
@@ -464,28 +462,6 @@ pub(crate) async fn run(parts: Parts) {
             Some(message) = from_links.recv() => {
                 core.turn_start = Instant::now();
                 core.on_link_message(message);
-                for _ in 0..BURST {
-                    let Ok(message) = from_links.try_recv() else { break };
-                    core.on_link_message(message);
-                    if core.turn_start.elapsed() >= BURST_TIME {
-                        break;
-                    }
-                }
-                // Poll the other queues too, so that a flood of link messages cannot starve them.
-                if let Ok(event) = host_events.try_recv() {
-                    core.on_host_event(event);
-                }
-                if let Ok(event) = from_tasks.try_recv() {
-                    core.on_task(event);
-                }
-                if let Ok(round) = rounds.try_recv() {
-                    core.canvass(round);
-                }
-                for _ in 0..REQUESTS_MAX {
-                    let Ok(request) = requests.try_recv() else { break };
-                    core.on_request(request);
-                }
-                core.poll_door_queues(&mut door_queues);
             }
             Some(event) = host_events.recv() => {
                 core.turn_start = Instant::now();
@@ -516,13 +492,44 @@ pub(crate) async fn run(parts: Parts) {
             }
             () = sleep_until(timer.into()) => core.turn_start = Instant::now(),
         }
+        let burst_end = Instant::now() + burst_time;
+        while let Ok(message) = from_links.try_recv() {
+            core.on_link_message(message);
+            if Instant::now() >= burst_end {
+                break;
+            }
+        }
+        core.drain(&mut host_events, burst_time, Core::on_host_event);
+        core.drain(&mut from_tasks, burst_time, Core::on_task);
+        core.drain(&mut rounds, burst_time, Core::canvass);
+        core.drain(&mut requests, burst_time, Core::on_request);
+        core.poll_door_queues(&mut door_queues);
+        let timers_start = Instant::now();
         core.on_time();
+        // With thousands of tracks on a busy machine, timers are due in every turn. If they left the queues less time than they
+        // take, the answers in those queues would time out, and each timeout would add to the timers' work.
+        burst_time = BURST_TIME.max(timers_start.elapsed());
     }
     drop(door_queues);
     core.finish().await;
 }
 
 impl Core {
+    /// Handles the inputs that wait in `queue`, for about `time` at most.
+    fn drain<T>(&mut self, queue: &mut mpsc::Receiver<T>, time: Duration, handle: fn(&mut Self, T)) {
+        let mut end = None;
+        while !self.left
+            && let Ok(input) = queue.try_recv()
+        {
+            self.apply_outputs();
+            handle(self, input);
+            let now = Instant::now();
+            if now >= *end.get_or_insert(now + time) {
+                break;
+            }
+        }
+    }
+
     fn deadline(&self) -> Instant {
         let far = Instant::now() + Duration::from_secs(3600);
         let beat = self.heartbeat.as_ref().map(Heartbeat::next_beat);
