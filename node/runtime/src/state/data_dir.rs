@@ -30,7 +30,7 @@ const IDENTITY_KIND: &str = "banyan-ed25519-v1";
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock_file: File,
 }
 
 /// A node's key and incarnation.
@@ -49,6 +49,13 @@ impl Identity {
     }
 }
 
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // A child process that another thread is starting shares the lock until it runs its program.
+        let _ = self.lock_file.unlock();
+    }
+}
+
 impl DataDir {
     /// Opens or creates a data directory, and loads or generates the identity in it.
     pub(crate) fn open(path: &Path) -> Result<(Self, Identity), BuildError> {
@@ -64,7 +71,7 @@ impl DataDir {
             Err(fs::TryLockError::WouldBlock) => return Err(BuildError::DataDirBusy(path.to_owned())),
             Err(fs::TryLockError::Error(error)) => return Err(failed(&lock_path)(error)),
         }
-        let dir = Self { path: path.to_owned(), _lock: lock };
+        let dir = Self { path: path.to_owned(), lock_file: lock };
         let seed = dir.identity()?;
         let stored = dir.stored_incarnation()?;
         let incarnation = stored.map_or(0, |stored| stored.saturating_add(1)).max(now_ms());
