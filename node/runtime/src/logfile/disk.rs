@@ -90,7 +90,7 @@ impl Folder for DiskFolder {
 
     fn link_target(&self, name: &str) -> io::Result<Option<String>> {
         let path = self.0.join(name);
-        let target = if path.is_symlink() { path.canonicalize().ok() } else { None };
+        let target = if path.ancestors().any(Path::is_symlink) { path.canonicalize().ok() } else { None };
         Ok(target.and_then(|target| target.into_os_string().into_string().ok()))
     }
 }
@@ -115,6 +115,15 @@ impl DiskFile {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(opened)
+    }
+}
+
+impl Drop for DiskFile {
+    fn drop(&mut self) {
+        // A child process that another thread is starting shares the lock until it runs its program.
+        if self.is_own {
+            let _ = self.file.unlock();
+        }
     }
 }
 

@@ -55,7 +55,7 @@ pub trait Folder {
     fn files(&self, path: &str) -> io::Result<Vec<String>>;
     /// The names of the folders in the folder `path`.
     fn folders(&self, path: &str) -> io::Result<Vec<String>>;
-    /// The path to which a symbolic link leads in the end; `None` if `name` is no link, or leads nowhere.
+    /// The real path of `name`; `None` if neither it nor a folder above it is a symbolic link, or if that leads nowhere.
     fn link_target(&self, name: &str) -> io::Result<Option<String>>;
 }
 

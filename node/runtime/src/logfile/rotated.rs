@@ -23,6 +23,13 @@ pub(super) struct Rotated {
     count: Option<u32>,
 }
 
+impl Rotated {
+    /// A file whose name does not suggest that it is a part of the log.
+    pub(super) fn unrelated(path: &str, about: About) -> Self {
+        Self { name: path.to_owned(), about, is_usual: false, is_numbered: false, count: None }
+    }
+}
+
 /// Opens the file at `path`; `None` if a rotation has given that name to another file than `id`.
 pub(super) fn open<D: Folder>(folder: &D, path: &str, id: FileId) -> io::Result<Option<D::File>> {
     let Some(file) = folder.open(path)? else { return Ok(None) };
@@ -78,7 +85,7 @@ pub(super) fn sort_by_age(files: &mut [Rotated]) {
     for shape in shapes {
         let places: Vec<usize> = (0..files.len()).filter(|at| names::shape(&files[*at].name) == shape).collect();
         let mut alike: Vec<Rotated> = places.iter().map(|at| files[*at].clone()).collect();
-        sort::by_cached_key(&mut alike, |file| (Reverse(file.count), file.name.clone()));
+        sort::by_cached_key(&mut alike, |file| (Reverse(file.count), names::split(&file.name).1.to_owned()));
         // Some programs count upwards. Then every pair disagrees, while one late write explains one pair.
         let counts_upwards = alike.len() > 2 && alike.is_sorted_by(|a, b| a.about.modified_ns > b.about.modified_ns);
         if alike.iter().all(|file| file.count.is_some() && !counts_upwards || names::has_sortable_date(&file.name)) {

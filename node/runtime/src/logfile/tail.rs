@@ -434,22 +434,21 @@ impl<D: Folder> Tail<D> {
         let Some(findings) = survey.run()? else { return Ok(false) };
         self.report_losses(&findings);
         self.report_skips(&findings);
-        let Findings { journal, mut named, stale, gone, .. } = findings;
+        let Findings { mut journal, mut named, stale, gone, .. } = findings;
         for key in &stale {
             self.close(*key)?;
         }
-        for known in &journal.files {
+        for known in &mut journal.files {
             let sighting = self.sightings.entry(known.key).or_insert(Sighting { named: None, open: None });
             let former = std::mem::replace(&mut sighting.named, named.remove(&known.key));
             let Some((path, about)) = sighting.named.as_ref().filter(|_| known.role == Role::Part) else { continue };
             let was_entered = self.journal.files.iter().any(|it| (it.key, it.id) == (known.key, known.id));
             let is_changed = former.as_ref().is_none_or(|(_, former)| former != about);
-            let has_more = if names::is_packed(path) {
-                !known.is_done || !was_entered && sighting.open.is_none()
-            } else {
-                *path == self.name || !known.is_done || is_changed && about.length > known.end.end()
-            };
-            self.readings.entry(known.key).or_default().has_more |= has_more;
+            // The journal must say so before the lines are read, or a restart would not look into a compressed file again.
+            let may_have_grown =
+                if names::is_packed(path) { !was_entered } else { is_changed && about.length > known.end.end() };
+            known.is_done &= !may_have_grown && *path != self.name;
+            self.readings.entry(known.key).or_default().has_more |= !known.is_done;
         }
         for known in gone {
             self.sightings.remove(&known.key);
@@ -494,7 +493,10 @@ impl<D: Folder> Tail<D> {
         };
         let newest = self.journal.files.iter().rfind(|known| known.role != Role::Copy && !proves_nothing(known));
         let is_newest_found = newest.is_some_and(|newest| named.contains_key(&newest.key));
-        let had_name = newest.is_some_and(|newest| self.sightings.get(&newest.key).is_none_or(|it| it.named.is_some()));
+        let had_name = newest.is_some_and(|newest| match self.sightings.get(&newest.key) {
+            Some(sighting) => sighting.named.is_some(),
+            None => !newest.is_done,
+        });
         let had_trail = had_name || self.journal.rotated_ns > 0;
         let is_trail_lost = self.watched_at.is_none() && had_trail && !is_newest_found && !has_old_file;
         if is_trail_lost || gone.iter().any(was_unread) {

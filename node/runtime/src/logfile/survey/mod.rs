@@ -169,13 +169,15 @@ impl<'a, D: Folder> Survey<'a, D> {
         let mut files = rotated::list_once(self.folder, self.name)?;
         for place in &self.journal.places {
             files.extend(rotated::list_once(self.folder, place)?);
-        }
-        if !self.journal.places.is_empty() {
-            rotated::sort_by_age(&mut files);
+            // The log was this file until its link was changed, or else it is another log.
+            files.extend(self.folder.about(place).ok().flatten().map(|about| Rotated::unrelated(place, about)));
         }
         // A link, or a second path to one folder, shows a file twice.
         let mut ids: BTreeSet<_> = current.map(|about| about.id).into_iter().collect();
         files.retain(|file| file.about.id.inode == 0 || ids.insert(file.about.id));
+        if !self.journal.places.is_empty() {
+            rotated::sort_by_age(&mut files);
+        }
         Ok(files)
     }
 

@@ -18,7 +18,7 @@ impl<D: Folder> Survey<'_, D> {
         let is_sought = |index: &usize| {
             let known = &self.journal.files[*index];
             let had_name = self.sightings.get(&known.key).is_none_or(|it| it.named.is_some());
-            known.role == Role::Part && !known.is_done && had_name && !self.is_found(*index)
+            known.role == Role::Part && had_name && !self.is_found(*index)
         };
         let sought: Vec<Known> =
             (0..self.journal.files.len()).filter(is_sought).map(|at| self.journal.files[at]).collect();
@@ -33,7 +33,8 @@ impl<D: Folder> Survey<'_, D> {
                 // Without its time of creation, an inode may have been reused.
                 let is_former = former.is_some_and(|id| id.born_ns != 0 && file.about.id.is(id));
                 let has_content = sought.iter().any(|known| {
-                    let may_be = !is_other_log || file.about.id.is(known.id);
+                    // A finished file is usually deleted, and a copy in another folder does not make that folder the log's.
+                    let may_be = !is_other_log && !known.is_done || file.about.id.is(known.id);
                     may_be
                         && rotated::open(self.folder, &file.name, file.about.id)
                             .ok()

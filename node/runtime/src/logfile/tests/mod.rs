@@ -2,6 +2,8 @@
 
 #[cfg(unix)]
 mod logrotate;
+#[cfg(unix)]
+mod moves;
 
 use std::{
     cell::{Cell, RefCell},
@@ -583,6 +585,21 @@ fn a_line_for_a_renamed_or_deleted_file_still_comes() {
 }
 
 #[test]
+fn a_late_line_that_was_compressed_unread_comes_after_any_number_of_restarts() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    disk.append("log", b"0\n1\n");
+    let mut tail = open_tail(&disk, 1 << 20);
+    disk.rotate(false, false);
+    disk.append("log", b"2\n");
+    assert_eq!(drain(&mut tail, &mut now).concat(), b"0\n1\n2\n");
+    disk.files.borrow_mut().remove("log.1");
+    disk.append("log.1.gz", b"0\n1\nlate\n");
+    // A publisher without a subscriber saves what it has found, and reads nothing.
+    open_tail(&disk, 1 << 20).history(now).expect("it is read");
+    assert_eq!(drain(&mut open_tail(&disk, 1 << 20), &mut now).concat(), b"late\n");
+}
+
+#[test]
 fn a_position_of_version_0_4_goes_on_without_loss_or_repetition() {
     let (disk, mut now) = (Disk::default(), Instant::now());
     let mut stretches = Vec::new();
@@ -696,4 +713,16 @@ fn several_unread_files_are_read_from_the_oldest_however_they_are_named() {
         let lines = drain(&mut open_tail(&disk, 1000), &mut now);
         assert_eq!(lines, split(format!("{}\nlast\n", names.join("\n")).as_bytes()), "{names:?}");
     }
+}
+
+#[test]
+fn a_log_that_was_read_and_then_deleted_is_not_missed_after_a_restart() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    disk.append("log", b"1\n2\n");
+    let mut tail = open_tail(&disk, 1 << 20);
+    assert_eq!(drain(&mut tail, &mut now).len(), 2);
+    disk.files.borrow_mut().remove("log");
+    drain(&mut tail, &mut now);
+    let mut tail = open_tail(&disk, 1 << 20);
+    assert_eq!((drain(&mut tail, &mut now), tail.take_warnings()), (Vec::new(), Vec::new()));
 }
