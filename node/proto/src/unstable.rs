@@ -28,9 +28,9 @@ pub use crate::{
 pub mod history {
     pub use crate::relay::{
         history::{
-            Digest, DigestError, Fault, Fetch, Follow, Followed, FollowerReport, HistoryMessage, Holdings, Keep,
-            Lending, Losses, NamedFollowers, Position, PositionError, Promise, REGISTERED_MAX, Reached, Register,
-            Replay, Resume, Step, Taking,
+            AbsentFollowers, Digest, DigestError, Fault, Fetch, Follow, Followed, FollowerReport, HistoryMessage,
+            Holdings, Keep, Lending, Losses, NamedFollowers, Position, PositionError, Promise, REGISTERED_MAX, Reached,
+            Register, Replay, Resume, Step, Taking,
         },
         memory::history_share,
     };

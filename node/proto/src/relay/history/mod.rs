@@ -39,7 +39,7 @@ pub use self::{
     follow::{Follow, Followed},
     holdings::{HistoryMessage, Holdings, Promise, Taking},
     losses::Losses,
-    named::{FollowerReport, NamedFollowers, Reached},
+    named::{AbsentFollowers, FollowerReport, NamedFollowers, Reached},
     register::{REGISTERED_MAX, Register},
     replay::Replay,
     resume::{Fault, Resume, Step},

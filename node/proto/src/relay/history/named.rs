@@ -69,7 +69,53 @@ pub struct Reached {
     pub idle: Duration,
 }
 
+/// The followers that are away from all tracks of a machine, such as `logs/web/…`, each with the time for which it has been.
+///
+/// A collector follows a prefix, which the origin is not told. So it counts for the machine's other tracks too while it cannot
+/// report on them: a log may have begun in its absence.
+#[derive(Debug, Default)]
+pub struct AbsentFollowers(BTreeMap<String, BTreeMap<Label, Duration>>);
+
+impl AbsentFollowers {
+    /// Adds those that are not among the followers that have `reached` some point of `track`.
+    pub fn add_to(&self, track: &TrackName, reached: &mut Vec<Reached>) {
+        for (name, idle) in machine_of(track).and_then(|machine| self.0.get(machine)).into_iter().flatten() {
+            if reached.iter().all(|known| known.name != *name) {
+                reached.push(Reached { name: name.clone(), next: 0, idle: *idle });
+            }
+        }
+    }
+}
+
+/// The first two segments of a name that has more.
+fn machine_of(track: &TrackName) -> Option<&str> {
+    let name = track.as_str();
+    name.match_indices('/').nth(1).map(|(end, _)| &name[..end])
+}
+
 impl NamedFollowers {
+    /// The followers of the published `tracks` that have made no progress on any track of their machine for `away`.
+    pub fn absent<'a>(
+        &self,
+        now: Instant,
+        tracks: impl IntoIterator<Item = &'a TrackName>,
+        away: Duration,
+    ) -> AbsentFollowers {
+        let mut idles: BTreeMap<(&str, &Label), Duration> = BTreeMap::new();
+        for track in tracks {
+            let Some((machine, names)) = machine_of(track).zip(self.tracks.get(track)) else { continue };
+            for (name, entry) in names {
+                let idle = idles.entry((machine, name)).or_insert(Duration::MAX);
+                *idle = now.saturating_duration_since(entry.progress_at).min(*idle);
+            }
+        }
+        let mut absent = AbsentFollowers::default();
+        for ((machine, name), idle) in idles.into_iter().filter(|(_, idle)| *idle >= away) {
+            absent.0.entry(machine.to_owned()).or_default().insert(name.clone(), idle);
+        }
+        absent
+    }
+
     /// Reads the text; `None` if a line is malformed. Every follower has its full time to report again.
     #[must_use]
     pub fn parse(now: Instant, text: &str) -> Option<Self> {
@@ -229,6 +275,25 @@ impl fmt::Display for NamedFollowers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_collector_is_owed_a_new_log_of_its_machine_only_while_it_is_away() {
+        let (start, away) = (Instant::now(), Duration::from_secs(25));
+        let [old, new, other] = ["logs/web/a", "logs/web/b", "logs/db/a"].map(|name| name.parse().expect("valid"));
+        let position = Position::new(1, 3);
+        let report = FollowerReport { name: "store".parse().expect("valid"), position, digest: None };
+        let mut followers = NamedFollowers::default();
+        followers.note(start, &old, report.clone(), position);
+        let nexts = |followers: &NamedFollowers, now: Instant, track: &TrackName| {
+            let mut reached = followers.reached(now, track, 1);
+            followers.absent(now, [&old, &new, &other], away).add_to(track, &mut reached);
+            reached.iter().map(|reached| reached.next).collect::<Vec<_>>()
+        };
+        assert_eq!(nexts(&followers, start + away / 2, &new), [0; 0]);
+        assert_eq!([&old, &new, &other].map(|it| nexts(&followers, start + away, it)), [vec![3], vec![0], vec![]]);
+        followers.note(start + away, &old, report, position);
+        assert_eq!(nexts(&followers, start + away, &new), [0; 0]);
+    }
     use crate::relay::{Mark, Mode, TrackConfig, history::Keep};
 
     fn label(text: &str) -> Label {

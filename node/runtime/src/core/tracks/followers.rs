@@ -10,7 +10,7 @@ use std::{
 
 use banyan_gossip::{Label, TrackName};
 use banyan_proto::{
-    unstable::history::{NamedFollowers, Position},
+    unstable::history::{AbsentFollowers, NamedFollowers, Position, Reached},
     views::lag::{FollowerLag, Lag},
 };
 use banyan_system::{
@@ -55,6 +55,8 @@ pub(super) struct Stop {
 #[derive(Debug)]
 pub(in crate::core) struct Followers {
     named: NamedFollowers,
+    /// As of the last judgement.
+    absent: AbsentFollowers,
     stops: BTreeMap<TrackName, Stop>,
     file: Option<StateFile>,
     /// When the file is to be written; `None` while it is up to date.
@@ -84,6 +86,7 @@ impl Followers {
         }
         Self {
             named,
+            absent: AbsentFollowers::default(),
             stops: BTreeMap::new(),
             file,
             save_at: None,
@@ -105,6 +108,15 @@ impl Followers {
         if self.stops.len() < STOPS_MAX {
             self.stops.insert(track.clone(), stop);
         }
+    }
+
+    /// How far the followers of `line` have come, and those that are expected to follow it.
+    fn reached(&self, now: Instant, track: &TrackName, line: &Line) -> Vec<Reached> {
+        let mut reached = self.named.reached(now, track, line.epoch);
+        if line.lock().is_stored() {
+            self.absent.add_to(track, &mut reached);
+        }
+        reached
     }
 
     /// Tells the publication `line` which follower it must wait for.
@@ -224,12 +236,14 @@ impl Core {
             let is_published = self.tracks.get(track).is_some_and(|local| local.published.is_some());
             !is_published && self.mesh.other_origin(track).is_none()
         });
+        let published = self.tracks.iter().filter(|(_, local)| local.published.is_some()).map(|(track, _)| track);
+        self.followers.absent = self.followers.named.absent(now, published, RESTART);
         let mut away: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         let mut behind: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         for (track, local) in &self.tracks {
             let Some(line) = &local.published else { continue };
             self.followers.set_needed(now, track, line);
-            for reached in self.followers.named.reached(now, track, line.epoch) {
+            for reached in self.followers.reached(now, track, line) {
                 match judge(now, line, reached.next, reached.idle) {
                     Standing::Well => {}
                     Standing::Away => away.entry(reached.name).or_default().push(track.to_string()),
@@ -275,7 +289,7 @@ impl Core {
         let Some(line) = self.published(track) else { return Vec::new() };
         let newest = line.lock().newest().max(objects);
         let mut lags = Vec::new();
-        for reached in self.followers.named.reached(now, track, line.epoch) {
+        for reached in self.followers.reached(now, track, line) {
             let mut lag = FollowerLag::default();
             lag.name = reached.name.to_string();
             lag.behind_objects = newest.saturating_sub(reached.next);
