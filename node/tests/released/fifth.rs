@@ -5,42 +5,24 @@
 use std::{
     fs::{self, File},
     path::Path,
-    process::{Output, Stdio},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use banyan_testkit::{LIMIT, asynchronous::until};
 use banyan_topics::Packer;
-use serde_json::Value;
 use tempfile::TempDir;
-use tokio::{process::Child, time::timeout};
+use tokio::time::timeout;
 
-use crate::{banyan, unpack};
+use crate::{
+    banyan,
+    commands::{link, output, run, succeed},
+    unpack,
+};
 
 fn unpacked() -> TempDir {
     let dir = tempfile::tempdir().expect("a folder");
     unpack(include_bytes!("fifth.tar.zst"), dir.path());
     dir
-}
-
-async fn output(dir: &Path, node: &str, words: &str) -> Output {
-    timeout(LIMIT, banyan(dir, node, words).output()).await.expect("in time").expect("it runs")
-}
-
-/// The standard output of a command that must succeed.
-async fn succeed(dir: &Path, node: &str, words: &str) -> Vec<u8> {
-    let output = output(dir, node, words).await;
-    assert!(output.status.success(), "{words}: {output:?}");
-    output.stdout
-}
-
-/// Starts a node, which ends with the returned process.
-async fn run(dir: &Path, node: &str, flags: &[&str]) -> Child {
-    let words = "run --no-mdns --listen /ip4/127.0.0.1/tcp/0 --key-file mesh.key";
-    let mut command = banyan(dir, node, &format!("{words} --label {node} --data-dir {node}.state"));
-    let process = command.args(flags).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
-    succeed(dir, node, "wait ready --timeout 60").await;
-    process
 }
 
 #[tokio::test]
@@ -94,15 +76,7 @@ async fn a_sent_folder_is_updated_by_its_record() {
     let dir = dir.path();
     let _a = run(dir, "a", &[]).await;
     let _b = run(dir, "b", &["--library", "b", "--library-accept", "all"]).await;
-    let mut address = Value::Null;
-    until("b listens", async || {
-        let status = succeed(dir, "b", "status --format json").await;
-        address = serde_json::from_slice::<Value>(&status).expect("is JSON")["data"]["addresses"][0].clone();
-        address.is_string()
-    })
-    .await;
-    succeed(dir, "a", &format!("join {}", address.as_str().expect("is text"))).await;
-    succeed(dir, "a", "wait peers=1 --timeout 60").await;
+    link(dir, "a", "b").await;
 
     let arrived = dir.join("b/course");
     assert!(arrived.join("latest").is_symlink());

@@ -7,9 +7,11 @@
 
 #[rustfmt::skip]
 mod api;
+mod commands;
 mod fifth;
 mod fourth;
 mod programs;
+mod sixth;
 
 use std::{fs, io::Read, path::Path, process::Stdio};
 
