@@ -15,6 +15,9 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 const FILES_MAX: usize = 256;
 /// Most lines with an option in all files.
 const LINES_MAX: usize = 10_000;
+/// The translated options whose values are paths, and those whose values begin with a number.
+const PATHS: [&str; 6] = ["acl_file", "cafile", "certfile", "include_dir", "keyfile", "password_file"];
+const NUMBERS: [&str; 5] = ["listener", "max_packet_size", "max_qos", "message_size_limit", "port"];
 
 /// A line with an option.
 #[derive(Debug, Clone)]
@@ -113,6 +116,7 @@ impl Conf {
                 return Err(format!("{place}: there are more than {LINES_MAX} options"));
             }
             let (name, value) = text.split_once([' ', '\t']).unwrap_or((text, ""));
+            let value = &without_comment(name, value);
             let (reach, fate) = match name {
                 "listener" | "port" | "bind_address" | "include_dir" => (Reach::Listener, Fate::Translated),
                 _ => classify(name, value.split_whitespace().next().unwrap_or_default()),
@@ -121,7 +125,7 @@ impl Conf {
             if matches!(fate, Fate::Translated | Fate::Closes(_)) && line.value.is_empty() {
                 return Err(format!("{}: {name} has no value", line.place));
             }
-            if ["acl_file", "cafile", "certfile", "include_dir", "keyfile", "password_file"].contains(&name) {
+            if PATHS.contains(&name) {
                 line.value = self.locate(&line.value);
             }
             // Other versions of mosquitto may apply the line to the latest listener of any file.
@@ -160,6 +164,19 @@ impl Conf {
         }
         Ok(())
     }
+}
+
+/// The value of the option `name` without a comment behind it. mosquitto reads a path up to the end of the line, other values
+/// word by word between spaces, and a number as far as it has digits.
+fn without_comment(name: &str, value: &str) -> String {
+    if PATHS.contains(&name) {
+        return value.to_owned();
+    }
+    let mut words: Vec<&str> = value.split(' ').filter(|word| !word.is_empty()).collect();
+    if let Some(first) = words.first_mut().filter(|_| NUMBERS.contains(&name)) {
+        *first = first.split_once('#').map_or(*first, |(number, _)| number.trim_end());
+    }
+    words.into_iter().take_while(|word| !word.is_empty() && !word.starts_with('#')).collect::<Vec<_>>().join(" ")
 }
 
 pub(super) fn text_of(path: &Path) -> Result<String, String> {

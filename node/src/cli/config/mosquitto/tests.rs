@@ -34,6 +34,35 @@ fn faults(translation: &Translation) -> String {
 }
 
 #[test]
+fn comments_are_read_as_mosquitto_reads_them() {
+    for (line, port) in [
+        ("listener 1883 # devices", "*:1883"),
+        ("listener 1883  #127.0.0.1", "*:1883"),
+        ("listener 1883#devices", "*:1883"),
+        ("listener 1883\t#devices", "*:1883"),
+        ("listener 1883 127.0.0.1 # local", "127.0.0.1:1883"),
+        ("listener 1883#local 127.0.0.1", "127.0.0.1:1883"),
+        ("port 1883#devices", "*:1883"),
+    ] {
+        let translation =
+            translated(&format!("{line}\nallow_anonymous true # for now\nmessage_size_limit 100#bytes"), &[]);
+        assert_eq!(
+            (ports(&translation), faults(&translation)),
+            (vec![format!("{port} anonymous")], String::new()),
+            "{line}"
+        );
+        assert!(translation.to_toml().contains("mqtt-max-message = \"100\""));
+    }
+    // With these mosquitto does not start.
+    for lines in ["listener 1883 127.0.0.1#local\nallow_anonymous true", "listener 1883\nallow_anonymous true#for now"]
+    {
+        assert_eq!(left_out(&translated(lines, &[])), 1, "{lines}");
+    }
+    let translation = translated("password_file /p # users", &[]);
+    assert!(translation.file("mqtt-password-file").is_some_and(|path| path.ends_with("p # users")));
+}
+
+#[test]
 fn listeners_keep_their_addresses_and_their_anonymous_access() {
     let translation = translated(
         "per_listener_settings true\r\npersistent_client_expiration 1m\nmessage_size_limit 1000\nmax_keepalive 60",
