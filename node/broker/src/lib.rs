@@ -11,6 +11,7 @@ pub mod files;
 pub mod listen;
 mod pieces;
 pub mod port;
+mod problems;
 mod saved;
 mod transport;
 mod websocket;
@@ -155,8 +156,9 @@ impl Mqtt {
         });
         let mut pause = None;
         let mut turn = 0;
-        let mut upkeep =
-            std::pin::pin!(async { tokio::join!(files.watch(&port, access), port.watch_disk(), port.pulse()) });
+        let mut upkeep = std::pin::pin!(async {
+            tokio::join!(files.watch(&port, access), port.watch_disk(), port.pulse(), problems::keep_listed(&port))
+        });
         let mut failures = Repeats::default();
         loop {
             let due = port.poll_timeout().into_iter().chain(pause).min();

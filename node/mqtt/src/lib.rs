@@ -32,7 +32,7 @@ pub mod unstable {
     pub use crate::{
         access::{Access, Acl, Exemptions, LineError, Origin, Passwords},
         limits::Policy,
-        server::{ClientStatus, UnreadableSessions},
+        server::{ClientStatus, Mishap, UnreadableSessions},
         session::acks::Disk,
     };
 }

@@ -48,6 +48,9 @@ pub(crate) enum Command {
     /// List the MQTT clients of this node, or remove their sessions.
     #[command(after_help = topics::clients::EXAMPLES)]
     Clients(topics::clients::Clients),
+    /// Copy the retained messages of mosquitto's database to a node.
+    #[command(after_help = topics::import::EXAMPLES)]
+    Import(topics::import::Args),
     /// Draw the relay tree of a track.
     Tree(show::Tree),
     /// Watch the mesh live: the tree, peers, tracks, rates, repairs.

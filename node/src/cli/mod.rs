@@ -159,6 +159,7 @@ async fn execute(asked: Invocation) -> Outcome {
         Command::Answer(args) => topics::answer::answer(args).await,
         Command::Topics(args) => topics::status(args).await,
         Command::Clients(args) => topics::clients::list(args).await,
+        Command::Import(args) => topics::import::import(args).await,
         Command::Status(args) => show::status(args).await,
         Command::Peers(args) => peers::peers(args).await,
         Command::Tracks(args) => show::tracks(args).await,

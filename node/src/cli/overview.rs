@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Getting started", &["run", "demo"]),
     ("Files", &["send", "transfers", "library", "open"]),
     ("Live streams", &["publish", "subscribe", "share", "tracks", "tree"]),
-    ("Messaging", &["put", "listen", "ask", "answer", "event", "topics", "clients"]),
+    ("Messaging", &["put", "listen", "ask", "answer", "event", "topics", "clients", "import"]),
     (
         "Monitoring and troubleshooting",
         &["status", "peers", "top", "events", "wait", "why", "repairs", "doctor", "dismiss", "debug", "bench"],

@@ -11,6 +11,7 @@
 //! | [`runs`], [`source`] | publish a file, a camera or a program until it ends, and restart it if it fails |
 //! | [`output`], `cast` | write a subscription to a target that may block, or send it as datagrams |
 //! | [`dialogue`] | hands a transfer to the node, and reads files for it |
+//! | [`retained`] | reads the retained messages of mosquitto, and publishes them on an MQTT port |
 //! | [`pipe`], [`signals`] | the process's standard input and output, and the requests to end it |
 
 pub(crate) mod below;
@@ -27,6 +28,7 @@ pub(crate) mod output;
 pub(crate) mod pipe;
 mod publication;
 pub(crate) mod reconnect;
+pub(crate) mod retained;
 pub(crate) mod runs;
 pub(crate) mod signals;
 pub(crate) mod source;

@@ -94,6 +94,7 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-repairs", Shows(&["repairs"], "banyan.repairs/v1", "banyan.repair/v1")),
     ("banyan-tracks", Shows(&["tracks"], "banyan.tracks/v1", "banyan.track/v1")),
     ("banyan-clients", Not("it needs MQTT clients; mqtt.rs checks it")),
+    ("banyan-import", Not("it needs a database of mosquitto; mqtt.rs checks it")),
     ("banyan-topics", Shows(&["topics"], "banyan.topics/v1", "banyan.topics/v1")),
     ("banyan-put", Shows(&["put", "a", "b", "--wait", "1"], "banyan.written/v1", "banyan.written/v1")),
     ("banyan-listen", Not("it goes on; topics.rs checks its lines")),

@@ -170,31 +170,38 @@ fn the_guide_copies_the_values_of_mosquitto_and_leaves_its_database_alone() {
     let settings = example("# /etc/banyan/default.toml, at first").replace(":1885", ":0");
     let settings: Vec<_> = settings.lines().filter(|line| !line.starts_with("key-file")).collect();
     fs::write(at.join("a.toml"), settings.join("\n")).expect("it is written");
-    let broker = Broker::start(at, "a", "--config a.toml");
+    let broker = Broker::start(at, "a", "--config a.toml --mqtt-max-message 2000000");
     let old = format!(
         "user root\nlistener 0 {0}/old.sock\nallow_anonymous true\npersistence true\npersistence_location {0}/\n",
         at.display()
     );
     fs::write(at.join("old.conf"), old).expect("it is written");
-    let publish =
-        "mosquitto_pub --unix old.sock -q 1 -r -t lamp -m on && mosquitto_pub --unix old.sock -q 1 -r -t \\$foo/x -m 1";
-    output(
-        at,
-        &format!(
-            "timeout 60 mosquitto -c old.conf & timeout 50 sh -c 'until {publish}; do sleep 0.1; done'; kill $!; wait"
-        ),
-    );
+    let publish = r"new='mosquitto_pub --unix old.sock -V 5 -r'
+        timeout 50 sh -c 'until mosquitto_sub --unix old.sock -c -i away -q 1 -t queued -E; do sleep 0.1; done'
+        mosquitto_pub --unix old.sock -q 1 -t queued -m unretained
+        $new -t lamp -m on
+        $new -q 2 -t '$foo' -m 1 -D publish content-type text/plain -D publish message-expiry-interval 5000
+        head -c 1200000 /dev/zero | $new -q 1 -t large -s
+        head -c 3000000 /dev/zero | $new -q 1 -t huge -s";
+    output(at, &format!("timeout 60 mosquitto -c old.conf &\n{publish}\nkill $!; wait"));
     let database = fs::read(at.join("mosquitto.db")).expect("mosquitto has saved its values");
-    let copy = example("# The retained values")
+    let copy = example("# The retained messages")
+        .replace("banyan ", &format!("'{}' ", program().display()))
         .replace("/var/lib/mosquitto/", "./")
         .replace("1885", &broker.port_after("mqtt       "));
-    let copy = copy.replace("listener 1884 127.0.0.1", "listener 0 copy.sock");
-    output(at, &copy);
-    assert_eq!(said(&broker.node, &["listen", "#", "--once"]).1, "lamp on\n");
-    assert_eq!(said(&broker.node, &["listen", "$foo/#", "--once"]).1, "$foo/x 1\n");
+    let copied = sh(at, &copy);
+    assert_eq!((copied.status.code(), &copied.stdout[..]), (Some(9), &b"imported 3 of 4 retained messages\n"[..]));
+    assert!(String::from_utf8_lossy(&copied.stderr).contains("\"huge\" is not imported"));
+    let read = |topic: &str, format: &str| {
+        output(at, &format!("mosquitto_sub {} -V 5 -q 2 -t '{topic}' -F '{format}' -C 1 -W 30", broker.plain()))
+    };
+    assert_eq!([read("lamp", "%p %r"), read("large", "%l")], ["on 1\n", "1200000\n"]);
+    assert!(
+        read("$foo", "%p %q %C %E").strip_prefix("1 2 text/plain ").is_some_and(|left| left.len() == "4999\n".len())
+    );
     assert_eq!(fs::read(at.join("mosquitto.db")).ok(), Some(database));
     drop(broker);
-    assert!(!sh(at, &copy).status.success(), "the script fails without a node");
+    assert!(!sh(at, &copy).status.success(), "the command fails without a node");
 }
 
 #[test]
@@ -232,6 +239,29 @@ fn a_queue_survives_a_restart_and_a_move_and_a_standby_has_the_values() {
     assert_eq!(said(&first.node, &["clients", "--remove", "recorder"]).0, 3);
     drop(first);
     assert_eq!(output(at, &format!("mosquitto_sub {} -t state -C 1 -W 30", standby.plain())), "on\n");
+}
+
+#[test]
+fn an_abandoned_session_and_its_loss_are_listed_by_the_name_of_the_client() {
+    if !has_tool("mosquitto_pub") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = folder.path();
+    let broker = Broker::start(at, "a", "--mqtt 127.0.0.1:0 --topics-queue 1MiB");
+    let port = broker.plain();
+    output(
+        at,
+        &format!("mosquitto_sub {port} -c -i retired -q 1 -t data -E; seq 4000 | mosquitto_pub {port} -q 1 -t data -l"),
+    );
+    let lists = |kind: &str| {
+        let status = broker.node.json(&["status"]).expect("it answers");
+        let mut problems = status["problem_list"].as_array().into_iter().flatten();
+        problems.any(|problem| problem["kind"] == kind && problem["subject"] == "retired")
+    };
+    until("both are listed", || lists("session_gap") && lists("session_abandoned"));
+    assert_eq!(said(&broker.node, &["clients", "--remove", "retired"]).0, 0);
+    until("the warning ends", || !lists("session_abandoned"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use crate::{Handle, Message, Micros, TIME_MAX, Topic, message::Source, scope::Scope};
+use crate::{Handle, Message, Micros, Topic, message::Source, scope::Scope};
 
 /// Memory per queue entry, including the queue's spare capacity.
 const ENTRY_BYTES: usize = 96;
@@ -145,9 +145,11 @@ pub(crate) enum Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) entries: VecDeque<Entry>,
-    bytes: usize,
-    /// The number of entries that were ever added.
+    pub(crate) bytes: usize,
+    /// The number of entries that were ever added, and of wills that were left out.
     pub(crate) arrivals: u64,
+    /// The number of entries at the front that the last copy of the queue has; 0 once the front has changed.
+    pub(crate) copied: usize,
     /// Gaps for the entries that were dropped from the front. They are delivered before `entries`.
     gaps: BTreeMap<(PeerId, GapReason), Gap>,
     notes: VecDeque<Item>,
@@ -173,26 +175,10 @@ pub(crate) struct Queue {
     pub(crate) scopes: Option<Vec<Arc<Scope>>>,
     /// Whether a message for a reliable subscription was lost.
     pub(crate) broken: bool,
-    pub(crate) doubt: Doubt,
+    /// Whether such a message may have been lost with its writer.
+    pub(crate) is_in_doubt: bool,
     /// Whether gaps concern this listener alone, and not its node: while it reads the past, or if it reads only records.
     pub(crate) keeps_gaps: bool,
-}
-
-/// Which messages a listener's client may have got in another session; see `machine/mqtt/roll.rs`.
-#[derive(Debug)]
-pub(crate) struct Doubt {
-    /// No unknown session has begun between the client's last return and this time.
-    pub(crate) sure: Micros,
-    /// When such messages were written.
-    pub(crate) written: std::ops::Range<Micros>,
-    /// When a stream last began or ended, if the node's own record does not show it.
-    pub(crate) disturbed: Micros,
-}
-
-impl Default for Doubt {
-    fn default() -> Self {
-        Self { sure: -TIME_MAX, written: -TIME_MAX..-TIME_MAX, disturbed: -TIME_MAX }
-    }
 }
 
 /// All listeners.
@@ -325,7 +311,12 @@ impl Queue {
     fn add(&mut self, entry: Entry, in_front: bool) {
         self.bytes += entry.weight();
         self.arrivals += 1;
-        if in_front { self.entries.push_front(entry) } else { self.entries.push_back(entry) }
+        if in_front {
+            self.copied = 0;
+            self.entries.push_front(entry);
+        } else {
+            self.entries.push_back(entry);
+        }
     }
 
     fn takes(&self, message: &Message, reliable: bool) -> bool {
@@ -338,6 +329,7 @@ impl Queue {
 
     fn pop(&mut self, total_bytes: &mut usize) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
+        self.copied = 0;
         if self.entries.is_empty() {
             self.entries.shrink_to(SPARE_ENTRIES_MAX);
         }

@@ -25,7 +25,7 @@ pub(crate) struct Values {
     pub(crate) durable: Usage,
     pub(crate) cached: Usage,
     records: Usage,
-    session_copies: Usage,
+    pub(crate) session_copies: Usage,
     /// Whether the values of all topics are durable.
     keeps_all: bool,
     /// The topics whose values are stored on disk and have changed since the last save.

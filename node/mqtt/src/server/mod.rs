@@ -2,6 +2,7 @@
 
 mod clients;
 mod failover;
+mod mishaps;
 mod moving;
 mod shared;
 mod status;
@@ -12,7 +13,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
 use banyan_topics::{Handle, Now, Topics};
 use bytes::Buf;
 use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason};
@@ -24,7 +24,7 @@ use self::{
     shared::Shared,
     status::Counters,
 };
-pub use self::{moving::UnreadableSessions, status::ClientStatus};
+pub use self::{mishaps::Mishap, moving::UnreadableSessions, status::ClientStatus};
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
     access::{Exemptions, Origin},
@@ -37,7 +37,7 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of unsent responses at which the server stops reading from a connection, in bytes.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of queued log notices.
+/// Maximum number of queued log notices, and of mishaps.
 const NOTICES_MAX: usize = 1024;
 
 /// The MQTT server of one node.
@@ -58,7 +58,7 @@ pub struct Server {
     waiting: BTreeMap<ConnectionId, Waiting>,
     /// The connections whose acknowledgements wait for the disk.
     unsaved: BTreeSet<ConnectionId>,
-    /// The connections that wait for other nodes: with a SUBACK for a group, or with a message for a server's records.
+    /// The connections whose SUBACK for a group waits for other nodes.
     awaiting_peers: BTreeSet<ConnectionId>,
     shared: Shared,
     failover: Option<Failover>,
@@ -68,8 +68,8 @@ pub struct Server {
     /// Set while input is held after a stall.
     stall: Option<Stall>,
     counters: Counters,
-    /// The lost writer that the log has named last, and the membership then. Many sessions report the same loss.
-    lost_writer: Option<(PeerId, u64)>,
+    /// What has happened to which client, until the driver takes it.
+    mishaps: BTreeSet<(Arc<str>, Mishap)>,
     started: Option<Instant>,
     watched: VecDeque<(Handle, bool)>,
     sessions: BTreeMap<Arc<str>, Session>,
@@ -101,7 +101,7 @@ impl Server {
             copies: Copies::default(),
             stall: None,
             counters: Counters::default(),
-            lost_writer: None,
+            mishaps: BTreeSet::new(),
             started: None,
             watched: VecDeque::new(),
             connections: BTreeMap::new(),
@@ -235,8 +235,8 @@ impl Server {
             self.disconnect(topics, now, id, Some(Reason::KeepAliveTimeout));
         } else if connection.state == State::Refused {
             return true;
-        } else if let Err(client) = self.deliver(topics, now, id, out, enough) {
-            self.end_session(topics, now, &client, Reason::QuotaExceeded);
+        } else if out.len() < enough {
+            self.deliver(topics, now, id, out, enough);
         }
         self.counters.bytes_sent += (out.len() - before) as u64;
         // The client may have room for more messages of its groups now.

@@ -50,9 +50,9 @@ pub(crate) struct Counters {
 }
 
 impl Server {
-    /// All sessions, in the order of their ids.
+    /// All sessions, in the order of their ids, and then those that this server keeps for a lost node.
     pub fn sessions<'a>(&'a self, topics: &'a Topics, now: Now) -> impl Iterator<Item = ClientStatus> {
-        self.sessions.iter().map(move |(client, session)| {
+        self.sessions.values().chain(self.copies.spares()).map(move |session| {
             let connection = session.connection.and_then(|id| self.connections.get(&id));
             let version = |version| match version {
                 Some(Protocol::V310) => "3.1",
@@ -60,7 +60,7 @@ impl Server {
                 _ => "3.1.1",
             };
             ClientStatus {
-                id: Arc::clone(client),
+                id: Arc::clone(&session.client),
                 user: connection.and_then(|connection| connection.login.user.clone()),
                 connection: connection.map(|open| (open.origin.address, open.origin.transport, version(open.version))),
                 since: session.earlier_absence + now.at.saturating_duration_since(session.since),

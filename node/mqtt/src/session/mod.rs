@@ -14,10 +14,7 @@ use banyan_topics::{Draft, Filter, Handle, Message, Topic};
 use bytes::BytesMut;
 use mqtt_proto::{Protocol, v5::Packet};
 
-use self::{
-    acks::Acks,
-    visits::{Horizon, Visits},
-};
+use self::{acks::Acks, visits::Visits};
 use crate::{
     access::{Login, Origin, Rights, User},
     codec,
@@ -69,12 +66,8 @@ pub(crate) struct Connection {
     pub(crate) deadline: Option<Instant>,
     /// When bytes last came from the client.
     pub(crate) heard: Instant,
-    /// When the other servers were asked to confirm the session, if it is a lasting one.
-    pub(crate) roll: Option<Instant>,
-    /// Whether the session was resumed although a server could not confirm that the client has had no other meanwhile.
+    /// Whether another server may have taken packets of this session of which this one knows nothing.
     pub(crate) is_unconfirmed: bool,
-    /// Whether the session was resumed while another server had stopped in good order, and was taken to be off.
-    pub(crate) is_presumed: bool,
     /// Whether the client has closed the connection while its input was held. What it has sent is still to be read.
     pub(crate) is_hung_up: bool,
     /// The kinds of dropped messages that the log has named for this connection.
@@ -106,11 +99,6 @@ pub(crate) enum State {
 }
 
 impl Connection {
-    /// Whether every other server has said that the client has had no later session there.
-    pub(crate) const fn is_confirmed(&self) -> bool {
-        !self.is_unconfirmed && !self.is_presumed
-    }
-
     pub(crate) fn new(origin: Origin, now: Instant, deadline: Instant) -> Self {
         Self {
             origin,
@@ -125,9 +113,7 @@ impl Connection {
             state: State::New,
             deadline: Some(deadline),
             heard: now,
-            roll: None,
             is_unconfirmed: false,
-            is_presumed: false,
             is_hung_up: false,
             told_misses: BTreeSet::new(),
             keep_alive: None,
@@ -188,16 +174,12 @@ pub(crate) struct Session {
     /// later write, which keeps the will back.
     pub(crate) unclaimed_birth: u64,
     pub(crate) visits: Visits,
-    /// `None` if the session has come from version 0.2.0.
-    pub(crate) horizon: Option<Horizon>,
     /// What tells the session from others of its client. It keeps it when it moves.
     pub(crate) serial: u64,
     /// Whether the record says that the connection is open.
     pub(crate) is_open: bool,
     /// The last message of this connection on the topic of its will.
     pub(crate) birth: Option<Draft>,
-    /// If messages were lost: how many items of the queue are still to be delivered before the session ends.
-    pub(crate) ending: Option<usize>,
     /// The will message, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
     /// The subscriptions without wildcards. Those with wildcards are in `wild`.
@@ -212,12 +194,26 @@ pub(crate) struct Session {
     pub(crate) last_packet_id: u16,
     /// Counts the client's packets, its deliveries and the ends of its connections, each of which outdates the session's copy.
     pub(crate) edits: u64,
-    /// When the copy was last written, and what has counted the session's changes until then.
-    pub(crate) copied: Option<(Instant, [u64; 3])>,
-    /// When this node took another node's session from its copy.
-    pub(crate) adopted: Option<Instant>,
-    /// If the client had used the session after that copy: a time up to which it may have got messages.
-    pub(crate) spent: Option<Horizon>,
+    pub(crate) copied: Option<Copied>,
+    /// Whether the session goes on from a copy that is older than the client's last connection, until the client is back.
+    pub(crate) is_outdated: bool,
+    /// When the client came back to such a session: a time, and how long before it. It may have got older messages already.
+    pub(crate) spent: Option<(Instant, Duration)>,
+}
+
+/// What was last written of a session's copy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Copied {
+    pub(crate) at: Instant,
+    /// The session's claim, its edits, and the version of its queue.
+    pub(crate) version: [u64; 3],
+    /// How much of the queue the copy has, in bytes.
+    pub(crate) queue_bytes: usize,
+    /// When the whole copies so far are made up for.
+    pub(crate) paid: Instant,
+    /// The key of the last whole copy, and the number of increments that have followed it.
+    pub(crate) base: u64,
+    pub(crate) increments: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -262,11 +258,9 @@ impl Session {
             claimed: 0,
             unclaimed_birth: 0,
             visits: Visits::new(),
-            horizon: None,
             serial: 0,
             is_open: false,
             birth: None,
-            ending: None,
             shared: BTreeMap::new(),
             will: None,
             exact: BTreeMap::new(),
@@ -276,7 +270,7 @@ impl Session {
             last_packet_id: 0,
             edits: 0,
             copied: None,
-            adopted: None,
+            is_outdated: false,
             spent: None,
         }
     }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use banyan_mqtt::{
     Limits, Server,
-    unstable::{Access, Acl},
+    unstable::{Access, Acl, Mishap},
 };
 use banyan_topics::Config;
 use banyan_tree::Rules;
 use mqtt_proto::{Pid, QoS, v5};
 
 use crate::{
-    handover::{DATA, GROUP},
+    handover::{DATA, GROUP, roamer},
     mesh::{Mesh, S, Time},
     random::seeds,
 };
@@ -93,7 +93,7 @@ fn nodes_fail_one_after_the_other_and_return_in_any_order() {
                 if step == 1 {
                     mesh.run([0, 2 * log_age][rng.usize(..2)]);
                 }
-                // A client that visits both nodes before they have met has two sessions, and is told so.
+                // A client that visits both nodes before they have met has two sessions, and gets messages twice.
                 if rng.u8(..4) == 0 && !(step == 2 && visited == Some((1, 1 - node))) {
                     visited = Some((step, node));
                     mesh.send_to(reader, Some(node), true);
@@ -146,6 +146,49 @@ fn a_crash_that_the_client_has_come_back_from_costs_nothing_in_the_next() {
 }
 
 #[test]
+fn clients_under_load_keep_their_sessions_through_power_cuts_of_either_node() {
+    for seed in seeds(8) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut mesh = Mesh::new(seed, 2, Config::default());
+        let devices = [&DATA[..], &[("data/#", QoS::Level1)], &GROUP, &[]]
+            .map(|filters| roamer(&mut mesh, rng.usize(..2), filters));
+        mesh.run(3 * S);
+        // From now on only their sessions know their subscriptions.
+        devices.iter().for_each(|device| mesh.devices[*device].filters.clear());
+        for round in 0..4 {
+            let node = rng.usize(..2);
+            mesh.load = vec![devices[3]];
+            mesh.run(rng.u64(S..2 * S));
+            mesh.kill(node);
+            mesh.load.clear();
+            mesh.run(rng.u64(..12 * S));
+            mesh.start(node);
+            mesh.run(15 * S);
+            write(&mut mesh, node, &format!("round {round}"));
+        }
+        for device in devices {
+            let own = &mesh.devices[device];
+            let rounds = own.payloads("data/").into_iter().filter(|payload| payload.starts_with("round")).count();
+            let expected = if device == devices[3] { 0 } else { 4 };
+            assert_eq!((own.began.len(), rounds), (1, expected), "BANYAN_SEEDS={seed}: device {device}");
+        }
+    }
+}
+
+#[test]
+fn a_message_of_qos_2_that_is_resent_after_a_power_cut_is_published_and_reported() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let (writer, reader) = (roamer(&mut mesh, 0, &[]), mesh.plug(1, false, &DATA));
+    mesh.run(3 * S);
+    mesh.kill(0);
+    mesh.publish(writer, "data/a", "resent", 2, false);
+    mesh.run(15 * S);
+    assert_eq!(mesh.devices[reader].payloads("data/"), ["resent"]);
+    assert_eq!(mesh.devices[writer].resumed, [false, true]);
+    assert_eq!((mesh.mishaps(writer), mesh.mishaps(reader)), (vec![Mishap::MaybeRepublished], vec![]));
+}
+
+#[test]
 fn a_copy_has_the_message_that_follows_one_which_no_local_drops() {
     for delay in (0..2 * S).step_by(250) {
         let mut mesh = Mesh::new(1, 1, Config::default());
@@ -184,38 +227,114 @@ fn a_session_that_has_ended_does_not_come_back_with_a_node_that_was_off_for_long
 }
 
 #[test]
-fn a_client_is_told_if_the_copy_lacks_the_end_of_its_queue_or_what_waited_for_its_group() {
-    for (filters, delivered) in [(DATA, 4), (GROUP, 0)] {
+fn a_client_is_reported_if_the_copy_lacks_the_end_of_its_queue_or_what_waited_for_its_group() {
+    for (filters, delivered, loss) in [(DATA, 8, Mishap::Lost), (GROUP, 0, Mishap::MaybeLost)] {
         let mut mesh = Mesh::new(1, 1, Config::default());
         let (reader, writer) = (mesh.plug(0, true, &filters), mesh.plug(0, false, &[]));
         mesh.send_to(reader, None, true);
-        for _ in 0..6 {
+        for _ in 0..10 {
             mesh.publish(writer, "data/a", &"x".repeat(1_000_000), 1, false);
         }
-        mesh.run(3 * S);
+        mesh.run(50 * S);
         mesh.kill(0);
         mesh.start(0);
         mesh.send_to(reader, Some(0), true);
         mesh.run(15 * S);
         let device = &mesh.devices[reader];
-        assert_eq!((device.payloads("data/").len(), device.began.len()), (delivered, 2));
+        assert_eq!((device.payloads("data/").len(), device.began.len()), (delivered, 1));
+        assert_eq!(mesh.mishaps(reader).first(), Some(&loss));
     }
 }
 
-#[test]
-fn the_copies_of_a_long_queue_are_spaced() {
-    let mut mesh = Mesh::new(1, 1, Config::default());
-    let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(0, false, &[]));
-    mesh.send_to(reader, None, true);
-    mesh.publish(writer, "data/a", &"x".repeat(1_000_000), 1, false);
-    let mut stamps = std::collections::BTreeSet::new();
-    for _ in 0..200 {
-        mesh.publish(writer, "data/a", "more", 1, false);
-        mesh.run(S);
-        let stamp = mesh.with(0, |own, _| Some(own.topics.values_below("$banyan/sessions/").next()?.unix_us()));
-        stamps.extend(stamp.flatten());
+/// Publishes the numbers in `range` on `data/a`, each padded to 300 bytes.
+fn write_readings(mesh: &mut Mesh, writer: usize, range: std::ops::Range<usize>, pause: Time) {
+    for number in range {
+        assert!(mesh.publish(writer, "data/a", &format!("{number:0300}"), 1, false));
+        mesh.run(pause);
     }
-    assert!((4..=7).contains(&stamps.len()), "{stamps:?}");
+}
+
+fn readings(mesh: &Mesh, device: usize) -> Vec<usize> {
+    mesh.devices[device].payloads("data/").iter().map(|payload| payload.parse().expect("a number")).collect()
+}
+
+#[test]
+fn an_abandoned_queue_costs_few_writes_delays_no_other_copy_and_survives_a_crash() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let [retired, valve] = [&DATA, &[("valve", QoS::Level1)]].map(|filters| mesh.plug(0, true, filters));
+    let writer = mesh.plug(0, false, &[]);
+    [retired, valve].into_iter().for_each(|device| mesh.send_to(device, None, true));
+    write_readings(&mut mesh, writer, 0..10_000, 0);
+    mesh.run(60 * S);
+    // Five hours have at least one whole copy.
+    let (before, hours) = (mesh.nodes[1].written, 5);
+    write_readings(&mut mesh, writer, 10_000..10_000 + hours * 240, 15 * S);
+    let per_day = (mesh.nodes[1].written - before) * 24 / hours;
+    // Compacting the file writes as much again.
+    assert!((10_000_000..75_000_000).contains(&per_day), "{per_day}");
+    mesh.run(60 * S);
+    mesh.publish(writer, "valve", "close", 1, false);
+    mesh.run(S);
+    mesh.kill(0);
+    [retired, valve].into_iter().for_each(|device| mesh.send_to(device, Some(1), true));
+    mesh.run(30 * S);
+    assert_eq!(mesh.devices[valve].payloads("valve"), ["close"]);
+    assert!(readings(&mesh, retired) == Vec::from_iter(0..10_000 + hours * 240));
+}
+
+#[test]
+fn long_queues_leave_room_for_the_copy_of_a_short_one() {
+    let mut mesh = Mesh::new(1, 1, Config::default());
+    let mut devices = Vec::from_iter((0..40).map(|_| mesh.plug(0, true, &DATA)));
+    let (valve, writer) = (mesh.plug(0, true, &[("valve", QoS::Level1)]), mesh.plug(0, false, &[]));
+    devices.push(valve);
+    devices.into_iter().for_each(|device| mesh.send_to(device, None, true));
+    for _ in 0..100 {
+        mesh.publish(writer, "data/a", &"x".repeat(10_000), 1, false);
+        mesh.run(5 * S);
+    }
+    mesh.publish(writer, "valve", &"x".repeat(50_000), 1, false);
+    mesh.run(S);
+    mesh.kill(0);
+    mesh.start(0);
+    mesh.send_to(valve, Some(0), true);
+    mesh.run(15 * S);
+    assert_eq!(mesh.devices[valve].payloads("valve").len(), 1);
+}
+
+#[test]
+fn a_queue_that_is_copied_in_increments_survives_nodes_that_fail_and_return_in_any_order() {
+    let mut increments = 0;
+    for seed in seeds(12) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let config = Config { log_age: std::time::Duration::from_secs(40), ..Config::default() };
+        let mut mesh = Mesh::new(seed, 2, config);
+        let reader = mesh.plug(rng.usize(..2), true, &[("data/#", QoS::Level1)]);
+        let writer = mesh.add(false, &[]);
+        mesh.send_to(reader, None, true);
+        let (first, back) = (rng.usize(..2), rng.usize(..2));
+        for (step, node) in [first, 1 - first, back, 1 - back].into_iter().enumerate() {
+            if step >= 2 {
+                mesh.start(node);
+            }
+            mesh.send_to(writer, Some(node), true);
+            mesh.run(8 * S);
+            write_readings(&mut mesh, writer, step * 300..(step + 1) * 300, 100);
+            mesh.send_to(writer, None, true);
+            mesh.run([10 * S, 80 * S][rng.usize(..2)]);
+            increments += copies(&mut mesh, node) - 1;
+            if step < 2 {
+                mesh.kill(node);
+            }
+        }
+        mesh.send_to(reader, Some(rng.usize(..2)), true);
+        mesh.run(20 * S);
+        let mut got = readings(&mesh, reader);
+        got.sort_unstable();
+        assert!(got == Vec::from_iter(0..1200), "BANYAN_SEEDS={seed}: {} messages", got.len());
+        assert_eq!([0, 1].map(|node| copies(&mut mesh, node)), [1, 1], "BANYAN_SEEDS={seed}");
+    }
+    assert!(increments > 0);
 }
 
 /// The number of copies that `node` stores.
@@ -242,8 +361,7 @@ fn the_copy_of_a_session_whose_node_is_gone_for_good_is_removed_when_the_session
 
 #[test]
 fn a_session_that_has_expired_while_its_node_was_off_is_not_called_lost() {
-    // A member of a group has no copy.
-    for (nodes, filters, off, is_lost) in [(1, DATA, 100 * S, false), (2, DATA, 100 * S, false), (1, GROUP, S, true)] {
+    for (nodes, filters, off) in [(1, DATA, 100 * S), (2, DATA, 100 * S), (1, GROUP, S)] {
         let mut mesh = Mesh::new(1, nodes, Config::default());
         let reader = mesh.add(true, &filters);
         mesh.devices[reader].hello.properties.session_expiry_interval = Some(60);
@@ -256,7 +374,7 @@ fn a_session_that_has_expired_while_its_node_was_off_is_not_called_lost() {
         mesh.start(0);
         mesh.run(30 * S);
         let warnings = &mesh.nodes[0].warnings;
-        assert_eq!(warnings.iter().any(|warning| warning.contains("were lost when")), is_lost, "{nodes}: {warnings:?}");
+        assert!(!warnings.iter().any(|warning| warning.contains("were lost when")), "{nodes}: {warnings:?}");
     }
 }
 
@@ -275,6 +393,21 @@ fn the_copy_of_a_session_that_has_ended_behind_a_cut_is_removed_at_the_return() 
     mesh.isolate(0, 0);
     mesh.run(10 * S);
     assert_eq!([0, 1].map(|node| copies(&mut mesh, node)), [0, 0]);
+}
+
+#[test]
+fn the_session_of_a_lost_node_is_listed_and_can_be_removed_on_the_node_that_keeps_it() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let reader = mesh.plug(0, true, &DATA);
+    mesh.send_to(reader, None, true);
+    write(&mut mesh, 0, "old command");
+    mesh.kill(0);
+    mesh.run(10 * S);
+    assert!(mesh.serial(1, "d0").is_some());
+    assert_eq!(mesh.with(1, |own, now| own.server.remove_session(&mut own.topics, now, "d0")), Some(true));
+    mesh.start(0);
+    mesh.run(15 * S);
+    assert_eq!([0, 1].map(|node| (mesh.serial(node, "d0"), copies(&mut mesh, node))), [(None, 0); 2]);
 }
 
 #[test]
@@ -310,7 +443,7 @@ fn a_server_without_failover_takes_no_copy() {
 }
 
 #[test]
-fn a_delivery_that_a_rule_keeps_out_of_the_copy_breaks_only_a_session_that_goes_on_from_there() {
+fn a_delivery_that_a_rule_keeps_out_of_the_copy_is_lost_only_for_a_session_that_goes_on_from_there() {
     for crashes in [false, true] {
         let mut mesh = Mesh::new(1, 1, Config::default());
         mesh.with(0, |own, _| {
@@ -328,6 +461,7 @@ fn a_delivery_that_a_rule_keeps_out_of_the_copy_breaks_only_a_session_that_goes_
         mesh.devices[reader].hangs = false;
         mesh.run(15 * S);
         let device = &mesh.devices[reader];
-        assert_eq!((device.payloads("data/").len(), device.began.len()), if crashes { (0, 2) } else { (1, 1) });
+        assert_eq!((device.payloads("data/").len(), device.began.len()), (usize::from(!crashes), 1));
+        assert_eq!(mesh.mishaps(reader).contains(&Mishap::Lost), crashes);
     }
 }

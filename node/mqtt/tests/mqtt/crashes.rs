@@ -1,25 +1,30 @@
-//! A node crashes with acknowledged messages that another node has not read. Exactly the clients that lack one are told.
+//! A node crashes with acknowledged messages that another node has not read. Exactly the clients that lack one are reported.
 
+use banyan_mqtt::unstable::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
 use crate::mesh::{Mesh, S};
 
 const DATA: [(&str, QoS); 1] = [("data/a", QoS::Level1)];
-/// A member of a group has no copy, in which a message could outlast its writer's crash.
-const NO_COPY: (&str, QoS) = ("$share/group/unused", QoS::Level1);
 
-/// Whether a device has been given a new session after its first.
-fn is_told(mesh: &Mesh, device: usize) -> bool {
-    mesh.devices[device].resumed[1..].contains(&false)
+/// Whether a device, which must have kept its session, is reported to have lost messages.
+fn is_reported(mesh: &Mesh, device: usize) -> bool {
+    assert_eq!(mesh.devices[device].began.len(), 1);
+    mesh.mishaps(device).contains(&Mishap::Lost)
+}
+
+/// Adds a device whose session does not last, and so has no copy in which a message could outlast its writer's crash.
+fn plug_without_copy(mesh: &mut Mesh, filter: &'static str) -> usize {
+    mesh.plug(0, false, &[(filter, QoS::Level1)])
 }
 
 #[test]
-fn a_crash_behind_a_cut_ends_the_sessions_that_lack_a_message_and_no_others() {
+fn a_crash_behind_a_cut_names_the_clients_that_lack_a_message_and_no_others() {
     // With no pause the message is written before the cut is noticed.
     for (pause, is_away) in [(0, false), (0, true), (8 * S, false), (8 * S, true)] {
         let mut mesh = Mesh::new(1, 2, Config::default());
-        let reader = mesh.plug(0, true, &[DATA[0], NO_COPY]);
+        let reader = plug_without_copy(&mut mesh, "data/a");
         let copied = mesh.plug(0, true, &DATA);
         let spared = [("data/b", QoS::Level1), ("data/a", QoS::Level0)].map(|filter| mesh.plug(0, true, &[filter]));
         let writer = mesh.plug(1, false, &[]);
@@ -28,7 +33,7 @@ fn a_crash_behind_a_cut_ends_the_sessions_that_lack_a_message_and_no_others() {
             mesh.run(S);
         }
         if is_away {
-            mesh.send_to(reader, None, true);
+            mesh.send_to(copied, None, true);
         }
         mesh.isolate(0, 1);
         mesh.run(pause);
@@ -39,19 +44,23 @@ fn a_crash_behind_a_cut_ends_the_sessions_that_lack_a_message_and_no_others() {
         mesh.start(1);
         mesh.run(5 * S);
         let late = mesh.plug(0, true, &DATA);
-        mesh.devices[reader].home = Some(0);
+        mesh.devices[copied].home = Some(0);
         mesh.run(15 * S);
         assert_eq!(mesh.devices[reader].payloads("data/"), ["first"]);
-        assert_eq!(mesh.devices[reader].began.len(), 2, "{pause} {is_away}: it is told once");
+        assert!(is_reported(&mesh, reader), "{pause} {is_away}");
         let is_in_copy = pause == 0;
         assert_eq!(mesh.devices[copied].payloads("data/").contains(&"lost"), is_in_copy, "{pause} {is_away}");
-        assert_eq!(is_told(&mesh, copied), !is_in_copy, "{pause} {is_away}");
-        assert_eq!([spared[0], spared[1], late].map(|device| is_told(&mesh, device)), [false; 3], "{pause} {is_away}");
+        assert_eq!(is_reported(&mesh, copied), !is_in_copy, "{pause} {is_away}");
+        assert_eq!(
+            [spared[0], spared[1], late].map(|device| is_reported(&mesh, device)),
+            [false; 3],
+            "{pause} {is_away}"
+        );
     }
 }
 
 #[test]
-fn a_client_is_told_of_an_epoch_that_began_and_ended_while_its_node_was_off() {
+fn a_client_is_reported_to_lack_an_epoch_that_began_and_ended_while_its_node_was_off() {
     for crashes in [true, false] {
         let mut mesh = Mesh::new(1, 2, Config::default());
         let reader = mesh.plug(0, true, &DATA);
@@ -62,7 +71,8 @@ fn a_client_is_told_of_an_epoch_that_began_and_ended_while_its_node_was_off() {
         mesh.run(4 * S);
         let writer = mesh.plug(1, false, &[]);
         mesh.publish(writer, "data/a", "one", 1, false);
-        mesh.run(S);
+        // Long enough for the note to be saved, and too short for a copy.
+        mesh.run(1);
         if crashes {
             mesh.kill(1);
         } else {
@@ -73,12 +83,12 @@ fn a_client_is_told_of_an_epoch_that_began_and_ended_while_its_node_was_off() {
         mesh.run(4 * S);
         mesh.send_to(reader, Some(0), true);
         mesh.run(10 * S);
-        assert_eq!((is_told(&mesh, reader), mesh.devices[reader].payloads("data/").is_empty()), (crashes, crashes));
+        assert_eq!((is_reported(&mesh, reader), mesh.devices[reader].payloads("data/").is_empty()), (crashes, crashes));
     }
 }
 
 #[test]
-fn nobody_is_told_who_has_caught_up_from_the_writer_or_from_copies() {
+fn nobody_is_reported_who_has_caught_up_from_the_writer_or_from_copies() {
     for has_copies in [true, false] {
         let mut mesh = Mesh::new(1, 3, Config::default());
         let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(1, false, &[]));
@@ -99,14 +109,17 @@ fn nobody_is_told_who_has_caught_up_from_the_writer_or_from_copies() {
         mesh.isolate(0, 0);
         mesh.start(1);
         mesh.run(15 * S);
-        assert_eq!((mesh.devices[reader].payloads("data/"), is_told(&mesh, reader)), (vec!["first", "second"], false));
+        assert_eq!(
+            (mesh.devices[reader].payloads("data/"), is_reported(&mesh, reader)),
+            (vec!["first", "second"], false)
+        );
     }
 }
 
 #[test]
-fn beyond_the_limit_of_topics_a_client_is_told_by_the_first_level() {
+fn beyond_the_limit_of_topics_a_client_is_reported_by_the_first_level() {
     let mut mesh = Mesh::new(1, 2, Config::default());
-    let readers = ["data/a", "other/a"].map(|filter| mesh.plug(0, true, &[(filter, QoS::Level1), NO_COPY]));
+    let readers = ["data/a", "other/a"].map(|filter| plug_without_copy(&mut mesh, filter));
     let writer = mesh.plug(1, false, &[]);
     mesh.isolate(0, 1);
     mesh.run(8 * S);
@@ -120,11 +133,11 @@ fn beyond_the_limit_of_topics_a_client_is_told_by_the_first_level() {
     mesh.isolate(0, 0);
     mesh.start(1);
     mesh.run(15 * S);
-    assert_eq!(readers.map(|reader| is_told(&mesh, reader)), [true, false]);
+    assert_eq!(readers.map(|reader| is_reported(&mesh, reader)), [true, false]);
 }
 
 #[test]
-fn a_crash_without_a_cut_ends_no_session_elsewhere_and_is_logged_once() {
+fn a_crash_without_a_cut_is_only_a_doubt_for_the_sessions_elsewhere() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let (readers, writer) = ([(); 2].map(|()| mesh.plug(0, true, &DATA)), mesh.plug(1, false, &[]));
     mesh.publish(writer, "data/a", "first", 1, false);
@@ -132,6 +145,6 @@ fn a_crash_without_a_cut_ends_no_session_elsewhere_and_is_logged_once() {
     mesh.kill(1);
     mesh.start(1);
     mesh.run(15 * S);
-    assert_eq!(readers.map(|reader| is_told(&mesh, reader)), [false; 2]);
-    assert_eq!(mesh.nodes[0].events.iter().filter(|line| line.contains("what it wrote last")).count(), 1);
+    assert_eq!(readers.map(|reader| is_reported(&mesh, reader)), [false; 2]);
+    assert_eq!(readers.map(|reader| mesh.mishaps(reader)), [[Mishap::MaybeLost]; 2]);
 }

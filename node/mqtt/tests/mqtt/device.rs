@@ -39,18 +39,20 @@ pub(crate) struct Device {
     pub(crate) began: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
-    /// When it has received each of these, and on which node.
-    pub(crate) arrivals: Vec<(Time, Option<usize>)>,
+    /// On which of its connections it has received each of these, and on which node.
+    pub(crate) arrivals: Vec<(usize, Option<usize>)>,
+    /// The payloads that it has sent again on a later connection.
+    pub(crate) resent: Vec<String>,
+    /// Whether the node to which it has last connected had a copy of its session.
+    had_copy: bool,
+    /// Whether such a node has ever told it that it has no session.
+    pub(crate) was_forgotten: bool,
     /// Its messages of QoS 1 and 2 that are not complete; `None` after PUBREC.
     sending: BTreeMap<u16, Option<v5::Publish>>,
     /// The payloads that it has given up without an acknowledgement, because its session was gone.
     pub(crate) given_up: Vec<String>,
     unreleased: BTreeSet<Pid>,
     last_id: u16,
-    /// The serial number of its last session.
-    serial: Option<u64>,
-    /// Whether it has resumed another session than its last, on a node that could not know of that one.
-    pub(crate) has_forked: bool,
 }
 
 impl Device {
@@ -92,12 +94,13 @@ impl Mesh {
             began: Vec::new(),
             got,
             arrivals: Vec::new(),
+            resent: Vec::new(),
+            had_copy: false,
+            was_forgotten: false,
             sending,
             given_up: Vec::new(),
             unreleased,
             last_id: 0,
-            serial: None,
-            has_forked: false,
         });
         number
     }
@@ -174,6 +177,7 @@ impl Mesh {
         if own.is_connected {
             self.say(device, Packet::Pingreq);
         } else if own.link.is_none() && self.serves(home) {
+            self.devices[device].had_copy = self.has_copy(home, &self.devices[device].hello.client_id);
             let id = self.with(home, |own, now| {
                 let id = own.server.accept(now, true);
                 own.connections.insert(id, Vec::new());
@@ -196,7 +200,7 @@ impl Mesh {
             Packet::Connack(connack) => self.greet(device, connack.session_present),
             Packet::Publish(message) => {
                 if !matches!(message.qos_pid, QosPid::Level2(pid) if !own.unreleased.insert(pid)) {
-                    own.arrivals.push((self.now, own.link.map(|(node, ..)| node)));
+                    own.arrivals.push((own.resumed.len(), own.link.map(|(node, ..)| node)));
                     own.got.push((
                         message.topic_name.to_string(),
                         String::from_utf8_lossy(&message.payload).into_owned(),
@@ -225,17 +229,19 @@ impl Mesh {
 
     fn greet(&mut self, device: usize, is_resumed: bool) {
         self.trace(format_args!("d{device} is connected, resumed: {is_resumed}"));
-        let serial = self.link(device).and_then(|(node, _)| self.serial(node, &self.devices[device].hello.client_id));
         let own = &mut self.devices[device];
-        own.has_forked |= std::mem::replace(&mut own.serial, serial) != serial && is_resumed;
         own.is_connected = true;
         own.resumed.push(is_resumed);
         if !is_resumed {
             own.began.push(self.now);
+            own.was_forgotten |= own.had_copy;
             for message in std::mem::take(&mut own.sending).into_values().flatten() {
                 own.given_up.push(String::from_utf8_lossy(&message.payload).into_owned());
             }
             own.unreleased.clear();
+        }
+        for message in own.sending.values().flatten() {
+            own.resent.push(String::from_utf8_lossy(&message.payload).into_owned());
         }
         let options = |qos| v5::SubscriptionOptions {
             retain_as_published: false,

@@ -1,5 +1,6 @@
 //! Two or three servers that act as one.
 
+use banyan_mqtt::unstable::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
@@ -132,7 +133,7 @@ fn a_standby_has_all_values_on_its_disk_and_asks_its_peers_before_it_answers() {
 }
 
 #[test]
-fn a_client_that_returns_from_the_other_side_of_a_partition_gets_nothing_twice() {
+fn a_client_that_returns_from_the_other_side_of_a_partition_keeps_its_session_and_a_repeat_is_reported() {
     for (nodes, writes_on) in [(2, 1), (3, 1), (3, 2)] {
         let mut mesh = mesh(nodes);
         let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(writes_on, false, &[]));
@@ -148,7 +149,12 @@ fn a_client_that_returns_from_the_other_side_of_a_partition_gets_nothing_twice()
         assert_eq!(mesh.devices[reader].resumed, [false, true, true]);
         mesh.isolate(0, 0);
         mesh.run(15 * S);
-        assert_eq!(mesh.devices[reader].payloads(""), ["0"], "{nodes} nodes");
+        mesh.start(1);
+        mesh.run(15 * S);
+        let got = mesh.devices[reader].payloads("");
+        let is_reported = mesh.mishaps(reader).contains(&Mishap::Forked);
+        assert!(got == ["0"] || (got == ["0"; 2] && is_reported), "{nodes} nodes: {got:?}");
+        assert_eq!(mesh.devices[reader].resumed, [false, true, true]);
     }
 }
 
@@ -201,7 +207,7 @@ fn a_lasting_session_keeps_a_large_queue_over_a_restart_and_a_move() {
 }
 
 #[test]
-fn a_session_that_is_resumed_behind_a_cut_ends_when_a_later_one_becomes_known() {
+fn a_session_that_is_resumed_behind_a_cut_is_reported_when_a_later_one_becomes_known() {
     let mut mesh = mesh(2);
     let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(1, false, &[]));
     mesh.isolate(0, 1);
@@ -215,8 +221,9 @@ fn a_session_that_is_resumed_behind_a_cut_ends_when_a_later_one_becomes_known() 
     mesh.run(10 * S);
     assert_eq!(
         (mesh.devices[reader].payloads("data/"), &mesh.devices[reader].resumed[..]),
-        (vec!["once"], &[false, true, true, false][..])
+        (vec!["once"; 2], &[false, true, true][..])
     );
+    assert!(mesh.mishaps(reader).contains(&Mishap::Forked));
 }
 
 #[test]

@@ -154,7 +154,7 @@ fn the_backlog_of_a_member_that_leaves_reaches_a_node_that_hangs_or_is_cut_off_m
 }
 
 #[test]
-fn the_backlog_of_a_group_outlasts_a_broken_session_of_its_only_member() {
+fn the_backlog_of_a_group_outlasts_a_reconnection_of_its_only_member_while_a_node_is_off() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let member = mesh.add(true, &GROUP);
     mesh.devices[member].hello.properties.receive_max = Some(2);
@@ -164,12 +164,10 @@ fn the_backlog_of_a_group_outlasts_a_broken_session_of_its_only_member() {
     mesh.run(5 * S);
     mesh.devices[member].pace = 200;
     write(&mut mesh, writer, 0..100, 2);
-    // The messages in flight are dropped, since the client may have had a session on the other node.
     mesh.send_to(member, Some(0), true);
     mesh.run(30 * S);
-    assert_eq!(mesh.devices[member].resumed, [false, true, false]);
-    assert!(mesh.nodes[0].warnings.iter().any(|warning| warning.contains("messages of QoS 2 in flight are dropped")));
-    assert!(received(&mesh, &[member]).ends_with(&Vec::from_iter(20..100)));
+    assert_eq!(mesh.devices[member].resumed, [false, true]);
+    assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..100));
 }
 
 #[test]

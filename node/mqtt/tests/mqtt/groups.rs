@@ -1,5 +1,6 @@
 //! Shared subscriptions with members on several nodes.
 
+use banyan_mqtt::unstable::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::{
     Pid, QoS,
@@ -404,7 +405,7 @@ fn a_group_gets_what_a_stopped_writer_has_for_it_wherever_its_members_have_gone_
 }
 
 #[test]
-fn a_group_that_overflows_delivers_the_rest_and_then_its_member_is_told() {
+fn a_group_that_overflows_delivers_the_rest_and_its_member_is_reported() {
     for home in [0, 1] {
         let config = Config { queue_bytes: 64 << 10, ..Config::default() };
         let mut mesh = Mesh::new(1, 2, config);
@@ -416,6 +417,7 @@ fn a_group_that_overflows_delivers_the_rest_and_then_its_member_is_told() {
         mesh.run(15 * S);
         let count = received(&mesh, &[member]).len();
         assert!((20..1000).contains(&count), "{home}: {count}");
-        assert_eq!(mesh.devices[member].resumed, [false, true, false], "{home}");
+        assert_eq!(mesh.devices[member].resumed, [false, true], "{home}");
+        assert_eq!(mesh.mishaps(member), [Mishap::Lost], "{home}");
     }
 }

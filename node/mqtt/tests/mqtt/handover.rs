@@ -1,5 +1,6 @@
 //! Nodes that stop in good order.
 
+use banyan_mqtt::unstable::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 
@@ -86,12 +87,12 @@ fn the_delay_of_a_will_does_not_begin_anew_when_its_session_moves() {
 }
 
 #[test]
-fn what_was_acknowledged_survives_orderly_stops_in_any_order_or_the_client_is_told() {
+fn what_was_acknowledged_survives_orderly_stops_in_any_order_or_the_client_is_reported() {
     stop_in_any_order(&DATA);
 }
 
 #[test]
-fn what_was_acknowledged_for_a_group_survives_orderly_stops_in_any_order_or_its_member_is_told() {
+fn what_was_acknowledged_for_a_group_survives_orderly_stops_in_any_order_or_its_member_is_reported() {
     stop_in_any_order(&GROUP);
 }
 
@@ -137,9 +138,10 @@ fn stop_in_any_order(filters: &[(&'static str, QoS)]) {
         mesh.run(15 * S);
         let device = &mesh.devices[reader];
         let is_whole = written.iter().all(|payload| device.payloads("data/").contains(&payload.as_str()));
-        let is_told = device.resumed[1..].contains(&false);
-        assert!(is_whole || is_told, "BANYAN_SEEDS={seed}: {:?} of {written:?}", device.payloads("data/"));
-        whole += usize::from(is_whole && !is_told);
+        assert_eq!(device.resumed, [false, true], "BANYAN_SEEDS={seed}");
+        let is_reported = mesh.mishaps(reader).iter().any(|mishap| matches!(mishap, Mishap::Lost | Mishap::MaybeLost));
+        assert!(is_whole || is_reported, "BANYAN_SEEDS={seed}: {:?} of {written:?}", device.payloads("data/"));
+        whole += usize::from(is_whole && !is_reported);
     }
     // A few seeds, as when one is repeated, say nothing about a share.
     assert!(seeds.len() < 50 || whole * 10 >= seeds.len() * 9, "only {whole} of {} sessions are whole", seeds.len());
@@ -202,7 +204,7 @@ fn a_stale_session_that_returns_costs_the_newer_one_nothing() {
 }
 
 #[test]
-fn a_client_is_told_if_a_writer_has_crashed_while_its_node_was_down() {
+fn a_client_is_reported_if_a_writer_has_crashed_while_its_node_was_down() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(1, false, &[]));
     mesh.publish(writer, "data/a", "first", 1, false);
@@ -215,7 +217,8 @@ fn a_client_is_told_if_a_writer_has_crashed_while_its_node_was_down() {
     mesh.send_to(reader, Some(0), true);
     mesh.run(15 * S);
     assert_eq!(mesh.devices[reader].payloads("data/"), ["first"]);
-    assert_eq!(mesh.devices[reader].resumed, [false, true, false]);
+    assert_eq!(mesh.devices[reader].resumed, [false, true]);
+    assert!(matches!(mesh.mishaps(reader)[..], [Mishap::Lost | Mishap::MaybeLost, ..]));
 }
 
 #[test]

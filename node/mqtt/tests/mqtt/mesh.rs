@@ -2,13 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use banyan_gossip::PeerId;
 use banyan_mqtt::{
     ConnectionId, Limits, Server,
-    unstable::{Access, Policy},
+    unstable::{Access, Mishap, Policy},
 };
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
@@ -18,8 +19,6 @@ use crate::device::Device;
 pub(crate) type Time = u64;
 pub(crate) const S: Time = 1000;
 const STEP: Time = 20;
-/// Longest time that bytes take from one node to another.
-pub(crate) const TRANSIT: Time = 3 * STEP;
 
 pub(crate) struct Mesh {
     pub(crate) rng: fastrand::Rng,
@@ -31,8 +30,6 @@ pub(crate) struct Mesh {
     pub(crate) loaded: u32,
     /// The access with which a node starts.
     pub(crate) access: Access,
-    /// When a node has gone, or was cut off.
-    pub(crate) partings: Vec<Time>,
     base: Instant,
     config: Config,
     pipes: Vec<Pipe>,
@@ -58,6 +55,10 @@ pub(crate) struct Node {
     pub(crate) warnings: Vec<String>,
     /// The other lines of its log.
     pub(crate) events: Vec<String>,
+    /// What it has reported of which client.
+    pub(crate) mishaps: BTreeSet<(Arc<str>, Mishap)>,
+    /// The bytes that it has written to its file of last values.
+    pub(crate) written: usize,
     values: Vec<u8>,
     sessions: Option<Vec<u8>>,
     is_stopping: bool,
@@ -106,7 +107,6 @@ impl Mesh {
             load: Vec::new(),
             loaded: 0,
             access: Access::default(),
-            partings: Vec::new(),
             base,
             config,
             pipes: Vec::new(),
@@ -159,7 +159,9 @@ impl Mesh {
 
     /// Carries out the outputs of a node. Returns whether that may have caused more.
     fn drain(&mut self, node: usize, now: Now) -> bool {
-        let Node { running: Some(own), epoch, warnings, events, .. } = &mut self.nodes[node] else { return false };
+        let Node { running: Some(own), epoch, warnings, events, mishaps, .. } = &mut self.nodes[node] else {
+            return false;
+        };
         let (mut is_woken, mut has_advertised) = (false, false);
         while let Some((handle, is_watched)) = own.server.poll_watched() {
             is_woken |= if is_watched { own.watched.insert(handle) } else { own.watched.remove(&handle) };
@@ -184,6 +186,7 @@ impl Mesh {
         own.due.extend(std::iter::from_fn(|| own.server.poll_woken()));
         warnings.extend(std::iter::from_fn(|| own.server.poll_notice()));
         events.extend(std::iter::from_fn(|| own.server.poll_event()));
+        mishaps.extend(std::iter::from_fn(|| own.server.poll_mishap()));
         let is_busy = is_woken || !own.due.is_empty();
         if is_woken {
             own.server.handle_woken(&mut own.topics, now);
@@ -219,20 +222,21 @@ impl Mesh {
     }
 
     fn save(&mut self, node: usize) {
-        let Node { running: Some(own), values: file, .. } = &mut self.nodes[node] else { return };
+        let Node { running: Some(own), values: file, written, .. } = &mut self.nodes[node] else { return };
         if own.topics.has_unsaved() {
             let (values, is_all) = own.topics.take_unsaved(file.is_empty());
             if is_all {
                 *file = journal::HEADER.to_vec();
             }
+            let before = file.len();
             values.iter().for_each(|value| journal::append(value, file));
+            *written += file.len() - before;
         }
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
         self.trace(format_args!("n{node} is gone"));
         self.nodes[node].running = None;
-        self.partings.push(self.now);
         self.gossip(node);
     }
 
@@ -287,6 +291,20 @@ impl Mesh {
         self.nodes[node].running.is_some() && !self.nodes[node].is_stopping
     }
 
+    /// What any node has reported of a device.
+    pub(crate) fn mishaps(&self, device: usize) -> Vec<Mishap> {
+        let all = self.nodes.iter().flat_map(|node| &node.mishaps);
+        let own = all.filter(|(client, _)| *client == self.devices[device].hello.client_id);
+        Vec::from_iter(BTreeSet::from_iter(own.map(|(_, mishap)| *mishap)))
+    }
+
+    /// Whether a node stores a copy of the session of `client`.
+    pub(crate) fn has_copy(&self, node: usize, client: &str) -> bool {
+        let topic = format!("$banyan/sessions/{}", &blake3::hash(client.as_bytes()).to_hex()[..32]);
+        let Some(own) = &self.nodes[node].running else { return false };
+        own.topics.value(&topic.parse().expect("a topic")).is_some_and(|copy| !copy.payload().is_empty())
+    }
+
     /// The serial number of the session of `client` on a node.
     pub(crate) fn serial(&self, node: usize, client: &str) -> Option<u64> {
         let own = self.nodes[node].running.as_ref()?;
@@ -299,9 +317,7 @@ impl Mesh {
     /// Moves a node to an island; 0 is the mainland.
     pub(crate) fn isolate(&mut self, node: usize, island: usize) {
         self.trace(format_args!("n{node} is on island {island}"));
-        if std::mem::replace(&mut self.nodes[node].island, island) != island {
-            self.partings.push(self.now);
-        }
+        self.nodes[node].island = island;
         self.gossip(node);
     }
 

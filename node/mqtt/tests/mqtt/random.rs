@@ -5,18 +5,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use banyan_mqtt::unstable::Mishap;
 use banyan_testkit::Seeds;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
 use crate::{
     device::{Device, KEEP_ALIVE},
-    mesh::{Mesh, S, TRANSIT, Time},
+    mesh::{Mesh, S},
 };
 
 /// Seeds that have shown faults.
 const KNOWN: &[u64] = &[
     294,
+    774_121_587,
+    1456,
+    1478,
+    1723,
+    2137,
+    2189,
+    2490,
     344,
     461,
     493,
@@ -73,14 +81,14 @@ pub(crate) fn seeds(step: usize) -> Seeds {
 /// A mesh after random activity, with all partitions healed.
 struct Stirred {
     mesh: Mesh,
-    /// The messages of QoS 2 that were published, and when.
-    written: BTreeMap<String, Time>,
+    /// The messages of QoS 2 that were published.
+    written: BTreeSet<String>,
 }
 
 fn stir(seed: u64, has_faults: bool) -> Stirred {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
     let (nodes, devices) = (rng.usize(2..=4), rng.usize(2..=6));
-    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), BTreeMap::new());
+    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), BTreeSet::new());
     // Some machines have no battery for their clock.
     let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
     mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
@@ -102,7 +110,7 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
             66..74 => _ = mesh.publish(device, &format!("state/{}", step % 3), &"x".repeat(step % 5), 1, true),
             _ => {
                 for payload in (0..rng.u8(1..4)).map(|burst| format!("{device}:{step}.{burst}")) {
-                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some((payload, mesh.now)));
+                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some(payload));
                 }
             }
         }
@@ -120,7 +128,7 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
             mesh.send_to(device, Some(0), true);
         }
     }
-    // Copies with a hole are taken after 30 s, which may break a session.
+    // Copies with a hole are taken after 30 s.
     mesh.run(30 * S + KEEP_ALIVE);
     Stirred { mesh, written }
 }
@@ -166,7 +174,7 @@ fn check_until_whole(stirred: &mut Stirred) -> Result<(), String> {
     check(stirred).map_err(|why| format!("with all nodes back, {why}"))
 }
 
-fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
+fn check(Stirred { mesh, .. }: &Stirred) -> Result<(), String> {
     let values = mesh.values(0);
     if let Some(node) = (1..mesh.nodes.len()).find(|node| mesh.serves(*node) && mesh.values(*node) != values) {
         return Err(format!("node 0 has {values:?}, and node {node} {:?}", mesh.values(node)));
@@ -182,7 +190,6 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
         }
         let sees_wrong = |other: &&Device| {
             other.is_connected
-                && !other.has_forked
                 && other.payloads(&topic).last() != Some(&truth)
                 && !is_known_only_to_absent(mesh, other, &topic)
         };
@@ -193,40 +200,52 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
                 other.payloads(&topic)
             ));
         }
-        let mut seen = BTreeMap::new();
-        // A new subscription reaches back by the time in transit, so that it misses nothing. A copy has made two hops.
-        let is_at_start = |payload: &str| {
-            device.began.iter().any(|began| began.checked_sub(written[payload]).is_some_and(|age| age <= 2 * TRANSIT))
-        };
-        for ((topic, payload, _), &(at, node)) in device.got.iter().zip(&device.arrivals) {
-            let Some((first_at, first_node)) = seen.insert((topic, payload), (at, node)) else { continue };
-            if !topic.starts_with("data/") || is_at_start(payload) {
-                continue;
-            }
-            // A message that waits when two nodes part is in the session on one, and in its copy on the other.
-            // The other takes it for waiting until it hears that the client has connected.
-            let has_waited = mesh.partings.iter().any(|parted| (written[payload]..first_at + TRANSIT).contains(parted));
-            if !has_waited || node == first_node {
-                return Err(format!("device {number} got {payload} twice"));
-            }
+        if device.was_forgotten {
+            return Err(format!("device {number} has lost a session of which its node had a copy"));
+        }
+        // A node that is off may be the only one that knows of a connection.
+        if (0..mesh.nodes.len()).all(|node| mesh.serves(node)) {
+            check_repeats(mesh, number)?;
+        }
+    }
+    Ok(())
+}
+
+/// A message of QoS 2 comes twice only across a reconnection, and then a node names the client that has reconnected.
+fn check_repeats(mesh: &Mesh, number: usize) -> Result<(), String> {
+    let device = &mesh.devices[number];
+    let is_named = mesh.mishaps(number).iter().any(|mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked));
+    let mut seen = BTreeMap::new();
+    for ((topic, payload, _), &(connection, _)) in device.got.iter().zip(&device.arrivals) {
+        let Some(first) = seen.insert(payload, connection).filter(|_| topic.starts_with("data/")) else { continue };
+        let is_republished = mesh.devices.iter().enumerate().any(|(number, writer)| {
+            writer.resent.contains(payload) && mesh.mishaps(number).contains(&Mishap::MaybeRepublished)
+        });
+        // MQTT promises nothing between two sessions.
+        let has_new_session = device.resumed[first..connection].contains(&false);
+        if !(is_republished || (first < connection && is_named) || has_new_session) {
+            return Err(format!("device {number} got {payload} twice"));
         }
     }
     Ok(())
 }
 
 #[test]
-fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twice() {
-    let (mut failed, mut totals) = (Vec::new(), [0; 4]);
+fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twice_unreported() {
+    let (mut failed, mut totals) = (Vec::new(), [0; 5]);
     for seed in seeds(1) {
         let mut stirred = stir(seed, true);
         failed.extend(check_until_whole(&mut stirred).err().map(|why| format!("BANYAN_SEEDS={seed}: {why}")));
-        for device in &stirred.mesh.devices {
+        for (number, device) in stirred.mesh.devices.iter().enumerate() {
             let resumed = device.resumed.iter().filter(|is_resumed| **is_resumed).count();
-            let counts = [1, device.has_forked.into(), resumed, device.payloads("data/").len()];
+            let got = device.payloads("data/");
+            let repeats = got.len() - BTreeSet::from_iter(&got).len();
+            let counts =
+                [1, stirred.mesh.mishaps(number).contains(&Mishap::Forked).into(), resumed, got.len(), repeats];
             totals = std::array::from_fn(|at| totals[at] + counts[at]);
         }
     }
-    println!("devices, those that returned to an older session, resumptions, deliveries of QoS 2: {totals:?}");
+    println!("devices, those served by two nodes, resumptions, deliveries of QoS 2, repeats: {totals:?}");
     assert!(failed.is_empty(), "{} seeds fail:\n{}", failed.len(), failed[..failed.len().min(50)].join("\n"));
 }
 
@@ -236,8 +255,9 @@ fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_messa
         let stirred = stir(seed, false);
         let replay = format!("BANYAN_SEEDS={seed}");
         assert_eq!(check(&stirred), Ok(()), "{replay}");
-        let written: BTreeSet<&str> = stirred.written.keys().map(String::as_str).collect();
-        for device in &stirred.mesh.devices {
+        let written: BTreeSet<&str> = stirred.written.iter().map(String::as_str).collect();
+        for (number, device) in stirred.mesh.devices.iter().enumerate() {
+            assert_eq!(stirred.mesh.mishaps(number), [], "{replay}");
             assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");
             assert_eq!(BTreeSet::from_iter(device.payloads("data/")), written, "{replay}");
         }

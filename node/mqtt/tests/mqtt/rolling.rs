@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use banyan_mqtt::unstable::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
@@ -19,7 +20,7 @@ struct Loaded {
     /// The members of one group.
     workers: Vec<usize>,
     was_cut: bool,
-    /// Whether the group may get a message of QoS 2 twice.
+    /// Whether the group, or a reader that is reported, may get a message of QoS 2 twice.
     may_repeat: bool,
 }
 
@@ -35,7 +36,6 @@ impl Loaded {
             (0..rng.usize(1..=most)).map(|_| roamer(&mut mesh, rng.usize(..nodes), filters)).collect()
         };
         let readers = add(2, &[DATA[0], ("up/#", QoS::Level1)]);
-        // A cut may break a session with QoS 2, which then excuses any loss.
         let workers = add(4, &[(GROUP[0].0, qos)]);
         let writers = add(2, &[]);
         // Slow workers leave a backlog.
@@ -148,31 +148,34 @@ impl Loaded {
 
 /// Each reader and the group have got every message, and none of QoS 2 twice. No session has ended, and no will was sent.
 ///
-/// After a cut, wills may have been guessed. And a client that has connected meanwhile may lack messages, if it was told so.
+/// After a cut, wills may have been guessed. And a client may lack messages if a node has reported that.
 fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) -> Result<(), String> {
     if mesh.loaded < 100 {
         return Err(format!("only {} messages were written", mesh.loaded));
     }
-    let is_told = |device: &usize| mesh.devices[*device].resumed[1..].contains(&false);
+    let is_reported = |device: &usize| *was_cut && mesh.mishaps(*device).contains(&Mishap::Lost);
     for audience in readers.chunks(1).chain([&workers[..]]) {
+        let is_named = |mishap: &Mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked);
+        // A reader whose node stops behind a cut goes on from its copy.
+        let may_repeat = *may_repeat && (audience == workers || mesh.mishaps(audience[0]).iter().any(is_named));
         let mut got = BTreeSet::new();
         for payload in audience.iter().flat_map(|device| mesh.devices[*device].payloads("data/")) {
             let number: u32 = payload.parse().expect("a number");
             let has_qos_2 = number % 2 == 1 && mesh.devices[audience[0]].filters[0].1 == QoS::Level2;
-            if !got.insert(number) && has_qos_2 && !(*may_repeat && audience == workers) {
+            if !got.insert(number) && has_qos_2 && !may_repeat {
                 return Err(format!("devices {audience:?} got {number} twice"));
             }
         }
         let given_up = mesh.devices.iter().flat_map(|device| &device.given_up);
         got.extend(given_up.filter_map(|payload| payload.parse::<u32>().ok()));
         if let Some(first) = (0..mesh.loaded).find(|number| !got.contains(number))
-            && !audience.iter().any(is_told)
+            && !audience.iter().any(is_reported)
         {
             return Err(format!("devices {audience:?} lack {first}, and have {} of {}", got.len(), mesh.loaded));
         }
     }
     for (number, device) in mesh.devices.iter().enumerate() {
-        if is_told(&number) && !*was_cut {
+        if device.was_forgotten || (device.began.len() > 1 && !*was_cut) {
             return Err(format!("device {number} has lost its session"));
         }
         if device.payloads("up/").contains(&"offline") && !was_cut {
@@ -207,12 +210,12 @@ fn a_rolling_update_under_load_loses_nothing_and_sends_no_will() {
 }
 
 #[test]
-fn cuts_cost_a_group_nothing_unless_a_member_is_told() {
+fn cuts_cost_a_group_nothing_unless_a_loss_is_reported() {
     assert_lossless(Loaded::cut);
 }
 
 #[test]
-fn overlapping_cuts_and_restarts_cost_a_group_nothing_unless_a_member_is_told() {
+fn overlapping_cuts_and_restarts_cost_a_group_nothing_unless_a_loss_is_reported() {
     assert_lossless(Loaded::overlap);
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_mqtt::Limits;
+use banyan_mqtt::{Limits, unstable::Mishap};
 use banyan_topics::Config;
 use mqtt_proto::{
     QoS, QosPid,
@@ -59,7 +59,7 @@ fn qos_2_delivers_each_message_once_and_in_order_over_breaking_connections() {
 }
 
 #[test]
-fn a_session_that_has_lost_messages_of_qos_1_delivers_the_rest_and_ends_and_one_of_qos_0_goes_on() {
+fn a_session_that_has_lost_messages_of_qos_1_is_reported_and_goes_on() {
     let mut bench = Bench::new(None, Limits::default(), Config { queue_bytes: 20_000, ..Config::default() });
     let [away, stalled, lossy] =
         [("away", QoS::Level1), ("stalled", QoS::Level1), ("lossy", QoS::Level0)].map(|(name, qos)| {
@@ -74,10 +74,12 @@ fn a_session_that_has_lost_messages_of_qos_1_delivers_the_rest_and_ends_and_one_
     for (id, rest) in [(stalled, bench.read(stalled)), (back.0, back.2)] {
         assert_eq!(payloads(&rest).last().map(String::as_str), Some("199"));
         (1..=rest.len() as u16).for_each(|pid| bench.send(id, v5::Puback::new_success(pid.try_into().expect("not 0"))));
-        assert_eq!(bench.reason(id), Some(Reason::QuotaExceeded));
+        assert_eq!(bench.reason(id), None);
     }
     assert_eq!(payloads(&bench.read(lossy)).last().map(String::as_str), Some("199"));
-    assert_eq!(["away", "stalled", "lossy"].map(|name| bench.open(connect(name, 1000)).1), [false, false, true]);
+    assert_eq!(["away", "stalled", "lossy"].map(|name| bench.open(connect(name, 1000)).1), [true; 3]);
+    let reported = Vec::from_iter(std::iter::from_fn(|| bench.server.poll_mishap()));
+    assert_eq!(reported, ["away", "stalled"].map(|client| (client.into(), Mishap::Lost)));
 }
 
 #[test]

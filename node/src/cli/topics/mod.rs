@@ -3,6 +3,7 @@
 pub(super) mod answer;
 pub(super) mod ask;
 pub(super) mod clients;
+pub(super) mod import;
 pub(super) mod listen;
 pub(super) mod put;
 

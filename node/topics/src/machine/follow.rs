@@ -49,8 +49,6 @@ pub(super) struct Place {
     pub(super) has_copies: bool,
     /// The messages before this number were delivered before the listener was moved here.
     pub(super) inherited: u64,
-    /// Whether this node has stopped while it followed the writer, and has not followed it since.
-    pub(super) was_cut_by_stop: bool,
     /// Whether the copies that were last asked for are [the writer's own log](Offer::is_log).
     pub(super) recalls_log: bool,
     /// The messages that were skipped because the copies begin behind them.
@@ -366,8 +364,7 @@ impl Topics {
 
     /// Requests the epoch `source` from its writer or a holder, or gives up on it. Returns whether the epoch was closed.
     fn find_provider(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
-        let Place { span, lost, over, gap_reported, is_short, has_copies, was_cut_by_stop, .. } =
-            interest.places[&source];
+        let Place { span, lost, over, gap_reported, is_short, has_copies, .. } = interest.places[&source];
         let direct = self.clients.get(&source.writer);
         if direct.is_some_and(|client| client.epoch == Some(source.epoch) && client.wants.contains_key(&id)) {
             self.follow(id, interest, source, review);
@@ -416,14 +413,10 @@ impl Topics {
         let is_late = lost.is_some_and(|since| self.now - since >= micros(self.config.log_age));
         if (is_settled || is_late) && !gap_reported {
             interest.places.entry(source).or_default().gap_reported = true;
-            // The writer has gone on after this node's stop, and has acknowledged what nobody has any more.
-            if was_cut_by_stop && interest.asked.reliable {
-                self.set_broken(interest.listener);
-            }
             let is_of_past = span.is_none() && interest.has_history();
             self.report_gap(interest, Gap::of_lost_writer(source, over.is_some(), is_of_past, is_short && !has_copies));
         }
-        // The writer may return with its saved log, until a later epoch begins. An MQTT session has been broken by then instead.
+        // The writer may return with its saved log, until a later epoch begins. An MQTT session does not wait for that.
         let is_closed = is_settled && (is_followed || !interest.asked.synced);
         if is_closed {
             interest.close(source);

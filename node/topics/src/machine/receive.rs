@@ -225,7 +225,6 @@ impl Topics {
         }
         if asked == State::Asked {
             (place.state, place.gap_reported) = (State::Attached { caught_up: false }, false);
-            place.was_cut_by_stop = false;
         } else {
             place.has_copies = true;
         }
@@ -319,15 +318,14 @@ impl Topics {
             }
         }
         if !self.admit(message) {
+            // The copies of sessions must move past it, since another node may not know that it repeats a will.
+            self.inbox.queues.values_mut().for_each(|queue| queue.arrivals += 1);
             return;
         }
         let routes = self.route(source, &(number..number + 1), message.topic(), via);
         let listeners = routes.iter().map(|route| (route.listener, route.reliable && message.draft.qos > 0));
         self.inbox.push_message(message, listeners);
         for route in &routes {
-            if route.reliable {
-                self.on_reliable_message(route.listener, message);
-            }
             self.woken.insert(route.listener);
             if route.values && message.is_retained() {
                 self.on_value_delivered(route.listener, message);

@@ -149,7 +149,6 @@ impl Topics {
             let known = self.peers.entry(peer).or_default();
             (known.tags, known.presence) = (tags.clone(), Some(Presence::Live));
         }
-        self.mqtt.note_disturbance(self.now);
         self.serve(peer)
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use banyan_topics::{Now, Topics};
 use mqtt_proto::v5::{ConnectReasonCode as Code, DisconnectReasonCode as Reason};
 
-use crate::Server;
+use crate::{Server, record, server::Mishap};
 
 /// Absent sessions leave one in this many of the node's filters free, for listeners that are no MQTT clients.
 pub(crate) const FREE_SHARE: usize = 64;
@@ -46,6 +46,9 @@ impl Server {
         self.warn(format!(
             "the limit of {limit} is reached: the session of client {client:?} is ended, with {queued} messages"
         ));
+        if queued > 0 {
+            self.report(&client, Mishap::Lost);
+        }
         self.end_session(topics, now, &client, Reason::QuotaExceeded);
         true
     }
@@ -54,6 +57,10 @@ impl Server {
     #[doc(hidden)]
     pub fn remove_session(&mut self, topics: &mut Topics, now: Now, client: &str) -> bool {
         self.review_records(topics, now);
+        let is_spare = self.copies.spares().any(|spare| *spare.client == *client);
+        if is_spare && self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+            self.claim_moved(topics, now, client, true);
+        }
         let is_here = self.sessions.contains_key(client);
         if is_here {
             self.end_session(topics, now, client, Reason::AdministrativeAction);

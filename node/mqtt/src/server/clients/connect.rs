@@ -21,10 +21,8 @@ use crate::{
     access::Login,
     codec,
     record::{self, Record},
-    session::{
-        Connection, Session, State,
-        visits::{self, Horizon},
-    },
+    server::{Mishap, mishaps::TRANSIT},
+    session::{Connection, Session, State, visits},
 };
 
 /// Delay of the answer to a wrong password.
@@ -173,10 +171,11 @@ impl Server {
                 return true;
             }
         }
-        if !is_unclaimed && self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+        if self.adopt_copy(topics, now, &record::topic(client)).is_some() {
             self.claim_moved(topics, now, client, true);
         } else if !self.copies.has_expired(topics, &record::topic(client)) {
             self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
+            self.report(client, Mishap::MaybeLost);
         }
         false
     }
@@ -225,27 +224,28 @@ impl Server {
         session.birth = None;
         session.earlier_absence = Duration::ZERO;
         session.has_moved = false;
-        connection.is_presumed = is_resumed && topics.has_stopped_keeper();
         session.expiry_s = expiry_s.min(self.policy.expiry_s);
         connection.is_unconfirmed =
-            roll.is_some_and(|called| is_resumed && !topics.resume_listener(now, session.listener, called));
-        connection.roll = roll.or_else(|| (session.expiry_s > 0).then(|| topics.call_roll(now)));
-        let dropped = if connection.is_unconfirmed { session.drop_unanswered(topics) } else { 0 };
+            session.is_outdated || roll.is_some_and(|called| !topics.have_all_confirmed(called));
+        if std::mem::take(&mut session.is_outdated) {
+            session.spent = Some((now.at + TRANSIT, Duration::ZERO));
+        }
         for delivery in &mut session.in_flight {
             delivery.sent = false;
         }
         topics.set_away(session.listener, false);
+        // Nothing can be repeated between sessions of which none lasts.
+        let last = session.record.as_ref().and_then(|record| Record::decode(topics.value(record)?));
+        let lasts = session.expiry_s > 0 || last.is_some_and(|last| last.lasts);
+        let claimed = session.claim(topics, now, now.unix_us);
         if let Some(record) = &session.record {
             topics.set_present(record, true);
-            // Nothing can be repeated between sessions of which none lasts.
-            let lasts = session.expiry_s > 0
-                || topics.value(record).and_then(|last| Record::decode(last)).is_some_and(|last| last.lasts);
-            if lasts && (!is_resumed || !connection.is_confirmed()) {
+            // After the claim, which ends the session on another node before the visit could be taken for a fork of it.
+            if lasts {
                 visits::write(topics, now, record);
             }
-            session.visits = visits::all(topics, record);
+            session.learn_visits(topics);
         }
-        let claimed = session.claim(topics, now, now.unix_us);
         let has_copy = session.record.is_some() && session.expiry_s > 0;
         let who = connection.describe(&client);
         let transport = connection.origin.transport;
@@ -255,12 +255,6 @@ impl Server {
         ));
         if has_copy {
             self.schedule_copies(now);
-        }
-        if dropped > 0 {
-            self.warn(format!(
-                "{who} may have had a session on a node that is unreachable; {dropped} messages of QoS 2 in flight \
-                 are dropped to avoid duplicates"
-            ));
         }
         if let Some(topic) = forbidden {
             self.warn(format!("{who} may not write {:?}, the topic of its will", topic.as_str()));
@@ -280,19 +274,16 @@ impl Server {
             self.disconnect(topics, now, old, Some(Reason::SessionTakenOver));
         }
         self.expire(topics, now, client);
-        if !clean {
-            self.end_if_forked(topics, now, client);
-        }
         match self.sessions.get(client) {
-            // A session that has lost messages is resumed only to deliver the rest. MQTT has no other way to report the loss.
-            Some(session) if !clean && !session.is_spent(topics) => return Ok(true),
+            Some(_) if !clean => {
+                self.review_mishaps(topics, client);
+                return Ok(true);
+            }
             Some(_) => self.end_session(topics, now, client, Reason::SessionTakenOver),
             None => {}
         }
         self.make_room(topics, now)?;
-        let mut session = Session::new(Arc::clone(client), topics.add_listener(), now.at);
-        session.horizon = Some(Horizon::at(now.at));
-        self.insert_session(client, session);
+        self.insert_session(client, Session::new(Arc::clone(client), topics.add_listener(), now.at));
         Ok(false)
     }
 
@@ -316,22 +307,6 @@ impl Connection {
         self.in_flight_max = asked.receive_max.unwrap_or(u16::MAX).min(IN_FLIGHT_MAX).into();
         self.packet_bytes_max = asked.max_packet_size.map_or(usize::MAX, |bytes| bytes as usize);
         self.aliases_max = asked.topic_alias_max.unwrap_or(0).min(ALIASES_MAX).into();
-    }
-}
-
-impl Session {
-    /// Drops the deliveries of QoS 2 that have no PUBREC. In another session the client would have forgotten which it has got.
-    /// Returns their number.
-    pub(crate) fn drop_unanswered(&mut self, topics: &mut Topics) -> usize {
-        let before = self.in_flight.len();
-        self.in_flight.retain(|delivery| match &delivery.message {
-            Some(message) if delivery.qos == 2 => !self.rights.may_read(message.topic()),
-            _ => true,
-        });
-        if self.in_flight.len() < before {
-            topics.set_broken(self.listener);
-        }
-        before - self.in_flight.len()
     }
 }
 

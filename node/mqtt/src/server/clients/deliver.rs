@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use banyan_topics::{Filter, GapReason, Item, Message, Now, Topic, Topics};
+use banyan_topics::{Filter, Item, Message, Now, Topic, Topics};
 use mqtt_proto::{Pid, Protocol, v5};
 
 use crate::{
     ConnectionId, Server, codec,
-    server::shared,
+    server::{Mishap, mishaps::TRANSIT, shared},
     session::{Connection, Delivery, Kind, Miss, Session, State, Subscription},
 };
 
@@ -15,7 +15,7 @@ use crate::{
 const IN_FLIGHT_BYTES_MAX: usize = 512 * 1024;
 
 impl Server {
-    /// Appends responses and messages to `out`. Fails with the client's id if its session has lost messages and must end.
+    /// Appends responses and messages to `out`.
     pub(crate) fn deliver(
         &mut self,
         topics: &mut Topics,
@@ -23,13 +23,10 @@ impl Server {
         id: ConnectionId,
         out: &mut Vec<u8>,
         enough: usize,
-    ) -> Result<(), Arc<str>> {
-        if out.len() >= enough {
-            return Ok(());
-        }
-        let Some(connection) = self.connections.get_mut(&id) else { return Ok(()) };
-        let State::Connected(client) = connection.state.clone() else { return Ok(()) };
-        let Some(session) = self.sessions.get_mut(&client) else { return Ok(()) };
+    ) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let State::Connected(client) = connection.state.clone() else { return };
+        let Some(session) = self.sessions.get_mut(&client) else { return };
         connection.acknowledge(session, self.disk);
         if connection.acks.len() > 0 {
             self.unsaved.insert(id);
@@ -38,64 +35,37 @@ impl Server {
         if !connection.subacks.is_empty() {
             if self.shared.is_joining(topics, now, session) {
                 self.awaiting_peers.insert(id);
-                return Ok(());
+                return;
             }
             if topics.is_holding(session.listener) {
-                return Ok(());
+                return;
             }
             out.extend(std::mem::take(&mut connection.subacks));
         }
-        let has_lost = session.ending.is_none() && topics.is_broken(session.listener);
-        if has_lost {
-            session.ending = Some(topics.queued(session.listener));
-        }
+        let loss = Mishap::take_loss(topics, session.listener, session.expiry_s > 0);
+        let spent_age = session.spent_age(now);
+        let connected = now.at.saturating_duration_since(session.since) + TRANSIT;
+        let mut may_repeat = false;
         let mut misses = BTreeSet::new();
-        let mut lost_writer = None;
         // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
         let mut bytes: usize = session.in_flight.iter().take(sent).map(Delivery::bytes).sum();
         while out.len() < enough {
             if sent == session.in_flight.len() {
-                if session.ending == Some(0) {
-                    break;
-                }
-                let Some((item, is_first)) = topics.poll_delivery(now, session.listener) else {
-                    if let Some(left) = &mut session.ending {
-                        *left = 0;
-                    }
-                    break;
-                };
+                let Some((item, is_first)) = topics.poll_delivery(now, session.listener) else { break };
                 let (kind, message) = match item {
                     Item::Message(message) => (self.policy.kind_of(topics, &message), message),
                     Item::Value(message) => (if is_first { Kind::First } else { Kind::Correction }, message),
-                    Item::Gap(gap) if gap.reason == GapReason::WriterLost => {
-                        lost_writer = Some(gap.writer);
-                        continue;
-                    }
                     _ => continue,
                 };
-                session.ending = session.ending.map(|left| left - 1);
-                let is_doubtful = message.draft().qos == 2
-                    && (topics.is_doubtful(session.listener, &message) || session.may_repeat(topics, now, &message));
-                let is_queued = session.enqueue(message, kind);
-                if !is_queued && kind == Kind::Late {
+                if kind == Kind::Live && !message.is_retained() && topics.age(&message) > connected {
+                    // A log may bring it only now, but QoS 0 is not kept for a client that is away.
+                    session.enqueue(message, Kind::Late);
+                } else if !session.enqueue(message, kind) && kind == Kind::Late {
                     self.counters.dropped += 1;
                     misses.insert(Miss::TooLate);
                 }
-                if is_queued && is_doubtful && kind != Kind::First && session.in_flight[sent].qos == 2 {
-                    session.in_flight.pop_back();
-                    topics.set_broken(session.listener);
-                    self.counters.dropped += 1;
-                }
                 continue;
-            }
-            // A server that comes back may tell of another session, in which the client has got this message.
-            if session.in_flight[sent].qos == 2
-                && !connection.is_confirmed()
-                && (topics.awaits_records() || session.has_forked(topics))
-            {
-                self.awaiting_peers.insert(id);
-                break;
             }
             let delivery = &mut session.in_flight[sent];
             if delivery.qos > 0 && (sent >= connection.in_flight_max || bytes >= IN_FLIGHT_BYTES_MAX) {
@@ -109,6 +79,10 @@ impl Server {
                 misses.insert(Miss::TooLarge);
             }
             if is_written && delivery.qos > 0 {
+                if let (Some(spent_age), Some(message)) = (spent_age, &delivery.message) {
+                    // Any broker sends a retained value again.
+                    may_repeat |= !delivery.retain && topics.age(message) >= spent_age;
+                }
                 delivery.sent = true;
                 delivery.dup = true;
                 sent += 1;
@@ -117,41 +91,22 @@ impl Server {
                 session.in_flight.remove(sent);
             }
         }
-        let is_spent = session.ending == Some(0) && session.in_flight.is_empty();
         misses.retain(|miss| connection.told_misses.insert(*miss));
-        if has_lost || !misses.is_empty() {
-            let who = connection.describe(&client);
-            if has_lost {
-                self.warn(format!(
-                    "{who} has lost messages of QoS 1 or 2; its session ends when the others are delivered"
-                ));
-            }
-            for miss in misses {
-                let which = match miss {
-                    Miss::TooLate => "of QoS 0 that are older than --mqtt-qos0-age",
-                    Miss::TooLarge => "above the Maximum Packet Size that it has asked for",
-                };
-                self.warn(format!("{who} misses messages {which}"));
-            }
+        let who = if misses.is_empty() { String::new() } else { connection.describe(&client) };
+        for miss in misses {
+            let which = match miss {
+                Miss::TooLate => "of QoS 0 that are older than --mqtt-qos0-age",
+                Miss::TooLarge => "above the Maximum Packet Size that it has asked for",
+            };
+            self.warn(format!("{who} misses messages {which}"));
         }
-        if let Some(writer) = lost_writer
-            && self.lost_writer != Some((writer, topics.membership()))
-        {
-            self.lost_writer = Some((writer, topics.membership()));
-            self.inform(format!("clients may lack messages of node {writer}: nobody knows what it wrote last"));
+        for mishap in loss.into_iter().chain(may_repeat.then_some(Mishap::MaybeRepeated)) {
+            self.report(&client, mishap);
         }
-        if is_spent { Err(client) } else { Ok(()) }
     }
 }
 
 impl Session {
-    /// Whether the session has lost messages, and has none left to deliver.
-    pub(crate) fn is_spent(&self, topics: &Topics) -> bool {
-        topics.is_broken(self.listener)
-            && self.in_flight.is_empty()
-            && self.ending.unwrap_or_else(|| topics.queued(self.listener)) == 0
-    }
-
     /// Queues `message` for the client once, however many of its subscriptions match. Returns whether it is queued.
     pub(crate) fn enqueue(&mut self, message: Arc<Message>, kind: Kind) -> bool {
         if !self.rights.may_read(message.topic()) {
@@ -227,7 +182,7 @@ impl Delivery {
         Some(Self { message: None, packet_id: 0, qos, retain, subscription_ids, group: None, sent: false, dup: false })
     }
 
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.message.as_ref().map_or(0, |message| message.payload().len() + message.draft().properties.len())
     }
 

@@ -9,7 +9,7 @@ use crate::{
     ConnectionId, Server,
     record::{self, ENDED, Witness},
     server::moving::copies,
-    session::{State, visits::Horizon},
+    session::State,
 };
 
 impl Server {
@@ -46,15 +46,8 @@ impl Server {
             session.will = None;
         }
         topics.set_away(session.listener, true);
-        if let Some(called) = connection.roll {
-            topics.set_heard(session.listener, called, connection.heard);
-        }
         if let Some(record) = &session.record {
             topics.set_present(record, false);
-        }
-        if connection.is_confirmed() {
-            session.horizon = Some(Horizon::at(connection.heard));
-            session.learn_older_visits(topics, now);
         }
         if let Some(reason) = reason {
             connection.send(Disconnect::new(reason));
@@ -156,7 +149,7 @@ impl Server {
         for client in &clients {
             self.close_with_will(topics, now, client);
         }
-        self.write_copies(topics, now);
+        self.write_copies(topics, now, true);
         while self.drop_spare(topics, now) {}
         let saved = self.save(topics, now, &clients);
         for client in &clients {

@@ -15,7 +15,7 @@ use crate::{
     ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
     codec::{self, Incoming},
     limits::Policy,
-    server::shared,
+    server::{Mishap, shared},
     session::{Connection, Session, Subscription, acks::Verdict},
 };
 
@@ -65,8 +65,14 @@ impl Server {
             return self.request(topics, now, id, client)?.resolve_alias(publish.topic, alias).map(drop);
         }
         self.counters.received += 1;
-        if let Some(refusal) = self.request(topics, now, id, client)?.publish(publish)? {
-            self.on_refused(id, client, &refusal);
+        let mut request = self.request(topics, now, id, client)?;
+        let may_repeat = publish.dup
+            && request.connection.is_unconfirmed
+            && matches!(publish.qos_pid, QosPid::Level2(pid) if !request.session.unreleased.contains(&pid.value()));
+        match request.publish(publish)? {
+            Some(refusal) => self.on_refused(id, client, &refusal),
+            None if may_repeat => self.report(client, Mishap::MaybeRepublished),
+            None => {}
         }
         Ok(())
     }
@@ -201,15 +207,6 @@ impl Request<'_> {
         let Incoming { qos_pid: message, retain, .. } = publish;
         if publish.properties.as_ref().is_some_and(|given| given.subscription_id.is_some() || !codec::is_plain(given)) {
             return Err(Reason::ProtocolError);
-        }
-        if let QosPid::Level2(pid) = message
-            && (publish.dup && self.connection.is_unconfirmed && !self.session.unreleased.contains(&pid.value()))
-        {
-            // The message stays unacknowledged, and the end of the session tells the client.
-            self.topics.set_broken(self.session.listener);
-            return Ok(Some(
-                "it is a retransmission, and a server that cannot be reached may have published it".to_owned(),
-            ));
         }
         let is_repeated = matches!(message, QosPid::Level2(pid) if !self.session.unreleased.insert(pid.value()));
         if self.connection.is_v5() && self.session.unreleased.len() > IN_FLIGHT_MAX.into() {

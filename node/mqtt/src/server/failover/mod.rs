@@ -29,7 +29,7 @@ use crate::{
         moving::{asides, copies},
         shared,
     },
-    session::{Session, visits},
+    session::Session,
 };
 
 /// Most topics in [`Failover::wills`].
@@ -188,9 +188,7 @@ impl Server {
             }
         }
         while let Some(topic) = topics.poll_changed() {
-            if let Some(record) = visits::record_of(&topic) {
-                self.review_visits(topics, now, &record);
-            } else if let Some(record) = copies::record_of(&topic) {
+            if let Some(record) = copies::record_of(&topic) {
                 self.review_spare(topics, now, &record);
                 self.review_asides(topics, now, &record);
             } else {
@@ -277,27 +275,6 @@ impl Server {
         }
         // The least stamp will do. The connection may be half-open, and must not beat one that this node has yet to hear of.
         let _ = session.claim(topics, now, 0);
-    }
-
-    /// Ends a session that was resumed without confirmation, if the client turns out to have had another one meanwhile.
-    fn review_visits(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
-        let Some(client) = self.client_of(record) else { return };
-        if let Some(session) = self.sessions.get_mut(&client) {
-            session.learn_older_visits(topics, now);
-        }
-        let connection = self.sessions.get(&client).and_then(|session| self.connections.get(&session.connection?));
-        if connection.is_some_and(|connection| !connection.is_confirmed()) {
-            self.end_if_forked(topics, now, &client);
-        }
-    }
-
-    /// Ends the session of `client` if the client has had another one, whose messages this one would repeat.
-    pub(crate) fn end_if_forked(&mut self, topics: &mut Topics, now: Now, client: &str) {
-        let Some(session) = self.sessions.get(client) else { return };
-        if session.has_forked(topics) {
-            self.warn(format!("client {client:?} has had another session meanwhile, so its older one is ended"));
-            self.end_session(topics, now, client, Reason::SessionTakenOver);
-        }
     }
 
     /// Drops a session that goes on elsewhere, and leaves its will and its record alone.

@@ -25,20 +25,16 @@ pub(crate) fn write(topics: &mut Topics, now: Now) {
         let mut out = Packer::default();
         out.number(u64::try_from(topics.age(&copy).as_micros()).unwrap_or(u64::MAX)).bytes(copy.payload());
         if let Ok(topic) = Topic::new(&format!("{}/{me}", copy.topic())) {
-            // Without room for it, a session that lacks its messages breaks.
+            // Without room for it, a session may lose its messages.
             let _ = topics.put_copy(now, topic, out.finish().into(), true);
         }
     }
 }
 
-fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
+/// The asides of the client that has `record`, and the increments of its copies.
+pub(super) fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
     let Some(topic) = topic_of(record) else { return Vec::new() };
     topics.values_below(&format!("{topic}/")).filter(|value| !value.payload().is_empty()).cloned().collect()
-}
-
-/// Whether the client that has `record` has asides.
-pub(super) fn exist(topics: &Topics, record: &Topic) -> bool {
-    !values(topics, record).is_empty()
 }
 
 /// The asides of the client that has `record`.
@@ -48,12 +44,13 @@ pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<Stored> {
         let age = Duration::from_micros(input.number()?).saturating_add(topics.age(&value));
         Stored::read(value.id().writer, age, value.payload().slice_ref(input.bytes()?))
     };
+    // An increment reads as an empty aside, which is none.
     values(topics, record).into_iter().filter_map(read).collect()
 }
 
-/// Removes the asides of the client that has `record`.
-pub(super) fn remove(topics: &mut Topics, now: Now, record: &Topic) {
-    for aside in values(topics, record) {
+/// Removes asides and increments.
+pub(super) fn remove(topics: &mut Topics, now: Now, values: &[Arc<Message>]) {
+    for aside in values {
         // Where records cannot be written there is no aside either.
         let _ = topics.put_copy(now, aside.topic().clone(), Bytes::new(), false);
     }

@@ -13,40 +13,34 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_topics::{
-    Message, Now, Packer, STAMP_STEP, Topic, Topics, Unpacker,
+    Handle, Message, Now, STAMP_STEP, Topic, Topics, Unpacker,
     unstable::{ADOPTED, SESSION_COPIES},
 };
 use bytes::Bytes;
 
-use super::{asides, parcel::Unpacked};
+use super::{
+    asides,
+    copying::{self, PAUSE_MAX, RENEWAL, VERSION},
+    parcel::Unpacked,
+};
 use crate::{
     Server,
     access::{Access, User},
     record::{self, Record, claim_of},
-    server::{clients::FREE_SHARE, shared::Backlogs},
-    session::{Session, visits::Horizon},
+    server::{Mishap, clients::FREE_SHARE},
+    session::Session,
 };
 
-/// The version of the format, and its first number.
-const VERSION: u64 = 2;
-/// The least time between two rounds of copies. The file of last values is synced as often.
-const ROUND: Duration = Duration::from_secs(1);
-/// The age at which an unchanged copy is renewed, so that the writers still know what has followed its positions.
-const RENEWAL: Duration = Duration::from_secs(600);
-/// A copy is written whole, so long queues would wear out an SD card. Rounds are therefore spaced to 10 kB/s, after a burst of
-/// 3 MB, and by [`PAUSE_MAX`] at most.
-const PAUSE_PER_BYTE: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Most bytes of a queue that a copy has. A session that goes on without the rest is broken.
-const QUEUE_BYTES_MAX: usize = 4 << 20;
+/// The time between two rounds of copies, which leaves a change time to reach the other servers within a second.
+const ROUND: Duration = Duration::from_millis(800);
+/// The packet ids that a session skips when it goes on from a copy: 65,536 by the golden ratio, so that repeated leaps stay apart.
+const PACKET_ID_LEAP: u16 = 40_503;
 
 /// The state of a server's copies.
 #[derive(Debug, Default)]
 pub(crate) struct Copies {
     /// When the next round is due.
     due: Option<Instant>,
-    /// When the bytes written so far are made up for.
-    paid: Option<Instant>,
     /// The spares, by the topics of their records.
     spares: BTreeMap<Topic, Spare>,
     /// The records of the sessions of this node's earlier runs that have expired here.
@@ -54,6 +48,10 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
+    pub(crate) fn spares(&self) -> impl Iterator<Item = &Session> {
+        self.spares.values().map(|spare| &spare.unpacked.session)
+    }
+
     pub(crate) fn spare_sessions(&mut self) -> impl Iterator<Item = &mut Session> {
         self.spares.values_mut().map(|spare| &mut spare.unpacked.session)
     }
@@ -101,7 +99,7 @@ pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: boo
         // Where records cannot be written there is no copy either.
         let _ = topics.put_copy(now, topic, Bytes::new(), is_fact);
     }
-    asides::remove(topics, now, record);
+    asides::remove(topics, now, &asides::values(topics, record));
 }
 
 /// Whether the copy `topic` is removed, or `record` says that its session no longer lasts. A new session's copy may be ahead of its record.
@@ -124,41 +122,39 @@ impl Server {
             for record in self.copies.spares.keys().cloned().collect::<Vec<_>>() {
                 self.review_spare(topics, now, &record);
             }
-            let bytes = u32::try_from(self.write_copies(topics, now)).unwrap_or(u32::MAX);
-            let paid = self.copies.paid.map_or(now.at, |paid| paid.max(now.at)) + PAUSE_PER_BYTE * bytes;
-            let pause = (paid - now.at).saturating_sub(PAUSE_MAX).clamp(ROUND, PAUSE_MAX);
-            self.copies.paid = Some(paid.min(now.at + 2 * PAUSE_MAX));
+            let lasting = self.sessions.values().filter(|session| session.expiry_s > 0);
+            for client in lasting.map(|session| Arc::clone(&session.client)).collect::<Vec<_>>() {
+                self.review_mishaps(topics, &client);
+            }
+            self.write_copies(topics, now, false);
             let has_work = !self.copies.spares.is_empty() || self.sessions.values().any(|session| session.expiry_s > 0);
-            self.copies.due = has_work.then(|| now.at + pause);
+            self.copies.due = has_work.then(|| now.at + ROUND);
         }
         if let Some(due) = self.copies.due {
             self.set_timeout(due);
         }
     }
 
-    /// Writes the copies that are out of date, and returns their size.
-    pub(crate) fn write_copies(&mut self, topics: &mut Topics, now: Now) -> usize {
-        let mut bytes = 0;
+    /// Writes the copies that are out of date. Unless that `is_urgent`, those of long queues may wait.
+    pub(crate) fn write_copies(&mut self, topics: &mut Topics, now: Now, is_urgent: bool) {
         for session in self.sessions.values_mut() {
             let Some(record) = session.record.clone() else { continue };
             // Until the peers are heard, the session may have to yield to another node's, which needs the asides.
-            let has_asides = topics.is_informed() && asides::exist(topics, &record);
-            if has_asides {
+            let mut others = if topics.is_informed() { asides::values(topics, &record) } else { Vec::new() };
+            others.retain(|value| !session.has_increment(value));
+            if !others.is_empty() {
                 // They may have come before the session did.
                 session.take_from_asides(topics, now, &self.access, &record);
             }
-            bytes += session.update_copy(topics, now);
-            if has_asides {
-                asides::remove(topics, now, &record);
-            }
+            session.update_copy(topics, now, is_urgent || !others.is_empty());
+            others.retain(|value| topics.value(value.topic()) == Some(value));
+            asides::remove(topics, now, &others);
         }
         for (record, spare) in &mut self.copies.spares {
-            if let Some(copy) = spare.unpacked.session.write_copy(topics, now, record, Some(spare.holder)) {
-                bytes += copy.payload().len();
-                spare.stamp = copy.unix_us();
+            if let Some(stamp) = spare.unpacked.session.write_copy(topics, now, record, Some(spare.holder), is_urgent) {
+                spare.stamp = stamp;
             }
         }
-        bytes
     }
 
     /// Makes or drops the spare of the session that has `record`, and removes its copy if the session is over.
@@ -186,16 +182,7 @@ impl Server {
         if is_wanted && spare.is_none() && self.copies.spares.len() < self.limits.sessions {
             spare = self.read_copy(topics, now, record);
         }
-        let Some(mut spare) = spare else { return };
-        // A peer that is back may bring messages which the client has got on its side of a cut, unless it was heard since.
-        let Session { spent, horizon, .. } = &mut spare.unpacked.session;
-        if let (Some(spent), Some(returned)) = (spent, topics.since_return())
-            && spare.holder != me
-            && returned < spent.age(now)
-            && horizon.is_none_or(|heard| heard.age(now) >= spent.age(now))
-        {
-            *spent = Horizon::at(now.at);
-        }
+        let Some(spare) = spare else { return };
         let has_expired = spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at);
         if has_expired {
             remove(topics, now, record, false);
@@ -222,12 +209,12 @@ impl Server {
     pub(crate) fn adopt_copy(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
         // Without failover no copy is kept current, or removed.
         self.failover.as_ref()?;
-        let Spare { mut unpacked, holder, .. } =
+        let Spare { unpacked, .. } =
             self.copies.spares.remove(record).or_else(|| self.read_copy(topics, now, record))?;
         let client = Arc::clone(&unpacked.session.client);
-        // An earlier run of this node cannot be serving the client behind a cut.
-        if holder != topics.me().0 {
-            unpacked.session.adopted = Some(now.at);
+        if !unpacked.shared.is_empty() {
+            // What waits for a group is not part of a session.
+            self.report(&client, Mishap::MaybeLost);
         }
         self.adopt(topics, now, unpacked, Duration::ZERO)?;
         self.inform(format!("the session of client {client:?} resumes from its replica"));
@@ -244,12 +231,13 @@ impl Server {
         let is_handed_over = is_adopted && claim.saturating_sub(copy.claimed) <= 2 * STAMP_STEP;
         // Otherwise it may have gone on: at a node whose copy has lost against an older one, or that writes none.
         if copy.holder != holder && !is_handed_over {
-            copy = asides::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim))?;
+            let own = asides::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim));
+            copy = own.unwrap_or(copy);
         }
         let mut unpacked = copy.unpack(topics, now, &self.access, record)?;
         let session = &mut unpacked.session;
         if copy.was_connected || copy.claimed < claim {
-            session.note_later_use(topics, now, copy.age);
+            session.note_later_use(copy.age);
         }
         session.claimed = claim;
         session.take_from_asides(topics, now, &self.access, record);
@@ -276,7 +264,7 @@ impl Stored {
 
     /// Reads what the node `writer` has packed `age` ago.
     pub(super) fn read(writer: PeerId, age: Duration, bytes: Bytes) -> Option<Self> {
-        let (claimed, holder, was_connected) = Self::read_head(&mut Unpacker::of_copy(&bytes, age))?;
+        let (claimed, holder, was_connected) = Self::read_head(&mut Unpacker::of_copy(&bytes, age, None))?;
         Some(Self { writer, age, bytes, claimed, holder, was_connected })
     }
 
@@ -285,22 +273,51 @@ impl Stored {
         Some((input.number()?, PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.flag()?))
     }
 
-    /// Reads the session, if it is that of `record`, and no limit or rule forbids it here.
-    pub(super) fn unpack(&self, topics: &mut Topics, now: Now, access: &Access, record: &Topic) -> Option<Unpacked> {
-        let mut input = Unpacker::of_copy(&self.bytes, self.age);
+    /// The increments that follow this copy without a hole.
+    fn increments(&self, topics: &Topics, record: &Topic) -> Vec<Self> {
+        let keyed = asides::values(topics, record).into_iter().filter_map(|it| Some((copying::key_of(&it)?, it)));
+        let mut by_key: BTreeMap<_, _> = keyed.collect();
+        let base = if by_key.is_empty() { 0 } else { copying::key_of_whole(&self.bytes) };
+        let next = |number| {
+            let value = by_key.remove(&base.wrapping_add(number))?;
+            Self::read(value.id().writer, topics.age(&value), value.payload().slice(copying::PREFIX_BYTES..))
+        };
+        (1..).map_while(next).collect()
+    }
+
+    /// Reads up to the parcel. Returns that, whether deliveries are left out, the client and its user.
+    fn open(&self, earlier: Option<Handle>) -> Option<(Unpacker<'_>, bool, Arc<str>, User)> {
+        let mut input = Unpacker::of_copy(&self.bytes, self.age, earlier);
         Self::read_head(&mut input)?;
-        let lacks_deliveries = input.flag()?;
-        let client = Arc::<str>::from(input.text().filter(|client| record::topic(client) == *record)?);
+        let (lacks_deliveries, client, user) = (input.flag()?, input.text()?.into(), User::unpack(&mut input)?);
+        Some((input, lacks_deliveries, client, user))
+    }
+
+    /// Reads the session with its increments, if it is that of `record`, and no limit or rule forbids it here.
+    pub(super) fn unpack(&self, topics: &mut Topics, now: Now, access: &Access, record: &Topic) -> Option<Unpacked> {
+        let increments = self.increments(topics, record);
+        let mut parts: Vec<&Self> = std::iter::once(self).chain(&increments).collect();
+        // Checked first, so that no listener is left behind.
+        if !parts.iter().all(|it| it.open(None).is_some_and(|(_, _, client, _)| record::topic(&client) == *record)) {
+            return None;
+        }
+        let (last, mut earlier) = (parts.pop()?, None);
+        for part in parts {
+            earlier = Some(topics.unpack_earlier(now, part.writer, &mut part.open(earlier)?.0)?);
+        }
+        let (mut input, lacks_deliveries, client, user) = last.open(earlier)?;
         // The copy's positions lie before the messages that the client's rights have kept out of its queue since.
-        let rights = access.rights(&client, &User::unpack(&mut input)?);
+        let rights = access.rights(&client, &user);
         input.set_scopes(rights.read_scope().map(|scope| vec![scope]));
-        let mut unpacked = Unpacked::read(topics, now, (&client, self.writer), self.age, &mut input)?;
+        let mut unpacked = Unpacked::read(topics, now, (&client, last.writer), last.age, &mut input)?;
         let session = &mut unpacked.session;
         if unpacked.refused > 0 {
             topics.remove_listener(now, session.listener);
             return None;
         }
         session.set_user(topics, access, session.user.clone());
+        // A spare joins no group, but its copies must name them.
+        session.shared.extend(unpacked.shared.iter().cloned());
         if lacks_deliveries {
             topics.set_broken(session.listener);
         }
@@ -309,73 +326,13 @@ impl Stored {
 }
 
 impl Session {
-    /// Writes or removes the copy of a session of this server, if that is out of date. Returns the bytes written.
-    pub(super) fn update_copy(&mut self, topics: &mut Topics, now: Now) -> usize {
-        let Some(record) = self.record.clone() else { return 0 };
-        // What waits for a group is not part of a session, and only "no session" tells a member that it is lost.
-        if self.expiry_s > 0 && self.shared.is_empty() {
-            return self.write_copy(topics, now, &record, None).map_or(0, |copy| copy.payload().len());
-        }
-        self.copied = None;
-        remove(topics, now, &record, true);
-        0
-    }
-
-    /// Writes the copy if it is out of date, and returns it. A spare names the session's `holder`.
-    fn write_copy(
-        &mut self,
-        topics: &mut Topics,
-        now: Now,
-        record: &Topic,
-        holder: Option<PeerId>,
-    ) -> Option<Arc<Message>> {
-        let (topic, me) = (topic_of(record)?, topics.me().0);
-        let version = [self.claimed, self.edits, topics.queue_version(self.listener)];
-        let is_replaced = holder.is_none() && topics.value(&topic).is_some_and(|copy| copy.id().writer != me);
-        if !is_replaced && self.copied.is_some_and(|(at, copied)| copied == version && now.at < at + RENEWAL) {
-            return None;
-        }
-        self.copied = Some((now.at, version));
-        // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
-        let nobody = PeerId::from_key_bytes([0; 32]);
-        let lacks_deliveries = self.in_flight.iter().any(|sent| sent.qos > 0 && !sent.travels(topics, nobody));
-        for queue_bytes_max in [QUEUE_BYTES_MAX, 0] {
-            let mut out = Packer::for_copy(queue_bytes_max);
-            out.number(VERSION).number(self.claimed).bytes(holder.unwrap_or(me).key_bytes());
-            out.number(self.connection.is_some()).number(lacks_deliveries).bytes(&*self.client);
-            self.user.pack(&mut out);
-            self.pack(topics, now, nobody, &Backlogs::new(), &mut out);
-            if topics.put_copy(now, topic.clone(), out.finish().into(), holder.is_none()).is_ok() {
-                return topics.value(&topic).cloned();
-            }
-        }
-        remove(topics, now, record, true);
-        None
-    }
-
     /// Notes that the client has used the session after this copy of it was made, `age` ago.
-    fn note_later_use(&mut self, topics: &mut Topics, now: Now, age: Duration) {
-        self.spent = Some(Horizon::at(now.at));
-        self.drop_unanswered(topics);
+    fn note_later_use(&mut self, age: Duration) {
+        self.is_outdated = true;
         // Either side may since have given these packet ids to other messages, which would pass for repeats.
         self.unreleased.clear();
-        self.last_packet_id = self.last_packet_id.wrapping_add(1 << 15);
+        self.last_packet_id = self.last_packet_id.wrapping_add(PACKET_ID_LEAP);
         // The copy would have been renewed if the node had run for longer.
         self.earlier_absence = age.saturating_sub(RENEWAL + PAUSE_MAX);
-    }
-
-    /// Whether the client may have got `message` from the node that had the session before its copy was adopted.
-    pub(crate) fn may_repeat(&self, topics: &Topics, now: Now, message: &Message) -> bool {
-        self.spent_until(topics, now).is_some_and(|spent| topics.age(message) >= spent.age(now))
-    }
-
-    /// Until when that node may have served the client, as far as this one can tell by now.
-    pub(super) fn spent_until(&self, topics: &Topics, now: Now) -> Option<Horizon> {
-        let spent = self.spent?;
-        // Behind a cut it has done so until the client came here, with messages that arrive only at the return.
-        match (self.adopted, topics.since_return()) {
-            (Some(adopted), Some(returned)) if returned < now.at - adopted => Some(Horizon::at(adopted)),
-            _ => Some(spent),
-        }
     }
 }

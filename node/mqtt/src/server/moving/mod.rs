@@ -6,6 +6,7 @@
 
 pub(super) mod asides;
 pub(super) mod copies;
+mod copying;
 mod handover;
 mod parcel;
 mod saved;
@@ -26,6 +27,7 @@ pub(super) use self::{copies::Copies, handover::Handover};
 use crate::{
     Server,
     record::{self, Record},
+    server::Mishap,
 };
 
 /// The size of the first piece, and that of the others.
@@ -181,6 +183,7 @@ impl Server {
                 self.warn(format!(
                     "the session of client {client:?} is lost: it is damaged, or a limit or a rule forbids it here"
                 ));
+                self.report(&client, Mishap::Lost);
             }
         }
     }
@@ -314,7 +317,7 @@ impl Server {
         session.has_moved = true;
         session.claim_adopted(topics, now);
         // At once: the former holder's copy is no longer used.
-        session.update_copy(topics, now);
+        session.update_copy(topics, now, true);
         self.expire(topics, now, client);
     }
 
@@ -329,6 +332,10 @@ impl Server {
             return None;
         }
         session.set_user(topics, &self.access, session.user.clone());
+        session.shared.clear();
+        if session.is_outdated || session.spent.is_some() {
+            topics.set_copied(session.listener);
+        }
         self.insert_session(&client, session);
         if self.failover.is_some() {
             self.schedule_copies(now);

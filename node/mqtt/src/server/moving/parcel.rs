@@ -11,7 +11,7 @@ use crate::{
     access::User,
     record,
     server::shared::{self, Backlogs, Succession},
-    session::{Delivery, Session, Subscription, visits::Horizon},
+    session::{Delivery, Session, Subscription},
 };
 
 /// The beginning of a parcel for another node, and of the file of sessions of version 0.2.0.
@@ -119,7 +119,7 @@ impl Unpacked {
                 backlog.messages.push(unpack_message(topics, from, input)?);
             }
         }
-        self.session.horizon = unpack_horizon(now, age, input);
+        input.number::<u64>();
         self.session.is_borrowed = input.flag().unwrap_or(false);
         for (name, _) in &self.shared {
             if input.flag().unwrap_or(false) {
@@ -127,20 +127,11 @@ impl Unpacked {
                 backlog.succession = Some(Succession::unpack(topics, now, age, input)?);
             }
         }
-        self.session.spent = unpack_horizon(now, age, input);
+        let spent_ms = input.number().filter(|ms| *ms > 0);
+        self.session.spent = spent_ms.map(|ms| (now.at, Duration::from_millis(ms).saturating_add(age)));
+        self.session.is_outdated = input.flag().unwrap_or(false);
         Some(())
     }
-}
-
-fn pack_horizon(horizon: Option<Horizon>, now: Now, out: &mut Packer) {
-    let age_ms = horizon.map(|horizon| u64::try_from(horizon.age(now).as_millis()).unwrap_or(u64::MAX));
-    out.number(age_ms.map_or(0, |ms| ms.saturating_add(1)));
-}
-
-/// Reads what [`pack_horizon`] has written `age` ago. Older nodes write nothing.
-fn unpack_horizon(now: Now, age: Duration, input: &mut Unpacker<'_>) -> Option<Horizon> {
-    let age_ms = input.number().filter(|ms| *ms > 0)?;
-    Some(Horizon { before: Duration::from_millis(age_ms) + age, at: now.at })
 }
 
 /// `number`, if it is a valid identifier of a subscription.
@@ -231,7 +222,8 @@ impl Session {
                 topics.pack_message(message, out);
             }
         }
-        pack_horizon(self.horizon, now, out);
+        // Older versions end a session for a visit that it does not know, unless that is more than this many milliseconds old.
+        out.number(1_u8);
         out.number(self.is_borrowed);
         for name in self.shared.keys() {
             let succession = backlogs.get(name).and_then(|backlog| backlog.succession.as_ref());
@@ -240,12 +232,8 @@ impl Session {
                 succession.pack(topics, now, out);
             }
         }
-        // A node that is out of reach may have served the client until the adoption, and its messages are still to come.
-        let spent = match self.adopted {
-            Some(adopted) if self.spent.is_some() && !topics.absent_keepers().is_empty() => Some(Horizon::at(adopted)),
-            _ => self.spent_until(topics, now),
-        };
-        pack_horizon(spent, now, out);
+        let spent_ms = self.spent_age(now).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        out.number(spent_ms.map_or(0, |ms| ms.saturating_add(1))).number(self.is_outdated);
     }
 
     fn unpack_numbers(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {

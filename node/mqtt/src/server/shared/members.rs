@@ -85,7 +85,7 @@ impl Server {
         let goes_on_elsewhere = self.failover.is_some() && session.record.is_none();
         for name in session.shared.keys() {
             if let Some(group) = self.shared.groups.get_mut(name) {
-                group.expects_member = group.members.len() == 1 && (session.ending.is_some() || goes_on_elsewhere);
+                group.expects_member = group.members.len() == 1 && goes_on_elsewhere;
             }
             self.leave_group(topics, now, client, name);
         }
@@ -215,10 +215,10 @@ impl Server {
     /// Hands the messages of the group `name` to its members, as far as they have room.
     pub(crate) fn share_out(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
         let skipped_max = self.shared.skipped_max();
-        if self.shared.groups.get_mut(name).is_some_and(|group| group.notice_loss(topics)) {
-            self.warn(format!(
-                "the members of {name:?} have lost messages of QoS 1 or 2; their sessions end when the others are delivered"
-            ));
+        if let Some(group) = self.shared.groups.get(name)
+            && let Some(loss) = group.take_loss(topics)
+        {
+            group.members.clone().iter().for_each(|member| self.report(member, loss));
         }
         let Some(group) = self.shared.groups.get_mut(name) else { return };
         group.due.extend(group.seats.review(topics, now));
@@ -247,7 +247,6 @@ impl Server {
                     if now.at < from {
                         again = Some(from);
                     } else if group.pass(topics, now, &message, false) {
-                        group.count_handed_out();
                         passed += 1;
                         if passed == PASSES.0 {
                             group.next_pass = now.at + PASSES.1;
@@ -259,7 +258,6 @@ impl Server {
                 }
                 Choice::Nobody => {}
             }
-            group.count_handed_out();
         }
         if may_divide {
             // An older message can go to no other node any more.
@@ -269,12 +267,6 @@ impl Server {
             }
             if topics.queued(group.listener) > 0 {
                 again.get_or_insert(now.at + SHRINK_MAX / 5);
-            }
-        }
-        if group.ending.is_some_and(|left| left == 0 || group.waiting(topics) == 0) {
-            group.ending = None;
-            for member in group.members.iter().filter_map(|client| self.sessions.get(client)) {
-                topics.set_broken(member.listener);
             }
         }
         if group.stuck.is_some()

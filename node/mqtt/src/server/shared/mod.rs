@@ -32,7 +32,7 @@ use banyan_topics::{Handle, Item, Message, Now, TopicError, Topics};
 
 pub(super) use self::seats::{losses::review as review_losses, succession::Succession};
 use self::{leaving::Leaving, seats::Seats};
-use crate::{record, session::Session};
+use crate::{record, server::Mishap, session::Session};
 
 /// A member is passed over while this many messages for it are unsent.
 const UNSENT_MAX: usize = 8;
@@ -70,9 +70,7 @@ struct Group {
     stuck: Option<Instant>,
     /// When the next messages may be passed on.
     next_pass: Instant,
-    /// If messages were lost: how many others are still to be handed out before the sessions of the members break.
-    ending: Option<usize>,
-    /// Whether the session of the member that has left last was broken or replaced. Its client is about to subscribe again.
+    /// Whether the session of the member that has left last was replaced. Its client is about to subscribe again.
     expects_member: bool,
 }
 
@@ -139,7 +137,6 @@ impl Shared {
 /// Whether a member is connected, and can be given another message.
 fn has_room(member: &Session) -> bool {
     member.connection.is_some()
-        && member.ending.is_none()
         && member.in_flight.iter().rev().take_while(|delivery| !delivery.sent).count() < UNSENT_MAX
 }
 
@@ -177,7 +174,6 @@ impl Group {
             inherited: topics.add_listener(),
             stuck: None,
             next_pass: now.at,
-            ending: None,
             expects_member: false,
         })
     }
@@ -221,23 +217,10 @@ impl Group {
         self.seats.note_reunion(now);
     }
 
-    /// The number of items in the group's queues.
-    fn waiting(&self, topics: &Topics) -> usize {
-        self.due.len() + topics.queued(self.inherited) + topics.queued(self.listener)
-    }
-
-    /// Sets `ending` if the group has lost a message of QoS 1 or 2. Returns whether that is news.
-    fn notice_loss(&mut self, topics: &mut Topics) -> bool {
-        let has_lost_inherited = topics.take_broken(self.inherited);
-        let is_news = (topics.take_broken(self.listener) || has_lost_inherited) && self.ending.is_none();
-        if is_news {
-            self.ending = Some(self.waiting(topics));
-        }
-        is_news
-    }
-
-    fn count_handed_out(&mut self) {
-        self.ending = self.ending.map(|left| left.saturating_sub(1));
+    /// What the group has lost since the last call.
+    fn take_loss(&self, topics: &mut Topics) -> Option<Mishap> {
+        let loss = Mishap::take_loss(topics, self.listener, true);
+        if topics.take_broken(self.inherited) { Some(Mishap::Lost) } else { loss }
     }
 
     /// Empties the group's queues, and leaves what it has not read to the node `to`.
@@ -246,9 +229,8 @@ impl Group {
         topics.release_listener(self.listener);
         self.due.extend(self.seats.review(topics, now));
         let messages = std::iter::from_fn(|| self.next(topics, now, skipped_max)).collect();
-        self.notice_loss(topics);
         let mut succession = self.seats.cede(me, now, topics.positions(self.listener, to));
-        succession.has_lost = self.ending.is_some();
+        succession.has_lost = self.take_loss(topics) == Some(Mishap::Lost);
         Backlog { messages, succession: Some(succession) }
     }
 

@@ -10,12 +10,8 @@
 //! - No connection is killed whose will would be guessed otherwise than mosquitto sends it: one with a topic that another has too,
 //!   a retained one, which yields to later values, or one of a client with No Local.
 //! - While a node is off, no other stops.
-//! - A client that was connected to a killed node may lack messages of QoS 2, if it is told so. The seed ends there.
-//! - After a kill, a returning client may get messages of QoS 0 that mosquitto has not kept.
 
 mod brokers;
-
-use std::collections::BTreeSet;
 
 use banyan_testkit::{seeds, skip};
 use mqtt_proto::{
@@ -27,9 +23,7 @@ use self::brokers::{Broker, Mosquitto, Nodes};
 use crate::kit::{connect, publish};
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 9] = [20, 21, 90, 92, 181, 219, 283, 769, 853];
-/// Seeds in which a restarted node goes on from its own copy, and has no reason to drop a message.
-const UNBROKEN: [u64; 3] = [21, 712, 908];
+const KNOWN: [u64; 15] = [20, 21, 76, 90, 92, 181, 219, 283, 712, 769, 853, 908, 1045, 1358, 774_113_219];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
@@ -236,55 +230,21 @@ fn take(broker: &mut impl Broker, step: &Step) -> Vec<(usize, String)> {
     }
 }
 
-/// Whether the session of `client` has broken `here`, and all else that differs is messages of QoS 2 that it has got only `there`.
-fn lacks_doubtful(client: usize, here: &[(usize, String)], there: &[(usize, String)]) -> bool {
-    let told = (client, "DISCONNECT QuotaExceeded".to_string());
-    let (mut lacking, mut extra) = (there.to_vec(), Vec::new());
-    for seen in here {
-        match lacking.iter().position(|other| other == seen) {
-            Some(at) => drop(lacking.remove(at)),
-            None => extra.push(seen),
-        }
-    }
-    extra == [&told] && lacking.iter().all(|(to, note)| *to == client && note.contains("Level2"))
-}
-
-/// What the clients of one seed have seen alike on both sides.
-#[derive(Debug, Default)]
-struct Agreement {
-    messages: usize,
-    has_broken_session: bool,
-}
-
-fn compare(seed: u64) -> Result<Agreement, String> {
+/// Returns the number of messages that the clients have got. Both sides must deliver the same, no fewer and no more.
+fn compare(seed: u64) -> Result<usize, String> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (count, acl) = (rng.usize(2..=3), draw_acl(&mut rng));
     let (mut nodes, mut mosquitto) = (Nodes::start(seed, count, &acl), Mosquitto::start(seed, &acl));
-    let (mut agreed, mut was_killed) = (Agreement::default(), false);
-    // The clients whose last connection has ended with its node.
-    let mut cut_off = BTreeSet::new();
+    let mut messages = 0;
     for step in draw_steps(&mut rng, count) {
-        let (mut here, there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
+        let (here, there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
         nodes.mesh.trace(format_args!("STEP {step:?}\n{there:?}"));
-        match &step {
-            Step::Kill(_, clients, _) => {
-                was_killed = true;
-                cut_off.extend(clients.iter().copied());
-            }
-            Step::Connect(returning, ..) if was_killed => {
-                here.retain(|seen| seen.0 != *returning || !seen.1.contains("Level0") || there.contains(seen));
-                if cut_off.remove(returning) && lacks_doubtful(*returning, &here, &there) {
-                    return Ok(Agreement { has_broken_session: true, ..agreed });
-                }
-            }
-            _ => {}
-        }
         if here != there {
             return Err(format!("BANYAN_SEEDS={seed}: after {step:?}\n  nodes:     {here:?}\n  mosquitto: {there:?}"));
         }
-        agreed.messages += here.iter().filter(|(_, note)| note.starts_with("PUBLISH")).count();
+        messages += here.iter().filter(|(_, note)| note.starts_with("PUBLISH")).count();
     }
-    Ok(agreed)
+    Ok(messages)
 }
 
 #[test]
@@ -292,24 +252,14 @@ fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
     if !Mosquitto::is_installed() {
         return skip("mosquitto");
     }
-    let seeds: BTreeSet<u64> = seeds((0..8).chain(KNOWN).chain(UNBROKEN)).collect();
-    let (mut messages, mut broken, mut failed) = (0, Vec::new(), Vec::new());
-    for seed in &seeds {
-        match compare(*seed) {
-            Ok(agreed) => {
-                messages += agreed.messages;
-                if agreed.has_broken_session {
-                    broken.push(seed);
-                }
-            }
+    let (mut messages, mut failed) = (0, Vec::new());
+    for seed in seeds((0..8).chain(KNOWN)) {
+        match compare(seed) {
+            Ok(agreed) => messages += agreed,
             Err(difference) => failed.push(difference),
         }
     }
-    println!(
-        "{} seeds, {messages} messages; a session of a killed node has broken with the seeds {broken:?}",
-        seeds.len()
-    );
+    println!("{messages} messages");
     assert!(failed.is_empty(), "{} seeds differ:\n{}", failed.len(), failed[..failed.len().min(20)].join("\n"));
-    assert!(!broken.iter().any(|seed| UNBROKEN.contains(seed)), "sessions have broken needlessly: {broken:?}");
     assert!(messages > 0);
 }

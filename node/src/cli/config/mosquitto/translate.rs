@@ -319,10 +319,7 @@ impl Translation {
             self.note(Weight::Detail, format!("these options have no effect in Banyan: {}", irrelevant.join(", ")));
         }
         self.note(Weight::Detail, "a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age");
-        self.note(
-            Weight::Detail,
-            "sessions are not migrated; docs/guides/mosquitto.md explains how to copy the retained messages",
-        );
+        self.note(Weight::Detail, "sessions are not migrated; `banyan import` copies the retained messages");
     }
 
     pub(super) fn to_toml(&self) -> String {

@@ -13,7 +13,8 @@ use banyan_tree::Right;
 use bytes::Bytes;
 
 use crate::{
-    Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, Message, MessageId, Micros, RECORDS, SECOND, Topic, TopicError,
+    Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, Message, MessageId, Micros, RECORDS, SECOND, SESSION_COPIES_BYTES_MAX,
+    Topic, TopicError,
     advert::{Advert, Levels},
     machine::{Handle, Now, Subscription, Topics, peers::Peer},
     wire::{Added, Frame},
@@ -131,11 +132,8 @@ impl Topics {
         }
     }
 
-    /// Does what has waited for the tick: a roll call, and the comparison with the unread notes.
+    /// Does what has waited for the tick: the comparison with the unread notes.
     pub(crate) fn tick_keeper(&mut self) {
-        if std::mem::take(&mut self.mqtt.is_roll_due) {
-            self.mqtt.roll_called = Some(self.now);
-        }
         if self.mqtt.are_notes_due && self.awaits_session_copies() {
             self.schedule_tick();
         } else if std::mem::take(&mut self.mqtt.are_notes_due) {
@@ -218,6 +216,13 @@ impl Topics {
         let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
         let draft = Draft { retain: true, qos: 0, ..Draft::new(topic, payload) };
         self.store_own(&Arc::new(Message { id, draft, stamp, born: self.now, lag: 0, will: None }))
+    }
+
+    /// The bytes that long queues may still add to the copies of sessions. A quarter of the limit is left to the short ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn room_for_long_copies(&self) -> usize {
+        (SESSION_COPIES_BYTES_MAX / 4 * 3).saturating_sub(self.values.session_copies.bytes)
     }
 
     /// The next record that another node has changed.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`keeper`] | all last values of the mesh, and the records of the other servers |
 //! | [`wills`], [`outranked`] | the wills that are to be believed, in their right rank |
-//! | [`roll`] | whether a returning client may have had another session |
+//! | [`roll`] | whether the other servers have sent all their records |
 //! | [`unread`] | whether a crashed writer had messages for a session |
 //! | [`reach`] | when a peer was last heard, and whether its clock agrees |
 //! | [`queues`] | control of a session's queue |
@@ -16,12 +16,12 @@
 //! | when | what |
 //! |---|---|
 //! | a message is written | `note_unread` |
-//! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_message`, `on_reliable_gap` |
+//! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
 //! | a last value arrives, is stored, or is owed to a listener | `sets_aside`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_readings` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
 //! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_keeper`, `on_peer_parted` |
-//! | a peer's stream begins or ends | [`Mqtt::note_disturbance`], `on_peer_unserved` |
+//! | a peer's stream ends | `on_peer_unserved` |
 //! | a timer expires | `mark_keeper`, `tick_keeper`, `review_absent_keepers`, `review_keeper` |
 
 mod contact;
@@ -48,54 +48,29 @@ pub use self::{
     parcel::{Packer, SharedMessages, Unpacker},
     positions::Positions,
 };
-use crate::{Micros, TIME_MAX};
+use crate::Micros;
 
 /// The state that a node has for its MQTT server.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Mqtt {
     /// Set once this node is a keeper.
     keeper: Option<Keeper>,
     unread: Unread,
     /// When the last roll call was made.
     roll_called: Option<Micros>,
-    /// When a stream to or from another node last began or ended.
-    disturbed: Micros,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
     /// The keepers that were absent when a peer came back from the same cut, and when that was.
     left_behind: BTreeMap<PeerId, Micros>,
     /// Counts the changes among the peers.
     membership: u64,
-    /// Whether the next tick makes a roll call.
-    is_roll_due: bool,
     /// Whether the next tick compares the subscriptions with the unread notes.
     are_notes_due: bool,
-}
-
-impl Default for Mqtt {
-    fn default() -> Self {
-        Self {
-            keeper: None,
-            unread: Unread::default(),
-            roll_called: None,
-            disturbed: -TIME_MAX,
-            returned: None,
-            left_behind: BTreeMap::new(),
-            membership: 0,
-            is_roll_due: false,
-            are_notes_due: false,
-        }
-    }
 }
 
 impl Mqtt {
     /// Whether this node is a [`keeper`], and so stores the last values of all writers.
     pub(super) const fn is_keeper(&self) -> bool {
         self.keeper.is_some()
-    }
-
-    /// Records that a stream to or from another node has begun or ended.
-    pub(super) const fn note_disturbance(&mut self, now: Micros) {
-        self.disturbed = now;
     }
 }

@@ -12,9 +12,10 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
+use super::unread::NOTICE_MAX;
 use crate::{
     Filter, Message, MessageId, Micros, TIME_MAX, Topic,
-    inbox::{Doubt, Entry, Share},
+    inbox::{Entry, Share},
     machine::{
         Handle, Now, Subscription, Topics,
         follow::{Place, Span, State},
@@ -33,10 +34,12 @@ const RELIABLE_MESSAGE: u64 = 2;
 const CORRECTION: u64 = 3;
 const FIRST_VALUE: u64 = 4;
 
-/// The states of a position in a parcel. Only a parcel for this node itself has the last.
+/// The states of a position in a parcel. Any other number means the first.
 const OPEN: u64 = 0;
 pub(super) const CLOSED: u64 = 1;
-pub(super) const CUT_BY_STOP: u64 = 2;
+
+/// The number of further times in a parcel that only older versions use, to drop messages of QoS 2 that might be duplicates.
+const UNUSED_TIMES: usize = 3;
 
 /// Writes a parcel, or any other sequence of numbers and byte strings.
 #[derive(Debug, Default)]
@@ -48,6 +51,8 @@ pub struct Packer {
     apart: Option<Vec<(u64, Vec<u8>)>>,
     /// Set for the copy of a listener that goes on: the most bytes of its queue.
     copied_bytes_max: Option<usize>,
+    /// Whether the copy leaves out the part of the queue that the last one has.
+    is_increment: bool,
 }
 
 /// The messages of a parcel, or of several parcels that refer to them, each with the count of its queues.
@@ -63,10 +68,18 @@ impl Packer {
     }
 
     /// A packer of the copy of a listener. The copy is broken if it lacks a reliable message, as beyond `queue_bytes_max`.
+    /// If the queue has only grown since the last copy, and it `may_be_increment`, it has only the new part.
     #[doc(hidden)]
     #[must_use]
-    pub fn for_copy(queue_bytes_max: usize) -> Self {
-        Self { copied_bytes_max: Some(queue_bytes_max), ..Self::default() }
+    pub fn for_copy(queue_bytes_max: usize, may_be_increment: bool) -> Self {
+        Self { copied_bytes_max: Some(queue_bytes_max), is_increment: may_be_increment, ..Self::default() }
+    }
+
+    /// Whether the listener that was packed has only the new part of its queue.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_increment(&self) -> bool {
+        self.is_increment
     }
 
     /// Ends a parcel, and begins the next. Returns the parcel, and with their indexes the messages that no earlier one has had.
@@ -105,6 +118,10 @@ pub struct Unpacker<'a> {
     is_copy: bool,
     /// The scopes of the listener in the parcel.
     scopes: Option<Vec<Arc<Scope>>>,
+    /// For an increment: the listener that has the earlier parts of the queue.
+    earlier: Option<Handle>,
+    /// For how long the node of the parcel may have lacked the values of another.
+    uninformed: Micros,
 }
 
 impl<'a> Unpacker<'a> {
@@ -112,14 +129,23 @@ impl<'a> Unpacker<'a> {
     #[must_use]
     pub fn new(input: &'a [u8], age: Duration) -> Self {
         let read = SharedMessages::default();
-        Self { input, age: micros(age), read, has_messages_apart: false, is_copy: false, scopes: None }
+        Self {
+            input,
+            age: micros(age),
+            read,
+            has_messages_apart: false,
+            is_copy: false,
+            scopes: None,
+            earlier: None,
+            uninformed: 0,
+        }
     }
 
-    /// Reads a parcel of [`Packer::for_copy`].
+    /// Reads a parcel of [`Packer::for_copy`]. An increment continues the listener of [`Topics::unpack_earlier`].
     #[doc(hidden)]
     #[must_use]
-    pub fn of_copy(input: &'a [u8], age: Duration) -> Self {
-        Self { is_copy: true, ..Self::new(input, age) }
+    pub fn of_copy(input: &'a [u8], age: Duration, earlier: Option<Handle>) -> Self {
+        Self { is_copy: true, earlier, ..Self::new(input, age) }
     }
 
     /// Gives the listener in the parcel its [scopes](Topics::set_scopes) before it catches up.
@@ -254,13 +280,12 @@ impl Topics {
             }
         }
         packer.number(is_broken).number(queue.stale);
-        let Doubt { mut sure, written, disturbed } = self.doubt_for(&queue.doubt, to);
-        // A copy is not written again when the roll call for its last message is answered.
-        if is_copy && !self.misses_keeper() {
-            sure = self.now;
-        }
-        [sure, written.start, written.end, disturbed].iter().for_each(|time| (self.now - time).put(&mut packer.out, 0));
-        for entry in queue.entries.iter().take(fitting) {
+        // For how long this node may have lacked the values of another.
+        (if self.misses_keeper() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
+        (0..UNUSED_TIMES).for_each(|_| Micros::put(&0, &mut packer.out, 0));
+        let skipped = if packer.is_increment { queue.copied } else { 0 };
+        packer.is_increment = skipped > 0;
+        for entry in queue.entries.iter().take(fitting).skip(skipped) {
             match entry {
                 Entry::Message(message, reliable, _) if self.may_read(to, message.topic()) => {
                     packer.number(if *reliable { RELIABLE_MESSAGE } else { MESSAGE });
@@ -295,17 +320,14 @@ impl Topics {
             let ahead = queue.ahead.get(value.topic()).copied().unwrap_or(0);
             packer.number(*hash).number(value.stamp.max(ahead));
         }
+        if is_copy {
+            self.inbox.queues.entry(listener).and_modify(|queue| queue.copied = fitting.max(skipped));
+        }
     }
 
     pub(super) fn packed_state(&self, source: Source, place: &Place, to: PeerId) -> u64 {
-        match place.state {
-            State::Closed => CLOSED,
-            _ if to != self.me.writer => OPEN,
-            // The listener has all that this node has written, and after a restart that epoch is over.
-            _ if source == self.me => CLOSED,
-            _ if place.was_cut_by_stop || self.is_current(source) => CUT_BY_STOP,
-            _ => OPEN,
-        }
+        // The listener has all that this node has written, and after a restart that epoch is over.
+        if place.state == State::Closed || (to == self.me.writer && source == self.me) { CLOSED } else { OPEN }
     }
 
     /// The last values that `listener` has got or will get, by the hashes of their topics.
@@ -326,6 +348,15 @@ impl Topics {
         values.map(|value| (hash(value.topic()), Arc::clone(value))).collect()
     }
 
+    /// Sends `listener` its last values again, as far as a node that has served its client since `age` ago may have lacked them.
+    #[doc(hidden)]
+    pub fn correct_values(&mut self, listener: Handle, age: Duration) {
+        let since = self.now - micros(age.saturating_add(self.config.log_age));
+        for value in self.listed_values(listener, false).into_values().filter(|value| value.born > since) {
+            self.mark_owed(listener, value.topic(), self.now);
+        }
+    }
+
     /// Reads the stamps of the last values that the listener has had on `from`, and marks the newer ones here as owed.
     fn unpack_values(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
         let known = (0..parcel.number::<usize>()?).map(|_| parcel.number().zip(parcel.number()));
@@ -333,7 +364,11 @@ impl Topics {
         if parcel.is_copy {
             // The message of a later value may be lost with the log of its writer.
             for value in self.listed_values(listener, true).into_values() {
-                if value.draft.qos > 0 && value.born > self.now - parcel.age {
+                // An earlier will may not have reached the node of the copy before that lost the writer.
+                let is_missed = value.is_will()
+                    && value.born > self.now - parcel.age - parcel.uninformed - NOTICE_MAX
+                    && self.lacks(listener, &value);
+                if value.draft.qos > 0 && (value.born > self.now - parcel.age || is_missed) {
                     self.mark_owed(listener, value.topic(), self.now);
                 }
             }
@@ -378,7 +413,7 @@ impl Topics {
         parcel: &mut Unpacker<'_>,
     ) -> Option<(Handle, BTreeMap<Handle, Option<Handle>>)> {
         self.advance(now);
-        let listener = self.add_listener();
+        let listener = parcel.earlier.unwrap_or_else(|| self.add_listener());
         let handles = self.unpack_queue(listener, from, parcel).and_then(|()| {
             let count: usize = parcel.number()?;
             let handles = (0..count).map(|_| self.unpack_subscription(listener, parcel)).collect::<Option<_>>()?;
@@ -392,10 +427,24 @@ impl Topics {
         Some((listener, handles?))
     }
 
+    /// Reads only the queue of a copy that an increment follows, and returns a listener with it. Removes that on failure.
+    #[doc(hidden)]
+    pub fn unpack_earlier(&mut self, now: Now, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<Handle> {
+        self.advance(now);
+        let listener = parcel.earlier.unwrap_or_else(|| self.add_listener());
+        if self.unpack_queue(listener, from, parcel).is_none() {
+            self.remove_listener(now, listener);
+        }
+        self.inbox.queues.get_mut(&listener)?.owed.clear();
+        Some(listener)
+    }
+
     fn unpack_queue(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
         let (mut broken, stale) = (parcel.flag()?, parcel.flag()?);
-        let mut time = || Some((self.now - parcel.age - parcel.field::<Micros>()?).max(-TIME_MAX));
-        let doubt = Doubt { sure: time()?, written: time()?..time()?, disturbed: time()? };
+        parcel.uninformed = parcel.field::<Micros>()?.clamp(0, TIME_MAX);
+        for _ in 0..UNUSED_TIMES {
+            parcel.field::<Micros>()?;
+        }
         loop {
             let entry = match parcel.number()? {
                 END => break,
@@ -420,16 +469,33 @@ impl Topics {
                 },
                 _ => return None,
             };
+            if let (true, Entry::Message(message, ..)) = (parcel.is_copy, &entry) {
+                self.learn_from_copy(message);
+            }
             self.inbox.push(listener, entry, false);
         }
         for _ in 0..parcel.number::<usize>()? {
             self.mark_owed(listener, &parcel.field()?, self.now);
         }
         let queue = self.inbox.queues.get_mut(&listener)?;
-        (queue.broken, queue.stale, queue.away, queue.doubt) = (broken, stale, true, doubt);
+        (queue.broken, queue.stale, queue.away) = (broken, stale, true);
         queue.scopes = parcel.scopes.take();
         queue.is_copy = parcel.is_copy;
         Some(())
+    }
+
+    /// Takes note of a recent message in the queue of a copy, which this node may not have read. It would otherwise deliver a
+    /// second guess of the same will, or "correct" a value to the older one that it has.
+    fn learn_from_copy(&mut self, message: &Arc<Message>) {
+        if self.age(message) > self.config.log_age {
+            return;
+        }
+        if message.will.as_ref().is_some_and(|will| will.is_guess()) {
+            self.admit(message);
+        }
+        if self.takes_value(message) {
+            self.merge_value(message, 0);
+        }
     }
 
     /// Returns the old handle, and the new one unless a limit or a rule forbids the subscription.
@@ -443,9 +509,7 @@ impl Topics {
                 (parcel.field()?, parcel.number::<u64>()?, parcel.number::<u64>()?.checked_sub(1));
             // `add_interest` advances the clock by 1.
             let span = next.map(|next| Span { start: next, next, since: self.now + 1 });
-            let mut place = Place::inherited(span, state == CLOSED);
-            place.was_cut_by_stop = state == CUT_BY_STOP;
-            places.insert(source, place);
+            places.insert(source, Place::inherited(span, state == CLOSED));
         }
         let Ok(id) = self.add_interest(listener, Subscription { filters, since, values, synced: false, reliable })
         else {

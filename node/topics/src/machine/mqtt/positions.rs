@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 
-use super::parcel::{CLOSED, CUT_BY_STOP, Packer, Unpacker};
+use super::parcel::{CLOSED, Packer, Unpacker};
 use crate::{
     Message, MessageId, Micros, SECOND, TIME_MAX, TopicError,
     inbox::Entry,
@@ -51,9 +51,7 @@ struct Mark {
 impl Mark {
     fn place(&self, now: Micros) -> Place {
         let span = self.read.as_ref().map(|read| Span { start: read.end, next: read.end, since: now });
-        let mut place = Place::inherited(span, self.state == CLOSED);
-        place.was_cut_by_stop = self.state == CUT_BY_STOP;
-        place
+        Place::inherited(span, self.state == CLOSED)
     }
 }
 
@@ -130,6 +128,14 @@ impl Topics {
     fn subscriptions_of(&self, listener: Handle) -> impl Iterator<Item = (Handle, &Interest)> {
         let ids = self.inbox.queues.get(&listener).into_iter().flat_map(|queue| &queue.subscriptions);
         ids.map(|id| (*id, &self.interests[id]))
+    }
+
+    /// Whether `message` lies beyond the position of a subscription of `listener` that wants it.
+    pub(super) fn lacks(&self, listener: Handle, message: &Message) -> bool {
+        let readers = self.subscriptions_of(listener).filter(|(_, own)| own.wants(message));
+        readers
+            .filter_map(|(_, own)| own.places.get(&message.id.source())?.span)
+            .any(|span| span.next <= message.id.number)
     }
 
     /// The positions of `listener`, for the node `to`. Its subscriptions must all have the same filters.
@@ -262,6 +268,7 @@ impl Topics {
             self.requeue(listener, &message);
             self.woken.insert(listener);
             if message.is_retained() {
+                self.merge_value(&message, 0);
                 self.on_value_delivered(listener, &message);
             }
         }

@@ -1,4 +1,4 @@
-//! What a session does with its listener besides reading it. Its queue outlasts a connection, and a loss in it ends the session.
+//! What a session does with its listener besides reading it. Its queue outlasts a connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -58,11 +58,23 @@ impl Topics {
         self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.broken))
     }
 
+    /// Whether a reliable subscription of `listener` has lost a writer whose last messages are unknown, since the last call.
+    #[doc(hidden)]
+    pub fn take_doubt(&mut self, listener: Handle) -> bool {
+        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.is_in_doubt))
+    }
+
     /// Notes that `listener` has lost a message; see [`Topics::is_broken`].
     #[doc(hidden)]
     pub fn set_broken(&mut self, listener: Handle) {
         self.inbox.queues.entry(listener).and_modify(|queue| queue.broken = true);
         self.woken.insert(listener);
+    }
+
+    /// Notes that `listener` has gone on from a copy on another node.
+    #[doc(hidden)]
+    pub fn set_copied(&mut self, listener: Handle) {
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.is_copy = true);
     }
 
     /// The number of items that wait for a listener.
@@ -71,11 +83,11 @@ impl Topics {
         self.inbox.queues.get(&listener).map_or(0, |queue| queue.entries.len())
     }
 
-    /// A number that grows whenever the queue of `listener` gets an item, or breaks.
+    /// A number that grows whenever the queue of `listener` gets an item, and the size of that queue.
     #[doc(hidden)]
     #[must_use]
-    pub fn queue_version(&self, listener: Handle) -> u64 {
-        self.inbox.queues.get(&listener).map_or(0, |queue| queue.arrivals + u64::from(queue.broken))
+    pub fn queue_version(&self, listener: Handle) -> (u64, usize) {
+        self.inbox.queues.get(&listener).map_or((0, 0), |queue| (queue.arrivals, queue.bytes))
     }
 
     /// Empties the queue of `from` up to the first message that is younger than `age`. The messages for which `is_kept` returns

@@ -62,9 +62,6 @@ impl Topics {
     /// Handles the first answer of the peer `id` on a new stream. `is_same_epoch` says whether its epoch was known before.
     pub(crate) fn on_peer_answered(&mut self, id: PeerId, is_same_epoch: bool) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        if id != self.me.writer {
-            self.mqtt.note_disturbance(self.now);
-        }
         let is_back = match peer.contact.heard {
             Some(_) => is_same_epoch,
             // This node may have started behind a cut.
@@ -86,7 +83,6 @@ impl Topics {
             if client.epoch.is_some() {
                 peer.contact.parted = self.now;
                 peer.contact.heard = Some(client.heard);
-                self.mqtt.note_disturbance(self.now);
             }
             if client.listing.has_listed {
                 peer.contact.note_unlisted(self.now);
@@ -100,7 +96,6 @@ impl Topics {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.contact.unserved = Some(self.now);
         }
-        self.mqtt.note_disturbance(self.now);
         self.schedule_notes();
     }
 

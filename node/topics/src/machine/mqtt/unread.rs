@@ -24,7 +24,7 @@ use crate::{
 /// Most topics that have a note of their own in one epoch. One further note has the first levels of all others.
 const TOPICS_MAX: usize = 256;
 /// A keeper that is noticed to be out of reach may have been so for this long.
-const NOTICE_MAX: Micros = 10 * SECOND;
+pub(super) const NOTICE_MAX: Micros = 10 * SECOND;
 
 /// What a keeper has noted in this epoch.
 #[derive(Debug, Default)]
@@ -152,6 +152,7 @@ impl Topics {
         if reason == GapReason::Expired {
             self.set_broken(listener);
         } else {
+            self.inbox.queues.entry(listener).and_modify(|queue| queue.is_in_doubt |= reason == GapReason::WriterLost);
             self.schedule_notes();
         }
     }

@@ -1,0 +1,98 @@
+//! What an MQTT server adds to the node's list of problems. The subject of each is a client id.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    time::{Duration, Instant},
+};
+
+use banyan_mqtt::unstable::{ClientStatus, Mishap};
+use banyan_system::problems::{Kind, Report};
+use tokio::time::sleep;
+
+use super::port::Port;
+
+const SESSION_GAP: Kind = Kind::loss("session_gap");
+const GAP_IN_DOUBT: Kind = Kind::doubt("session_gap").past();
+const SESSION_REPEATS: Kind = Kind::doubt("session_repeats").past();
+const SESSION_ABANDONED: Kind = Kind::doubt("session_abandoned");
+/// The interval at which the list is brought up to date.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Each report of a mishap is a line in the log, and a slow client loses all the time.
+const MISHAP_INTERVAL: Duration = Duration::from_secs(20);
+/// A session counts as abandoned if its client has been away for as long as one of these, with so many queued messages.
+/// The first is mosquitto's limit of a queue. The delay lets a client restart.
+const ABANDONED: [(Duration, usize); 2] = [(Duration::from_secs(10), 1000), (Duration::from_secs(24 * 3600), 100)];
+
+/// Keeps the problems of the server listed.
+pub(super) async fn keep_listed(port: &Port) -> Infallible {
+    let problems = &port.hub.problems;
+    let mut reported = BTreeMap::new();
+    let mut alarms = BTreeMap::new();
+    loop {
+        let (mishaps, abandoned) = port.with(|server, topics, now| {
+            let mishaps: Vec<_> = std::iter::from_fn(|| server.poll_mishap()).collect();
+            (mishaps, server.sessions(topics, now).filter(is_abandoned).collect::<Vec<_>>())
+        });
+        reported.retain(|_, at: &mut Instant| at.elapsed() < MISHAP_INTERVAL);
+        for (client, mishap) in mishaps {
+            reported.entry((client.clone(), mishap)).or_insert_with(|| {
+                let (kind, report) = describe(&client, mishap);
+                problems.raise(kind, report);
+                Instant::now()
+            });
+        }
+        // The alarms that are left over end their problems.
+        let mut former = std::mem::take(&mut alarms);
+        for ClientStatus { id, queued, .. } in abandoned {
+            let alarm = former.remove(&id).unwrap_or_else(|| problems.alarm(SESSION_ABANDONED, &id));
+            alarm.raise(
+                format!("{queued} messages wait for the MQTT client {:?}, which is not connected", short(&id)),
+                "if it will not return, end its session with `banyan clients --remove ID`, or set `mqtt-session-expiry`",
+            );
+            alarms.insert(id, alarm);
+        }
+        drop(former);
+        sleep(INTERVAL).await;
+    }
+}
+
+fn is_abandoned(session: &ClientStatus) -> bool {
+    session.connection.is_none()
+        && ABANDONED.iter().any(|(away, count)| session.since >= *away && session.queued >= *count)
+}
+
+fn short(client: &str) -> String {
+    client.chars().take(64).collect()
+}
+
+fn describe(client: &str, mishap: Mishap) -> (Kind, Report) {
+    let check_repeats = "check whether a repeated message has done harm";
+    let (kind, what, remedy) = match mishap {
+        Mishap::Lost => (
+            SESSION_GAP,
+            "has lost messages of QoS 1 or 2: a node has failed with them, or a queue or a message log was full",
+            "publish them again; if the client reads too slowly or stays away for long, raise `topics-queue`",
+        ),
+        Mishap::MaybeLost => {
+            (GAP_IN_DOUBT, "may lack the last messages of a node that has failed", "publish them again if they matter")
+        }
+        Mishap::MaybeRepeated => (
+            SESSION_REPEATS,
+            "may have received messages twice, because its session has resumed from a replica",
+            check_repeats,
+        ),
+        Mishap::MaybeRepublished => (
+            SESSION_REPEATS,
+            "has resent a message of QoS 2 after a failover, which its subscribers may have received twice",
+            check_repeats,
+        ),
+        Mishap::Forked => (
+            SESSION_REPEATS,
+            "was served by two nodes that could not reach each other; it may have received messages twice, and may lack a \
+             subscription that it made meanwhile",
+            "check whether a repeated message has done harm; `banyan clients` counts the client's filters",
+        ),
+    };
+    (kind, Report::new(client, format!("the MQTT client {:?} {what}", short(client)), remedy))
+}

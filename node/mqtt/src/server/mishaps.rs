@@ -1,0 +1,74 @@
+//! What a client's messages have suffered. No mishap ends a session: its subscriptions and the rest of its queue are still good,
+//! and many clients never look whether their session is present. The node's list of problems names the client instead.
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_topics::{Handle, Now, Topics};
+
+use super::NOTICES_MAX;
+use crate::{Server, session::Session};
+
+/// A peer's message seems younger than it is, by its time in transit. This much is allowed for that.
+pub(super) const TRANSIT: Duration = Duration::from_millis(250);
+
+/// A breach of the guarantees of QoS 1 or 2 for one client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mishap {
+    /// Messages for the client are lost.
+    Lost,
+    /// Messages for the client may have been lost with a node.
+    MaybeLost,
+    /// The client was sent a message that it may have got from another node.
+    MaybeRepeated,
+    /// The client has resent a message of QoS 2 that another node may have published.
+    MaybeRepublished,
+    /// The client has had a session on another node too, with which this one may share messages.
+    Forked,
+}
+
+impl Mishap {
+    /// What `listener` has lost since the last call. Unless it `lasts`, it is promised nothing across a crash.
+    pub(crate) fn take_loss(topics: &mut Topics, listener: Handle, lasts: bool) -> Option<Self> {
+        let is_in_doubt = topics.take_doubt(listener) && lasts;
+        if topics.take_broken(listener) { Some(Self::Lost) } else { is_in_doubt.then_some(Self::MaybeLost) }
+    }
+}
+
+impl Server {
+    /// The next mishap, with the id of its client.
+    #[doc(hidden)]
+    pub fn poll_mishap(&mut self) -> Option<(Arc<str>, Mishap)> {
+        self.mishaps.pop_first()
+    }
+
+    pub(crate) fn report(&mut self, client: &str, mishap: Mishap) {
+        if self.mishaps.len() < NOTICES_MAX {
+            self.mishaps.insert((client.into(), mishap));
+        }
+    }
+
+    /// Reports the losses of the session of `client`, and whether it has forked.
+    pub(crate) fn review_mishaps(&mut self, topics: &mut Topics, client: &str) {
+        let Some(session) = self.sessions.get_mut(client) else { return };
+        let loss = Mishap::take_loss(topics, session.listener, true);
+        // Until the peers are heard, this session may be the one that has to yield.
+        if topics.is_informed()
+            && let Some(age) = session.learn_visits(topics)
+        {
+            // The other session may have left the client with other values.
+            topics.correct_values(session.listener, age);
+            self.report(client, Mishap::Forked);
+        }
+        if let Some(loss) = loss {
+            self.report(client, loss);
+        }
+    }
+}
+
+impl Session {
+    /// The age from which the client may have got a message on the node that had its session before.
+    pub(crate) fn spent_age(&self, now: Now) -> Option<Duration> {
+        let (at, before) = self.spent?;
+        Some(before.saturating_add(now.at.saturating_duration_since(at)))
+    }
+}
