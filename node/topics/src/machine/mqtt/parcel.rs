@@ -298,8 +298,10 @@ impl Topics {
                 _ => {}
             }
         }
-        packer.number(END).number(queue.owed.len() as u64);
-        queue.owed.keys().for_each(|topic| topic.put(&mut packer.out, 0));
+        // The positions are past a guess that this node has yet to decide on.
+        let owed: Vec<&Topic> = queue.owed.keys().chain(self.undecided_for(listener).filter(|_| is_copy)).collect();
+        packer.number(END).number(owed.len() as u64);
+        owed.iter().for_each(|topic| topic.put(&mut packer.out, 0));
         packer.number(queue.subscriptions.len() as u64);
         for (id, interest) in queue.subscriptions.iter().map(|id| (id, &self.interests[id])) {
             let asked = &interest.asked;

@@ -10,7 +10,7 @@ use banyan_gossip::PeerId;
 
 use super::parcel::{CLOSED, Packer, Unpacker};
 use crate::{
-    Message, MessageId, Micros, SECOND, TIME_MAX, TopicError,
+    Message, MessageId, Micros, SECOND, TIME_MAX, Topic, TopicError,
     inbox::Entry,
     machine::{
         Handle, Now, Subscription, Topics,
@@ -136,6 +136,14 @@ impl Topics {
         readers
             .filter_map(|(_, own)| own.places.get(&message.id.source())?.span)
             .any(|span| span.next <= message.id.number)
+    }
+
+    /// The topics of the guessed wills for `listener` that this node has set aside.
+    pub(super) fn undecided_for(&self, listener: Handle) -> impl Iterator<Item = &Topic> {
+        let guesses = self.mqtt.keeper.iter().flat_map(|keeper| keeper.guesses.values());
+        guesses
+            .filter(move |guess| self.subscriptions_of(listener).any(|(_, own)| own.wants(guess)))
+            .map(|guess| guess.topic())
     }
 
     /// The positions of `listener`, for the node `to`. Its subscriptions must all have the same filters.
