@@ -153,7 +153,13 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) ->
     if mesh.loaded < 100 {
         return Err(format!("only {} messages were written", mesh.loaded));
     }
-    let is_reported = |device: &usize| *was_cut && mesh.mishaps(*device).contains(&Mishap::Lost);
+    let is_reported = |device: &usize| {
+        // A copy lacks what waits for a group.
+        let adoption = format!("the session of client \"d{device}\" resumes from its replica");
+        let is_copied_member =
+            workers.contains(device) && mesh.nodes.iter().any(|node| node.events.contains(&adoption));
+        *was_cut && mesh.mishaps(*device).contains(&if is_copied_member { Mishap::MaybeLost } else { Mishap::Lost })
+    };
     for audience in readers.chunks(1).chain([&workers[..]]) {
         let is_named = |mishap: &Mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked);
         // A reader whose node stops behind a cut goes on from its copy.

@@ -5,7 +5,7 @@ use mqtt_proto::{QoS, v5};
 
 use crate::{
     mesh::{Mesh, S},
-    random::seeds,
+    random::{seeds, usual_seeds},
 };
 
 const UP: [(&str, QoS); 1] = [("up/#", QoS::Level1)];
@@ -28,7 +28,8 @@ fn say_goodbye(mesh: &mut Mesh, device: usize) {
 #[test]
 fn cuts_and_restarts_of_idle_nodes_call_no_healthy_client_offline() {
     let mut guessed = 0;
-    for seed in seeds(3) {
+    // With the last seed, two nodes guess the wills of different connections, and then meet.
+    for seed in banyan_testkit::seeds(usual_seeds(150).step_by(3).chain([774_113_410])) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (busy, idle) = (rng.usize(1..=2), rng.usize(1..=2));
         // The order of the ids says which node guesses first.

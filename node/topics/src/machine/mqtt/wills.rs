@@ -217,10 +217,12 @@ impl Topics {
         }
     }
 
-    /// Whether the last value on the topic of `guess` is another guess of the same `will`, such as this node's own.
+    /// Whether the last value on the topic of `guess` is another guess, such as this node's own, of the same `will` or with the
+    /// same words. A retraction would turn that into a fact.
     fn holds_same_guess(&self, guess: &Message, will: &Will) -> bool {
-        let Some(held) = self.value(guess.topic()).and_then(|value| value.will.as_ref()) else { return false };
-        held.is_guess() && held.record == will.record && held.claim() == will.claim()
+        let Some(value) = self.value(guess.topic()) else { return false };
+        let Some(held) = value.will.as_ref().filter(|held| held.is_guess()) else { return false };
+        (held.record == will.record && held.claim() == will.claim()) || value.payload() == guess.payload()
     }
 
     fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
