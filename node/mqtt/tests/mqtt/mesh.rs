@@ -19,6 +19,8 @@ use crate::device::Device;
 pub(crate) type Time = u64;
 pub(crate) const S: Time = 1000;
 const STEP: Time = 20;
+/// Longest time that bytes take from one node to another.
+pub(crate) const TRANSIT: Time = 3 * STEP;
 
 pub(crate) struct Mesh {
     pub(crate) rng: fastrand::Rng,
@@ -57,6 +59,8 @@ pub(crate) struct Node {
     pub(crate) events: Vec<String>,
     /// What it has reported of which client.
     pub(crate) mishaps: BTreeSet<(Arc<str>, Mishap)>,
+    /// Its last values at the end of each epoch.
+    pub(crate) final_values: BTreeMap<u64, BTreeMap<String, String>>,
     /// The bytes that it has written to its file of last values.
     pub(crate) written: usize,
     values: Vec<u8>,
@@ -236,6 +240,8 @@ impl Mesh {
 
     pub(crate) fn kill(&mut self, node: usize) {
         self.trace(format_args!("n{node} is gone"));
+        let (epoch, values) = (self.nodes[node].epoch, self.values(node));
+        self.nodes[node].final_values.entry(epoch).or_insert(values);
         self.nodes[node].running = None;
         self.gossip(node);
     }

@@ -12,7 +12,7 @@ use mqtt_proto::QoS;
 
 use crate::{
     device::{Device, KEEP_ALIVE},
-    mesh::{Mesh, S},
+    mesh::{Mesh, S, TRANSIT, Time},
 };
 
 /// Seeds that have shown faults.
@@ -66,6 +66,7 @@ const KNOWN: &[u64] = &[
     870_766_750,
     870_766_983,
     870_770_036,
+    888_876_263,
     895_872_862,
 ];
 
@@ -82,14 +83,14 @@ pub(crate) fn seeds(step: usize) -> Seeds {
 /// A mesh after random activity, with all partitions healed.
 struct Stirred {
     mesh: Mesh,
-    /// The messages of QoS 2 that were published.
-    written: BTreeSet<String>,
+    /// The messages of QoS 2 that were published, and when.
+    written: BTreeMap<String, Time>,
 }
 
 fn stir(seed: u64, has_faults: bool) -> Stirred {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
     let (nodes, devices) = (rng.usize(2..=4), rng.usize(2..=6));
-    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), BTreeSet::new());
+    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), BTreeMap::new());
     // Some machines have no battery for their clock.
     let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
     mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
@@ -111,7 +112,7 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
             66..74 => _ = mesh.publish(device, &format!("state/{}", step % 3), &"x".repeat(step % 5), 1, true),
             _ => {
                 for payload in (0..rng.u8(1..4)).map(|burst| format!("{device}:{step}.{burst}")) {
-                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some(payload));
+                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some((payload, mesh.now)));
                 }
             }
         }
@@ -151,12 +152,14 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
     }
 }
 
-/// Whether `device` has its last message on `topic` from a node that is off, and its session has gone on from a copy.
-/// The others then cannot know that the message needs a correction.
-fn is_known_only_to_absent(mesh: &Mesh, device: &Device, topic: &str) -> bool {
+/// Whether `device` has its last message on `topic` from a node that has failed, and its session has gone on from a copy. The
+/// others cannot know that the message needs a correction while that node is off, or if it had not learnt of a later value.
+fn is_left_by_failed_node(mesh: &Mesh, device: &Device, topic: &str) -> bool {
     let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
     let adoption = format!("the session of client {:?} resumes from its replica", device.hello.client_id);
-    device.arrivals[last].1.is_some_and(|node| !mesh.serves(node))
+    let Some((node, epoch)) = device.arrivals[last].1 else { return false };
+    let values = mesh.nodes[node].final_values.get(&epoch);
+    values.is_some_and(|values| !mesh.serves(node) || values.get(topic) == Some(&device.got[last].1))
         && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
 }
 
@@ -175,7 +178,7 @@ fn check_until_whole(stirred: &mut Stirred) -> Result<(), String> {
     check(stirred).map_err(|why| format!("with all nodes back, {why}"))
 }
 
-fn check(Stirred { mesh, .. }: &Stirred) -> Result<(), String> {
+fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
     let values = mesh.values(0);
     if let Some(node) = (1..mesh.nodes.len()).find(|node| mesh.serves(*node) && mesh.values(*node) != values) {
         return Err(format!("node 0 has {values:?}, and node {node} {:?}", mesh.values(node)));
@@ -192,7 +195,7 @@ fn check(Stirred { mesh, .. }: &Stirred) -> Result<(), String> {
         let sees_wrong = |other: &&Device| {
             other.is_connected
                 && other.payloads(&topic).last() != Some(&truth)
-                && !is_known_only_to_absent(mesh, other, &topic)
+                && !is_left_by_failed_node(mesh, other, &topic)
         };
         if let Some(other) = mesh.devices.iter().find(sees_wrong) {
             return Err(format!(
@@ -206,14 +209,14 @@ fn check(Stirred { mesh, .. }: &Stirred) -> Result<(), String> {
         }
         // A node that is off may be the only one that knows of a connection.
         if (0..mesh.nodes.len()).all(|node| mesh.serves(node)) {
-            check_repeats(mesh, number)?;
+            check_repeats(mesh, written, number)?;
         }
     }
     Ok(())
 }
 
 /// A message of QoS 2 comes twice only across a reconnection, and then a node names the client that has reconnected.
-fn check_repeats(mesh: &Mesh, number: usize) -> Result<(), String> {
+fn check_repeats(mesh: &Mesh, written: &BTreeMap<String, Time>, number: usize) -> Result<(), String> {
     let device = &mesh.devices[number];
     let is_named = mesh.mishaps(number).iter().any(|mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked));
     let mut seen = BTreeMap::new();
@@ -222,9 +225,10 @@ fn check_repeats(mesh: &Mesh, number: usize) -> Result<(), String> {
         let is_republished = mesh.devices.iter().enumerate().any(|(number, writer)| {
             writer.resent.contains(payload) && mesh.mishaps(number).contains(&Mishap::MaybeRepublished)
         });
-        // MQTT promises nothing between two sessions.
-        let has_new_session = device.resumed[first..connection].contains(&false);
-        if !(is_republished || (first < connection && is_named) || has_new_session) {
+        // A new subscription reaches back by the time in transit, so that it misses nothing. A copy has made two hops.
+        let is_at_start =
+            device.began.iter().any(|began| began.checked_sub(written[payload]).is_some_and(|age| age <= 2 * TRANSIT));
+        if !(is_republished || (first < connection && is_named) || is_at_start) {
             return Err(format!("device {number} got {payload} twice"));
         }
     }
@@ -256,7 +260,7 @@ fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_messa
         let stirred = stir(seed, false);
         let replay = format!("BANYAN_SEEDS={seed}");
         assert_eq!(check(&stirred), Ok(()), "{replay}");
-        let written: BTreeSet<&str> = stirred.written.iter().map(String::as_str).collect();
+        let written: BTreeSet<&str> = stirred.written.keys().map(String::as_str).collect();
         for (number, device) in stirred.mesh.devices.iter().enumerate() {
             assert_eq!(stirred.mesh.mishaps(number), [], "{replay}");
             assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");

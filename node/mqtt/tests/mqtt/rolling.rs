@@ -20,7 +20,7 @@ struct Loaded {
     /// The members of one group.
     workers: Vec<usize>,
     was_cut: bool,
-    /// Whether the group, or a reader that is reported, may get a message of QoS 2 twice.
+    /// Whether the group may get a message of QoS 2 twice, unreported.
     may_repeat: bool,
 }
 
@@ -162,8 +162,9 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) ->
     };
     for audience in readers.chunks(1).chain([&workers[..]]) {
         let is_named = |mishap: &Mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked);
-        // A reader whose node stops behind a cut goes on from its copy.
-        let may_repeat = *may_repeat && (audience == workers || mesh.mishaps(audience[0]).iter().any(is_named));
+        // A client that cannot reach its session goes on from the copy.
+        let is_failover = *was_cut && audience.iter().any(|device| mesh.mishaps(*device).iter().any(is_named));
+        let may_repeat = is_failover || (*may_repeat && audience == workers);
         let mut got = BTreeSet::new();
         for payload in audience.iter().flat_map(|device| mesh.devices[*device].payloads("data/")) {
             let number: u32 = payload.parse().expect("a number");
