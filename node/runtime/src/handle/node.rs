@@ -49,7 +49,7 @@ pub use crate::publisher::Publisher;
 
 /// The timeout for a peer's response to a user's ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval between checks of whether a track may be published again.
+/// The longest interval between checks of whether a track may be published again.
 const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running node. Clones share it; when all are dropped, the node leaves the mesh.
@@ -334,8 +334,11 @@ impl Node {
     #[doc(hidden)]
     pub async fn publish_as(&self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
+        // The wait is usually one hop of gossip. A subscriber that comes during it gets the previous publication instead.
+        let mut pause = Duration::from_millis(1);
         while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {
-            sleep(REPUBLISH_POLL_INTERVAL).await;
+            sleep(pause).await;
+            pause = REPUBLISH_POLL_INTERVAL.min(2 * pause);
         }
         self.ask(|reply| Request::Publish(track, publishing, reply)).await?
     }
