@@ -153,6 +153,28 @@ print("writing"); logging.info("meanwhile")
     assert a.written("log/root") == ["first", "meanwhile", "last"][: 2 if sys.version_info[:2] == (3, 12) else 3]
 
 
+def test_a_warning_is_printed_if_its_handler_has_a_closed_client(mesh: Mesh) -> None:
+    a = mesh.add("a")
+    script = """import logging, banyan
+class ToNode(logging.Handler):
+    def emit(self, record): closed.put("log", record.getMessage())
+closed, node = banyan.Node(), banyan.Node()
+closed.close()
+logging.basicConfig(level=logging.INFO, handlers=[ToNode()])
+node.put("t", "first", wait=0); print("ready"); input()
+node.put("t", "second", wait=0)
+"""
+    program = mesh.python(script, a)
+    assert program.stdout and program.stdout.readline() == "ready\n"
+
+    def write() -> None:
+        print(file=program.stdin, flush=True)
+        assert program.stdout and program.stdout.readline().startswith("banyan: waiting for the node")
+
+    a.restart(kill=False, meanwhile=write)
+    assert program.wait(PATIENCE_S) == 0 and program.stdout.read() == ""
+
+
 def test_a_client_that_is_dropped_sends_its_messages_and_leaks_nothing(mesh: Mesh) -> None:
     a = mesh.add("a")
 

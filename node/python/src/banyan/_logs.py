@@ -57,12 +57,20 @@ def _emit() -> None:
         while _records and _emitting.acquire(blocking=False):
             try:
                 while _records:
-                    record = _records.popleft()
-                    logging.getLogger(record.name).handle(record)
+                    _handle(_records.popleft())
             finally:
                 _emitting.release()
     finally:
         role.is_internal = before
+
+
+def _handle(record: logging.LogRecord) -> None:
+    try:
+        logging.getLogger(record.name).handle(record)
+    except Exception as error:
+        # A handler that writes to a node fails once its client closes, as at exit. This thread has no caller to raise that to.
+        if record.levelno >= logging.WARNING:
+            tell(f"{record.getMessage()} (a log handler has failed: {error})")
 
 
 def tell(text: object) -> None:
