@@ -109,6 +109,29 @@ fn a_removed_key_ends_its_holders_access_and_the_others_lose_nothing() {
 }
 
 #[test]
+fn a_running_node_without_the_key_is_declared_dead_although_its_last_peer_has_left_gracefully() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let (old, new) = (new_key(folder, "old"), new_key(folder, "new"));
+    let mut last = start_with_key(folder, "last", &old, &[]);
+    let [one, laptop] =
+        ["one", "laptop"].map(|name| start_with_key(folder, name, &old, &["--bootstrap", &last.address()]));
+    wait_for_links(&laptop, 2);
+    assert!(last.run(&["key", "install", &new]).status.success());
+    change_key(&[&one], &new);
+    let is = |state: &str| {
+        let peers = one.json(&["peers", "--label", "laptop"]).unwrap_or_default();
+        peers["peers"][0]["state"] == state && peers["peers"][0]["linked"] == false
+    };
+    wait_for_links(&laptop, 1);
+    until("it has refuted the suspicion", || is("alive"));
+    last.signal("TERM");
+    assert_eq!(last.ended(), Some(0));
+    until("it is dead", || is("dead"));
+    assert!(one.run(&["forget", "laptop"]).status.success());
+}
+
+#[test]
 fn invitations_are_listed_and_revoked_for_good() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let folder = folder.path();

@@ -115,7 +115,7 @@ pub enum Input {
     DialFailed {
         /// The peer.
         peer: PeerId,
-        /// Whether the dial got no answer, as opposed to a refusal or a different peer.
+        /// Whether the dial got no answer or the peer has left the mesh, as opposed to a busy or a different peer.
         unreachable: bool,
     },
     /// A dial of a bootstrap address failed.

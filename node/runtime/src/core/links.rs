@@ -203,7 +203,9 @@ impl Core {
                 if !self.links.contains_key(&peer) && !self.seek_circuit(peer, reason) {
                     self.fail_link_requests(peer);
                 }
-                self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable: is_no_response(reason) });
+                // A peer without a key of this node is no member any more, unless it refutes that through other nodes.
+                let unreachable = is_no_response(reason) || *reason == DialFailure::NotThisMesh;
+                self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable });
             }
             Some(DialFor::Trial(peer)) => logging::debug!(%peer, %reason, "no direct link"),
             Some(DialFor::Circuit(peer)) => {
