@@ -151,6 +151,30 @@ fn a_setting_forgets_dead_members() {
 }
 
 #[test]
+fn the_setting_of_a_node_that_has_missed_a_graceful_shutdown_is_overruled() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let hub = Process::start(folder, "hub", &[]);
+    let [desk, serviced] = ["desk", "serviced"].map(|name| joined(folder, name, &hub, &[]));
+    until("they have met", || state(&desk, "serviced") == "alive");
+    stop(desk);
+    stop(serviced);
+    until("the hub has seen it leave", || state(&hub, "serviced") == "left");
+    let verdict = |node: &str| {
+        let stored = fs::read(folder.join(node).join("forgotten")).unwrap_or_default();
+        let stored: Value = serde_json::from_slice(&stored).unwrap_or_default();
+        stored["content"].as_array().cloned().unwrap_or_default()
+    };
+    hub.signal("STOP");
+    let _desk = Process::start(folder, "desk", &["--forget-after", "1s"]);
+    until("it has forgotten both peers", || verdict("desk").len() == 2);
+    hub.signal("CONT");
+    for node in ["hub", "desk"] {
+        until("nobody is forgotten", || verdict(node).iter().filter(|it| it["r"] == true).count() == 2);
+    }
+}
+
+#[test]
 fn the_loss_of_most_peers_is_an_error_also_after_a_restart_until_they_are_forgotten() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let a = Process::start(folder.path(), "a", &[]);

@@ -27,15 +27,24 @@ pub struct Verdict {
     /// Whether the peer was heard again after it had been forgotten.
     #[serde(rename = "r")]
     pub has_returned: bool,
+    /// Whether a timeout has forgotten the peer, and no user. A node that knows better may overrule that.
+    #[serde(rename = "t", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_timed_out: bool,
     /// The peer's last label.
     #[serde(rename = "l")]
     pub label: Option<Label>,
 }
 
 impl Verdict {
+    /// The verdict that `peer` is not forgotten.
+    #[must_use]
+    pub const fn returned(peer: PeerId, version: u64) -> Self {
+        Self { peer, version, has_returned: true, is_timed_out: false, label: None }
+    }
+
     /// Of two verdicts on a peer, the greater holds.
-    const fn rank(&self) -> (u64, bool, Option<&Label>) {
-        (self.version, self.has_returned, self.label.as_ref())
+    const fn rank(&self) -> (u64, bool, bool, Option<&Label>) {
+        (self.version, self.has_returned, !self.is_timed_out, self.label.as_ref())
     }
 }
 
@@ -143,7 +152,7 @@ mod tests {
     fn verdict(number: usize, version: u64, has_returned: bool) -> Verdict {
         let mut key = [0xff; 32];
         key[..8].copy_from_slice(&(number as u64).to_be_bytes());
-        Verdict { peer: PeerId::from_key_bytes(key), version, has_returned, label: None }
+        Verdict { has_returned, ..Verdict::returned(PeerId::from_key_bytes(key), version) }
     }
 
     #[test]
@@ -179,7 +188,11 @@ mod tests {
     #[test]
     fn the_largest_table_fits_into_one_message() {
         let label = (1..).map_while(|length| Label::new(&"x".repeat(length)).ok()).last();
-        let all = (0..VERDICTS_MAX).map(|number| Verdict { label: label.clone(), ..verdict(number, u64::MAX, true) });
+        let all = (0..VERDICTS_MAX).map(|number| Verdict {
+            label: label.clone(),
+            is_timed_out: true,
+            ..verdict(number, u64::MAX, false)
+        });
         let message = Extension::Forgotten(all.collect());
         assert!(message.encode().len() <= CONTROL_BYTES_MAX / 2);
         assert_eq!(Extension::decode(&message.encode()).and_then(Result::ok), Some(message));

@@ -123,7 +123,7 @@ impl Core {
             }
             ControlRequest::KnownMembers(reply) => drop(reply.send(self.known_members())),
             ControlRequest::Forget(peers, reply) => {
-                self.forget(peers);
+                self.forget(peers, false);
                 self.judge_followers(now, true);
                 let _ = reply.send(());
             }

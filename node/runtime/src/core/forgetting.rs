@@ -66,12 +66,12 @@ impl Core {
     }
 
     /// Tells the mesh that `peers`, each with its label, are gone for good.
-    pub(super) fn forget(&mut self, peers: Vec<(PeerId, Option<String>)>) {
+    pub(super) fn forget(&mut self, peers: Vec<(PeerId, Option<String>)>, is_timed_out: bool) {
         let version = self.mesh.forgotten().next_version(now_ms());
         let mut verdicts = Vec::new();
         for (peer, label) in peers {
             let label = label.and_then(|label| Label::new(&label).ok());
-            verdicts.push(Verdict { peer, version, has_returned: false, label });
+            verdicts.push(Verdict { peer, version, has_returned: false, is_timed_out, label });
         }
         self.take_verdicts(None, verdicts);
     }
@@ -82,7 +82,7 @@ impl Core {
         let mut overdue = self.roster.dead_for(patience, now);
         overdue.retain(|(peer, _)| !self.mesh.forgotten().contains(peer));
         if !overdue.is_empty() {
-            self.forget(overdue);
+            self.forget(overdue, true);
         }
     }
 
@@ -90,7 +90,7 @@ impl Core {
     pub(super) fn readmit(&mut self, peer: PeerId) {
         if self.mesh.forgotten().contains(&peer) && self.mesh.table().status(&peer) == Some(Status::Alive) {
             let version = self.mesh.forgotten().next_version(now_ms());
-            self.take_verdicts(None, vec![Verdict { peer, version, has_returned: true, label: None }]);
+            self.take_verdicts(None, vec![Verdict::returned(peer, version)]);
         }
     }
 
@@ -104,7 +104,18 @@ impl Core {
     }
 
     /// Merges `verdicts`, which come `from` a peer or from this node. Stores, applies and passes on the new ones.
-    pub(super) fn take_verdicts(&mut self, from: Option<PeerId>, verdicts: Vec<Verdict>) {
+    pub(super) fn take_verdicts(&mut self, from: Option<PeerId>, mut verdicts: Vec<Verdict>) {
+        // A node that was cut off takes every peer for dead, also one that has been shut down gracefully meanwhile.
+        let is_wrong = |verdict: &mut Verdict| {
+            verdict.is_timed_out
+                && self.roster.has_left(&verdict.peer)
+                && !self.mesh.forgotten().contains(&verdict.peer)
+        };
+        let overrule = |wrong: Verdict| Verdict::returned(wrong.peer, wrong.version.saturating_add(1));
+        let corrections: Vec<Verdict> = verdicts.extract_if(.., is_wrong).map(overrule).collect();
+        if !corrections.is_empty() {
+            self.take_verdicts(None, corrections);
+        }
         let news = self.mesh.merge_forgotten(verdicts);
         if news.is_empty() {
             return;
