@@ -1,7 +1,7 @@
 # Alert rules for Prometheus. The job label is `banyan`; see docs/reference/problems.md.
 #
 # Each node judges itself, and waits out routine restarts before it lists a problem. So these rules add no thresholds.
-# The nodes on the smaller side of a partition fire BanyanHarm, or BanyanDown if Prometheus cannot reach them either.
+# Nodes that a partition cuts off from half of their peers fire BanyanHarm, or BanyanDown if Prometheus cannot reach them either.
 groups:
   - name: banyan
     rules:

@@ -224,11 +224,11 @@ fn table(style: Style, keys: &KeysView) -> String {
         ]);
         text.push('\n');
     }
-    if let Some(path) = &keys.kept_in {
+    if let Some(path) = keys.kept_in.as_ref().filter(|_| !keys.keys.is_empty()) {
         text += &format!("stored in {path}\n");
     }
     text += &format!(
-        "{} invitations wait; {} connections refused, {} not listened to\n",
+        "open invitations: {}; refused connections: {}; connections dropped by the rate limit: {}\n",
         keys.invitations, keys.refused, keys.ignored
     );
     text
@@ -342,7 +342,7 @@ mod tests {
             ignored: 3,
         };
         let text = "mesh lab admits nodes that have one of these keys\n  0badcafe  in use\n  0000beef\nstored in /k\n\
-                    1 invitations wait; 2 connections refused, 3 not listened to\n";
+                    open invitations: 1; refused connections: 2; connections dropped by the rate limit: 3\n";
         assert_eq!(table(Style::PLAIN, &keys), text);
         keys.keys.clear();
         assert!(table(Style::PLAIN, &keys).starts_with("mesh lab is open"));

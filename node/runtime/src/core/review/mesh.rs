@@ -42,6 +42,8 @@ pub(super) struct Company {
     pub(super) is_bootstrap_foreign: bool,
     /// Whether the peer table has another row than this node's.
     pub(super) has_met_peers: bool,
+    /// Whether the node remembers a peer from before its start, also one that has left.
+    pub(super) had_peers: bool,
     /// Whether another node has this node's identity.
     pub(super) is_doubled: bool,
     /// The peers that were seen running as two processes at once.
@@ -157,7 +159,7 @@ impl Company {
         let is_rejected =
             is_outside && self.refused.iter().any(|it| it.was_dialled && (it.was_member || self.is_bootstrap_foreign));
         // Nodes dial all their neighbours. Only one that has never had a peer may have been meant to join them.
-        let is_new = is_outside && self.solitude.as_ref().is_some_and(|solitude| solitude.former == 0);
+        let is_new = is_outside && !self.had_peers;
         let mut reasons: Vec<String> =
             self.refusals.iter().map(|(reason, times)| format!("{reason} ({times} times)")).collect();
         match self.refused.iter().filter(|it| it.was_member || !it.is_neighbour || is_new || is_rejected).count() {
@@ -302,8 +304,9 @@ mod tests {
         let neighbour = Refused { was_member: false, was_dialled: true, is_neighbour: true };
         // `former` is `None` for a node with a link.
         let kind = |refused, former: Option<usize>, is_bootstrap_foreign| {
-            let solitude = former.map(|former| Solitude { former, ..Solitude::default() });
-            let company = Company { solitude, refused: vec![refused], is_bootstrap_foreign, ..Company::default() };
+            let (solitude, had_peers) = (former.map(|_| Solitude::default()), former != Some(0));
+            let refused = vec![refused];
+            let company = Company { solitude, refused, is_bootstrap_foreign, had_peers, ..Company::default() };
             company.refusal().map(|(kind, _)| kind)
         };
         assert_eq!([None, Some(3), Some(0)].map(|it| kind(neighbour, it, false)), [None, None, Some(NODES_REFUSED)]);

@@ -75,6 +75,8 @@ impl Core {
             refused: self.refused(strangers),
             is_bootstrap_foreign: matches!(self.evidence.bootstrap_failure, Some((_, DialFailure::NotThisMesh))),
             has_met_peers: self.mesh.table().iter().any(|(_, row)| row.peer != self.mesh.me()),
+            had_peers: self.roster.absent().next().is_some()
+                || self.book_keeper.iter().any(|keeper| keeper.book().contacts().next().is_some()),
             is_doubled: self.mismatches.is_doubled(now),
             twins: self.mismatches.twins(now).map(|peer| self.name_of(&peer)).collect(),
             namesakes: self.namesakes(),
