@@ -283,6 +283,16 @@ fn an_abandoned_queue_costs_few_writes_delays_no_other_copy_and_survives_a_crash
 }
 
 #[test]
+fn a_sensor_with_a_lasting_session_causes_no_writes_by_publishing() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let sensor = mesh.plug(0, true, &[]);
+    mesh.run(10 * S);
+    let before = mesh.nodes[1].written;
+    write_readings(&mut mesh, sensor, 0..100, S);
+    assert_eq!(mesh.nodes[1].written, before);
+}
+
+#[test]
 fn long_queues_leave_room_for_the_copy_of_a_short_one() {
     let mut mesh = Mesh::new(1, 1, Config::default());
     let mut devices = Vec::from_iter((0..40).map(|_| mesh.plug(0, true, &DATA)));

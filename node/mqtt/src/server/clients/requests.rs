@@ -42,7 +42,6 @@ impl Server {
     ) -> Result<Request<'a>, Reason> {
         let (connection, session) =
             self.connections.get_mut(&id).zip(self.sessions.get_mut(client)).ok_or(Reason::UnspecifiedError)?;
-        session.edits += 1;
         Ok(Request { topics, now, limits: &self.limits, policy: &self.policy, connection, session })
     }
 
@@ -66,6 +65,8 @@ impl Server {
         }
         self.counters.received += 1;
         let mut request = self.request(topics, now, id, client)?;
+        // Only QoS 2 leaves state in the session. A sensor would otherwise have every server write its copy each second.
+        request.session.edits += u64::from(matches!(publish.qos_pid, QosPid::Level2(_)));
         let may_repeat = publish.dup
             && request.connection.is_unconfirmed
             && matches!(publish.qos_pid, QosPid::Level2(pid) if !request.session.unreleased.contains(&pid.value()));
@@ -87,6 +88,9 @@ impl Server {
         packet: Packet,
     ) -> Result<(), Reason> {
         self.counters.packets_received += 1;
+        if let Some(session) = self.sessions.get_mut(client) {
+            session.edits += u64::from(!matches!(packet, Packet::Pingreq));
+        }
         match packet {
             Packet::Subscribe(subscribe) => self.subscribe(topics, now, id, client, &subscribe),
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(topics, now, id, client, &unsubscribe),
@@ -95,7 +99,6 @@ impl Server {
                 self.disconnect(topics, now, id, None);
                 Ok(())
             }
-            // It changes no session.
             Packet::Pingreq => {
                 self.connections.entry(id).and_modify(|connection| connection.send_in_turn(Packet::Pingresp));
                 Ok(())
