@@ -1,8 +1,9 @@
 //! What an MQTT server adds to the node's list of problems. The subject of each is a client id.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     convert::Infallible,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -28,6 +29,7 @@ const ABANDONED: [(Duration, usize); 2] = [(Duration::from_secs(10), 1000), (Dur
 pub(super) async fn keep_listed(port: &Port) -> Infallible {
     let problems = &port.hub.problems;
     let mut reported = BTreeMap::new();
+    let mut waiting = BTreeSet::new();
     let mut alarms = BTreeMap::new();
     loop {
         let (mishaps, abandoned) = port.with(|server, topics, now| {
@@ -35,13 +37,15 @@ pub(super) async fn keep_listed(port: &Port) -> Infallible {
             (mishaps, server.sessions(topics, now).filter(is_abandoned).collect::<Vec<_>>())
         });
         reported.retain(|_, at: &mut Instant| at.elapsed() < MISHAP_INTERVAL);
-        for (client, mishap) in mishaps {
-            reported.entry((client.clone(), mishap)).or_insert_with(|| {
-                let (kind, report) = describe(&client, mishap);
-                problems.raise(kind, report);
-                Instant::now()
-            });
-        }
+        // A repetition waits for its turn. It is not dropped, because the user may have dismissed the first report.
+        waiting.extend(mishaps);
+        waiting.retain(|(client, mishap)| {
+            let Entry::Vacant(turn) = reported.entry((Arc::clone(client), *mishap)) else { return true };
+            turn.insert(Instant::now());
+            let (kind, report) = describe(client, *mishap);
+            problems.raise(kind, report);
+            false
+        });
         // The alarms that are left over end their problems.
         let mut former = std::mem::take(&mut alarms);
         for ClientStatus { id, queued, .. } in abandoned {
