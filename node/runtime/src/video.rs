@@ -97,7 +97,7 @@ struct RecorderState {
     warned: Instant,
     warned_of: Option<Kind>,
     is_dropping: bool,
-    /// The seconds that are missing in or just before the present run of the source.
+    /// The seconds that are missing since the source last began anew.
     run_missing_s: u64,
 }
 
@@ -260,7 +260,7 @@ impl VideoStatus {
         recorders
     }
 
-    /// The seconds that are missing in or just before the present run of the source.
+    /// The seconds that are missing since the source last began anew.
     pub fn missing_s(&self, track: &str) -> u64 {
         let state = lock(&self.state);
         state.recorders.values().find(|state| state.recorder.track == track).map_or(0, |state| state.run_missing_s)
@@ -325,8 +325,8 @@ impl RecorderStatus {
         });
     }
 
-    /// Reports that the source has paused or ended. Its gaps are then no longer shown to a teacher.
-    pub fn end_run(&self) {
+    /// Reports that the source begins anew, as with the next lesson. Earlier gaps are then no longer shown to a teacher.
+    pub fn begin_run(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
             state.run_missing_s = 0;
         }

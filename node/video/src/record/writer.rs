@@ -208,7 +208,7 @@ impl Writer {
         let is_same = left_off.epoch == self.newest.epoch;
         let is_next_lesson = self.is_lesson && !is_same && at_ms.saturating_sub(left_off.at_ms) >= SHORT_OUTAGE_MS;
         if left_off.is_meant || is_next_lesson {
-            return;
+            return self.status.begin_run();
         }
         self.status.settle_end();
         if is_same && left_off.next_id == Some(self.newest.id) {
@@ -305,7 +305,6 @@ impl Writer {
         self.reel.end(&mut cuts);
         self.store(cuts, at_ms).await;
         self.recorded_ms = None;
-        self.status.end_run();
     }
 
     /// Stores the samples that the follower has ready.
@@ -625,6 +624,24 @@ mod tests {
             writing.await.expect("it ends");
             assert_eq!(kinds(), afterwards, "{away_s} {has_end}");
             assert_eq!(video.recorders()[0].missing_s, missing_s);
+        }
+    }
+
+    #[tokio::test]
+    async fn gaps_of_one_lesson_add_up_for_its_teacher() {
+        for (is_last_another, missing_s) in [(false, 45), (true, 0)] {
+            let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+            let (mut backlog, writing) = start(folder.path(), &video);
+            for (epoch, at_ms) in [(1, 0), (2, 26_000), (3, 45_000)] {
+                if epoch == 3 && is_last_another {
+                    backlog.notify(Notice::MeantEnd, 26_000);
+                }
+                backlog.push(&lesson(), later(epoch), at_ms);
+                backlog.notify(Notice::Restart, at_ms);
+            }
+            drop(backlog);
+            writing.await;
+            assert_eq!(video.missing_s("t"), missing_s);
         }
     }
 

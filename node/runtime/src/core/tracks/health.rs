@@ -215,7 +215,11 @@ fn publisher_remedy(kind: Kind, track: &TrackName, machine: Option<&str>) -> Str
 
 fn skipping(track: &TrackName, objects: u64) -> Report {
     let text = format!("{track} is skipping on this node: objects are missing, {objects} recently");
-    Report::new(track, text, format!("a link or a reader is too slow: see `banyan tree {track} --lag`"))
+    Report::new(
+        track,
+        text,
+        format!("a link was down, or a link or a reader is too slow: see `banyan tree {track} --lag`"),
+    )
 }
 
 /// The problem of a publisher that waits for `holders`. To wait for a slow reader is what a reliable track is for.

@@ -114,6 +114,7 @@ impl Shelf {
     /// Opens the shelf, and completes the recordings that a crash has left open. A damaged ledger is begun anew, so
     /// its recordings stay for good.
     pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
+        let was_missing = !folder.exists();
         fs::create_dir_all(folder)?;
         let ledger = StateFile::new(data_dir.join(LEDGER), LEDGER_BYTES_MAX);
         let (entries, warning) = match ledger.read(|bytes| serde_json::from_slice(bytes)) {
@@ -144,6 +145,13 @@ impl Shelf {
             shelf.unfinished.insert(track.to_owned(), entry.name());
         }
         shelf.review();
+        if was_missing && shelf.entries.back().is_some_and(|last| last.folder.starts_with(&shelf.folder)) {
+            let folder = shelf.folder.display();
+            shelf.warning = Some(format!(
+                "{folder} was missing, so its recordings are no longer deleted by age or quota; if it has moved, name \
+                 the new place with --record-dir"
+            ));
+        }
         // The disk may be gone for good, so this is no reason not to record.
         if let Some(Entry { folder, mount: Some(mount), is_absent: true, .. }) = shelf.entries.back()
             && folder.starts_with(&shelf.folder)

@@ -311,6 +311,18 @@ fn recording_that_was_edited_in_place_outlives_its_age() {
 }
 
 #[test]
+fn folder_that_has_moved_to_an_unknown_place_before_the_start_is_a_warning() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let library = folder.path().join("library");
+    let open = || Shelf::open(&library, folder.path(), 1000).expect("it opens");
+    let mut first = open();
+    record(&mut first, 0);
+    assert_eq!((first.take_warning(), open().take_warning()), (None, None));
+    fs::rename(&library, folder.path().join("away")).expect("it is moved");
+    assert!(open().take_warning().is_some_and(|warning| warning.contains("was missing")));
+}
+
+#[test]
 fn folder_that_is_away_with_recordings_beyond_their_age_is_a_problem() {
     let (folder, problems) = (tempfile::tempdir().expect("a temporary folder"), Problems::default());
     let [library, away, other] = ["library", "away", "other"].map(|name| folder.path().join(name));
