@@ -37,6 +37,8 @@ pub(crate) struct Device {
     pub(crate) resumed: Vec<bool>,
     /// When it was told that it has a new session.
     pub(crate) began: Vec<Time>,
+    /// When each connection was accepted.
+    pub(crate) greeted: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
     /// On which of its connections it has received each of these, and on which node in which epoch.
@@ -92,6 +94,7 @@ impl Mesh {
             next: 0,
             resumed,
             began: Vec::new(),
+            greeted: Vec::new(),
             got,
             arrivals: Vec::new(),
             resent: Vec::new(),
@@ -232,6 +235,7 @@ impl Mesh {
         let own = &mut self.devices[device];
         own.is_connected = true;
         own.resumed.push(is_resumed);
+        own.greeted.push(self.now);
         if !is_resumed {
             own.began.push(self.now);
             own.was_forgotten |= own.had_copy;

@@ -61,6 +61,8 @@ pub(crate) struct Node {
     pub(crate) mishaps: BTreeSet<(Arc<str>, Mishap)>,
     /// Its last values at the end of each epoch.
     pub(crate) final_values: BTreeMap<u64, BTreeMap<String, String>>,
+    /// When each epoch has ended.
+    pub(crate) ended: BTreeMap<u64, Time>,
     /// The bytes that it has written to its file of last values.
     pub(crate) written: usize,
     values: Vec<u8>,
@@ -242,6 +244,7 @@ impl Mesh {
         self.trace(format_args!("n{node} is gone"));
         let (epoch, values) = (self.nodes[node].epoch, self.values(node));
         self.nodes[node].final_values.entry(epoch).or_insert(values);
+        self.nodes[node].ended.entry(epoch).or_insert(self.now);
         self.nodes[node].running = None;
         self.gossip(node);
     }

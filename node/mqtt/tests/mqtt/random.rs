@@ -41,6 +41,8 @@ const KNOWN: &[u64] = &[
     7_006_091,
     175_015_102,
     184_606_504,
+    415_293_247,
+    415_296_325,
     537_549_447,
     537_550_036,
     537_550_686,
@@ -53,6 +55,12 @@ const KNOWN: &[u64] = &[
     551_000_455,
     774_117_049,
     774_121_587,
+    806_892_604,
+    806_893_130,
+    806_894_658,
+    806_895_702,
+    806_895_861,
+    806_897_824,
     851_929_266,
     851_930_040,
     851_932_317,
@@ -154,12 +162,14 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
 
 /// Whether `device` has its last message on `topic` from a node that has failed, and its session has gone on from a copy. The
 /// others cannot know that the message needs a correction while that node is off, or if it had not learnt of a later value.
+/// Nor can they tell the age of the copy if the clocks are minutes apart.
 fn is_left_by_failed_node(mesh: &Mesh, device: &Device, topic: &str) -> bool {
     let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
     let adoption = format!("the session of client {:?} resumes from its replica", device.hello.client_id);
     let Some((node, epoch)) = device.arrivals[last].1 else { return false };
     let values = mesh.nodes[node].final_values.get(&epoch);
-    values.is_some_and(|values| !mesh.serves(node) || values.get(topic) == Some(&device.got[last].1))
+    let is_skewed = mesh.nodes.iter().any(|other| other.skew.abs_diff(mesh.nodes[node].skew) > 120_000_000);
+    values.is_some_and(|values| !mesh.serves(node) || is_skewed || values.get(topic) == Some(&device.got[last].1))
         && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
 }
 
@@ -220,15 +230,19 @@ fn check_repeats(mesh: &Mesh, written: &BTreeMap<String, Time>, number: usize) -
     let device = &mesh.devices[number];
     let is_named = mesh.mishaps(number).iter().any(|mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked));
     let mut seen = BTreeMap::new();
-    for ((topic, payload, _), &(connection, _)) in device.got.iter().zip(&device.arrivals) {
-        let Some(first) = seen.insert(payload, connection).filter(|_| topic.starts_with("data/")) else { continue };
+    for ((topic, payload, _), &(connection, link)) in device.got.iter().zip(&device.arrivals) {
+        let first = seen.insert(payload, (connection, link)).filter(|_| topic.starts_with("data/"));
+        let Some((first, first_link)) = first else { continue };
+        // The node has failed before the news of the connection could reach another.
+        let ended = first_link.and_then(|(node, epoch)| mesh.nodes[node].ended.get(&epoch));
+        let is_unwitnessed = ended.is_some_and(|ended| *ended <= device.greeted[first - 1] + TRANSIT);
         let is_republished = mesh.devices.iter().enumerate().any(|(number, writer)| {
             writer.resent.contains(payload) && mesh.mishaps(number).contains(&Mishap::MaybeRepublished)
         });
         // A new subscription reaches back by the time in transit, so that it misses nothing. A copy has made two hops.
         let is_at_start =
             device.began.iter().any(|began| began.checked_sub(written[payload]).is_some_and(|age| age <= 2 * TRANSIT));
-        if !(is_republished || (first < connection && is_named) || is_at_start) {
+        if !(is_republished || (first < connection && (is_named || is_unwitnessed)) || is_at_start) {
             return Err(format!("device {number} got {payload} twice"));
         }
     }

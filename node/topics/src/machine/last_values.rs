@@ -220,14 +220,18 @@ impl Topics {
         let is_new = |interest: &Interest, value: &Message| {
             interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
         };
-        let has_fallen_back = |interest: &Interest| {
-            self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()))
-                == Some(&FALLEN_BACK)
+        // A node skips a retraction unless it has believed the guess. So a position behind it does not tell that it was got.
+        let takes_back = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
+        // The positions of a copy may be those of another side of a cut, where its client has not been.
+        let may_be_behind = |interest: &Interest| {
+            let queue = self.inbox.queues.get(&interest.listener);
+            queue.is_some_and(|it| it.ahead.get(value.topic()) == Some(&FALLEN_BACK) || (it.is_copy && old.is_some()))
         };
         interests
             .filter(|interest| interest.asked.values && interest.phase >= phase)
             .filter(|interest| {
-                is_new(interest, value) || old.is_some_and(|old| is_new(interest, old)) || has_fallen_back(interest)
+                let is_news = is_new(interest, value) || old.is_some_and(|old| is_new(interest, old));
+                is_news || takes_back || may_be_behind(interest)
             })
             .map(|interest| interest.listener)
             .collect()

@@ -10,6 +10,7 @@
 //! - No connection is killed whose will would be guessed otherwise than mosquitto sends it: one with a topic that another has too,
 //!   a retained one, which yields to later values, or one of a client with No Local.
 //! - While a node is off, no other stops.
+//! - After a kill, a returning client may also get the current retained message of a topic.
 
 mod brokers;
 
@@ -23,7 +24,26 @@ use self::brokers::{Broker, Mosquitto, Nodes};
 use crate::kit::{connect, publish};
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 15] = [20, 21, 76, 90, 92, 181, 219, 283, 712, 769, 853, 908, 1045, 1358, 774_113_219];
+const KNOWN: [u64; 18] = [
+    20,
+    21,
+    76,
+    90,
+    92,
+    181,
+    219,
+    283,
+    712,
+    769,
+    853,
+    908,
+    1045,
+    1358,
+    415_286_889,
+    774_113_219,
+    806_890_632,
+    806_891_253,
+];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
@@ -235,9 +255,16 @@ fn compare(seed: u64) -> Result<usize, String> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (count, acl) = (rng.usize(2..=3), draw_acl(&mut rng));
     let (mut nodes, mut mosquitto) = (Nodes::start(seed, count, &acl), Mosquitto::start(seed, &acl));
-    let mut messages = 0;
+    let (mut messages, mut was_killed) = (0, false);
     for step in draw_steps(&mut rng, count) {
-        let (here, there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
+        let (mut here, there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
+        was_killed |= matches!(step, Step::Kill(..));
+        if let (true, Step::Connect(returning, node, _)) = (was_killed, &step) {
+            let values = nodes.mesh.values(*node);
+            let is_current =
+                |note: &str| values.iter().any(|(topic, it)| note.starts_with(&format!("PUBLISH {topic} b{it:?} ")));
+            here.retain(|seen| there.contains(seen) || seen.0 != *returning || !is_current(&seen.1));
+        }
         nodes.mesh.trace(format_args!("STEP {step:?}\n{there:?}"));
         if here != there {
             return Err(format!("BANYAN_SEEDS={seed}: after {step:?}\n  nodes:     {here:?}\n  mosquitto: {there:?}"));

@@ -37,7 +37,14 @@ impl Topics {
         stamp: u64,
         (record, claim): (&Topic, u64),
     ) -> Result<MessageId, TopicError> {
-        self.write(now, draft, stamp, Some(Box::new(Will { record: record.clone(), stamp: claim })))
+        let will = Will { record: record.clone(), stamp: claim };
+        let id = self.write(now, draft, stamp, Some(Box::new(will.clone())))?;
+        // A session that resumes here later gets the guess from the log, and must not get another node's as well.
+        if let Some(record) = self.values.get_mut(record).filter(|_| will.is_guess()) {
+            let delivered = &mut record.past.get_or_insert_default().delivered_will;
+            *delivered = delivered.filter(|(claim, _)| *claim == will.claim()).or(Some((will.claim(), id)));
+        }
+        Ok(id)
     }
 
     /// The last value of `topic`; if that is a will, the value that it has replaced.
@@ -102,7 +109,7 @@ impl Topics {
             }
             return is_admitted;
         }
-        if is_late || (is_repeated && !is_own) {
+        if is_late || (is_repeated && (!is_own || will.is_guess())) {
             return false;
         }
         *delivered = Some((will.claim(), message.id));
