@@ -264,7 +264,14 @@ impl Server {
     /// Answers another node's guess that the open connection of `record` is dead. The topics retract a retained will by themselves.
     fn take_will_back(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(session) = self.client_of(record).and_then(|client| self.sessions.get_mut(&client)) else { return };
-        if !session.is_open {
+        // The will of a later connection may be ahead of its record. A new claim would outrank that record, but not the will.
+        let value = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));
+        let is_superseded = value.is_some_and(|value| {
+            value.is_will_of(record)
+                && value.unix_us() % STAMP_STEP == FACT
+                && claim_of(value.unix_us()) > session.claimed
+        });
+        if !session.is_open || is_superseded {
             return;
         }
         if let (Some((will, _)), Some(birth)) = (session.permitted_will(), &session.birth)
