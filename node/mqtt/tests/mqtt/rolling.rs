@@ -73,18 +73,21 @@ impl Loaded {
     /// Cuts some nodes off, twice. Meanwhile workers move within their side.
     fn cut(&mut self) {
         self.was_cut = true;
-        let Self { mesh, rng, workers, .. } = self;
+        let Self { mesh, rng, workers, may_repeat, .. } = self;
         let nodes = mesh.nodes.len();
         for _ in 0..2 {
             let apart: Vec<usize> = (0..rng.usize(1..=2)).map(|_| rng.usize(..nodes)).collect();
             for island in [1, 0] {
                 apart.iter().for_each(|node| mesh.isolate(*node, island));
+                let changed = mesh.now;
                 // A member that joins before a cut is noticed may get messages twice.
                 mesh.run(if island == 1 { 4500 } else { rng.u64(..6 * S) });
                 for _ in 0..rng.usize(..4) {
                     let (worker, to) = (workers[rng.usize(..workers.len())], rng.usize(..nodes));
                     let from = mesh.devices[worker].home.expect("it is on");
                     if mesh.devices[worker].is_connected && mesh.nodes[from].island == mesh.nodes[to].island {
+                        // Its node divides the backlog before it has heard from all that are back.
+                        *may_repeat |= mesh.now < changed + S / 4;
                         mesh.send_to(worker, Some(to), true);
                     }
                     mesh.run(rng.u64(..3 * S));
