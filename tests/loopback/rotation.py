@@ -4,7 +4,7 @@
     tests/loopback/rotation.py BANYAN [--first-seed N] [--logs 50] [--days 12]
 
 Each log has a seed, which draws its settings and its writers. The first seed also draws the outages. No rotated file is deleted,
-so every line must be at both collectors exactly once, and no node may list a problem at the end. Exits with 1 otherwise.
+so every line must be at both collectors exactly once, and no node may list a problem with a log at the end. Exits with 1 otherwise.
 """
 
 import argparse
@@ -102,7 +102,9 @@ class Machine:
     def problems(self) -> list[str]:
         words = [str(self.lab.banyan), "status", "--format", "json", "--socket", f"{self.name}.sock"]
         status = json.loads(subprocess.run(words, cwd=self.lab.work, capture_output=True, check=False).stdout)
-        return [f"{self.name}: {problem}" for problem in status["data"]["problems"]]
+        # The kills are reported rightly.
+        problems = [problem for problem in status["data"]["problems"] if "has restarted" not in problem]
+        return [f"{self.name}: {problem}" for problem in problems]
 
 
 def settle(logs: list[Log], machines: list[Machine]) -> list[str]:

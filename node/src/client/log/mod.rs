@@ -38,6 +38,8 @@ use crate::{
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Then the node has this long to end the request. What it has not taken stays in the file.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Lines are read again this often before their file counts as changed. A truncation during a reading looks the same.
+const READ_ATTEMPTS: u32 = 3;
 
 /// What to publish.
 #[derive(Clone)]
@@ -182,9 +184,11 @@ impl Log {
     async fn run(&self) -> Outcome {
         let is_begun = self.with_tail(|tail| Ok(tail.publication().is_some())).await?;
         let mut resume = Resume::new().stored(true).standby(self.plan.is_standby).begun(is_begun);
-        let mut has_stood_by = false;
+        let (mut has_stood_by, mut failed_replays) = (false, 0);
         while !self.stop.asked.is_cancelled() {
-            let Err(failure) = self.publish_on_node(&mut resume, &mut has_stood_by).await else { continue };
+            let Err(failure) = self.publish_on_node(&mut resume, &mut has_stood_by, &mut failed_replays).await else {
+                continue;
+            };
             let step = resume.on_fault(Instant::now(), failure.fault());
             match step {
                 Step::WaitForNode => self.tell(News::NodeAway(&failure)),
@@ -215,7 +219,7 @@ impl Log {
     }
 
     /// Begins or resumes the publication, and sends lines until a stop is asked for or the node fails.
-    async fn publish_on_node(&self, resume: &mut Resume, has_stood_by: &mut bool) -> Outcome {
+    async fn publish_on_node(&self, resume: &mut Resume, has_stood_by: &mut bool, failed_replays: &mut u32) -> Outcome {
         // Reading the history is not worth it without a node.
         self.client.expect_running().await?;
         let (body, frames) = mpsc::channel(1);
@@ -235,6 +239,10 @@ impl Log {
         let (epoch, stream) = tokio::select! {
             biased;
             Ok(Err(error)) = replay => {
+                *failed_replays += 1;
+                if *failed_replays < READ_ATTEMPTS {
+                    return Ok(());
+                }
                 let path = self.plan.path.display();
                 self.tell(News::Mishap(&format!("the earlier lines of {path} cannot be read again: {error}")));
                 return self.with_tail(|tail| {
@@ -253,7 +261,7 @@ impl Log {
                 ));
             }
         }
-        *has_stood_by = false;
+        (*has_stood_by, *failed_replays) = (false, 0);
         resume.on_accepted();
         self.tell(News::Accepted { is_new: publication.is_none() });
         let is_over = self.stop.over.child_token();

@@ -10,7 +10,7 @@ use banyan_system::spawn_blocking;
 use http_body_util::BodyExt;
 use tokio::{sync::mpsc, time::sleep};
 
-use super::{Log, News};
+use super::{Log, News, READ_ATTEMPTS};
 use crate::client::{Exit, Outcome};
 
 /// Maximum number of places at which reading can go on. A compressed file would otherwise be read from its start each time.
@@ -65,8 +65,10 @@ impl Log {
     /// The first lines from the id `wanted` on that the files still have, and the id of the first.
     async fn read_again(&self, cursors: &mut Vec<Cursor>, wanted: u64) -> io::Result<(u64, Vec<u8>)> {
         let mut known = cursors.iter().position(|(next, _)| *next == wanted).map(|index| cursors.remove(index).1);
+        let mut attempts = 0;
         loop {
             let is_fresh = known.is_none();
+            attempts += u32::from(is_fresh);
             let (first, mut history) = match known.take() {
                 Some(history) => (wanted, history),
                 None => self
@@ -84,8 +86,8 @@ impl Log {
                     return Ok((first, lines));
                 }
                 Ok(None) if is_fresh => return Ok((first.max(wanted.saturating_add(1)), Vec::new())),
-                // A truncation looks like this too, so only a fresh look counts.
-                Err(error) if is_fresh && error.kind() == io::ErrorKind::InvalidData => {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData && attempts < READ_ATTEMPTS => {}
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     let text = format!("earlier lines of {} cannot be read again: {error}", self.plan.path.display());
                     self.tell(News::Mishap(&text));
                     return Ok((history.end_of_stretch().max(first + 1), Vec::new()));

@@ -443,6 +443,35 @@ fn collectors_that_were_away_frozen_or_are_new_get_from_the_files_what_no_node_r
 }
 
 #[test]
+fn a_truncation_while_a_restarted_publisher_reads_its_history_costs_a_collector_nothing() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let mut log = Log::new(folder.path().join("app.log"));
+    log.append(&format!("{}\n", "x".repeat(999)).repeat(12_000));
+    let publisher = Running::named(&node, "publisher", PUBLISH);
+    let mut first = Running::named(&node, "first", "subscribe logs/web/app --output first.log");
+    until_as_long(&folder.path().join("first.log"), &log.all());
+    assert_eq!(first.stop(), Some(0), "{}", first.said());
+    drop((publisher, node));
+
+    let node = Process::start(folder.path(), "node", &[]);
+    let publisher = Running::named(&node, "publisher", PUBLISH);
+    let bytes_read = || -> Option<u64> {
+        let counters = fs::read_to_string(format!("/proc/{}/io", publisher.child.id())).ok()?;
+        counters.lines().next()?.strip_prefix("rchar: ")?.parse().ok()
+    };
+    // `until` pauses for too long. A busy machine may still be late, which proves nothing but does not fail.
+    (0..1_000_000).find(|_| bytes_read().is_none_or(|bytes| bytes > 1_000_000));
+    publisher.signal("STOP");
+    log.rotate(true);
+    log.append("after\n");
+    publisher.signal("CONT");
+    let _late = Running::named(&node, "late", "subscribe logs/web/app --output late.log");
+    until_as_long(&folder.path().join("late.log"), &log.all());
+    assert!(!publisher.said().contains("cannot be read again"), "{}", publisher.said());
+}
+
+#[test]
 fn a_node_publishes_the_logs_of_its_patterns_each_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let logs = folder.path().join("var");
