@@ -190,6 +190,25 @@ impl Track {
         }
     }
 
+    /// Gives each reader the rest of the object that it has begun, before new objects can force the ring to evict it.
+    pub(in crate::relay::track) fn lend_begun_objects(&mut self) {
+        if !self.has_store() {
+            return;
+        }
+        let is_begun = |it: &&mut Reader| it.is_in_object && it.behind.lent.is_empty() && it.queued_chunks.is_empty();
+        for reader in self.readers.values_mut().filter(is_begun) {
+            let (mut cursor, mut rest) = (reader.cursor, VecDeque::new());
+            while let Some(Frame::Chunk(chunk)) = self.ring.read_single(&mut cursor) {
+                let is_last = chunk.last;
+                rest.push_back(chunk);
+                if is_last {
+                    reader.behind.lent = rest;
+                    break;
+                }
+            }
+        }
+    }
+
     /// The first object that the ring must keep: the store cannot continue an object that the ring has begun.
     pub(super) fn first_begun(&self) -> u64 {
         let begun = self.readers.values().filter(|reader| reader.is_in_object && reader.behind.lent.is_empty());
@@ -250,6 +269,25 @@ mod tests {
             (0..10 * lengths.len()).for_each(|_| read_slowly(&mut track));
             assert!(got.into_iter().eq((0..lengths.len() as u64).filter(|id| !lost.contains(id))), "seed {seed}");
             assert!(missed.into_iter().eq(lost), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_reader_that_stalls_within_an_object_gets_its_rest() {
+        let now = Instant::now();
+        let mut track = Track::new_origin(TrackConfig::default(), Mode::Reliable);
+        track.set_keep(Some(Keep::OF_STORE.served()));
+        let [fast, slow] = [0; 2].map(|_| track.open_reader(now, ReaderKind::Child, Start::Oldest).0);
+        for id in 0..100 {
+            track.publish(now, &[0; 1 << 20]);
+            while matches!(track.read(fast), Read::Frame(_)) {}
+            track.ack(now, fast, id + 1);
+            track.handle_timeout(now);
+            assert!(id > 0 || matches!(track.read(slow), Read::Frame(Frame::Chunk(chunk)) if !chunk.last));
+        }
+        assert!(track.lacks(0));
+        while track.reader_id(slow) == 0 {
+            assert!(matches!(track.read(slow), Read::Frame(Frame::Chunk(chunk)) if chunk.id == 0));
         }
     }
 
