@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use banyan_node::LibraryError;
+use banyan_node::{LibraryError, views::library::JobView};
 use banyan_testkit::asynchronous::eventually;
 
 use super::nodes::{Mortal, Shared, folders, package, same, select};
@@ -157,11 +157,16 @@ async fn source_with_wrong_bytes_is_left_out_and_named() {
     file.set_modified(old).expect("sets the time");
     let target = Shared::start(c.path(), Some(&honest)).await;
     target.sees("set", "1", 2).await;
-    let job = target.done(target.library().get(&select("set"), false).await).await;
-    assert!(same(&a.path().join("set"), &c.path().join("set")));
+    // Otherwise the honest source may deliver every changed piece before the other is asked for one.
+    honest.pause_after(8);
+    let job = target.library().get(&select("set"), false).await.expect("it begins");
     let liar_id = liar.node.peer_id().to_string();
-    let named = job.sources.iter().find(|source| source.peer_id == liar_id).expect("it was asked");
-    assert!(named.state.starts_with("quarantined"), "{named:?}");
+    let is_named =
+        |job: &JobView| job.sources.iter().any(|it| it.peer_id == liar_id && it.state.starts_with("quarantined"));
+    eventually("it is named", async || target.library().job(job.id).await.ok().filter(is_named)).await;
+    honest.resume();
+    assert!(is_named(&target.done(Ok(job)).await));
+    assert!(same(&a.path().join("set"), &c.path().join("set")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
