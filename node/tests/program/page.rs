@@ -28,8 +28,9 @@ const RECORD: &str = "return new Promise((done) => {
         reader.onload = () => done(reader.result.split(',')[1]);
         reader.readAsDataURL(new Blob(parts));
     };
+    // A busy machine needs seconds to start the encoder.
+    recorder.onstart = () => setTimeout(() => recorder.stop(), 2000);
     recorder.start(500);
-    setTimeout(() => recorder.stop(), 2000);
 })";
 
 #[test]

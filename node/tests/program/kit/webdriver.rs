@@ -50,7 +50,11 @@ impl Browser {
         if is_root() {
             options["args"].as_array_mut().expect("a list").push("--no-sandbox".into());
         }
-        let wanted = json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
+        let wanted = json!({
+            "goog:chromeOptions": options,
+            "goog:loggingPrefs": { "browser": "ALL" },
+            "timeouts": { "script": LIMIT.as_millis() },
+        });
         let session = browser.ask("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
         browser.session = format!("/session/{}", session["sessionId"].as_str().expect("a session"));
         // Chromium's own start page logs errors on a machine without a network. Leave it, and forget them.
