@@ -59,6 +59,7 @@ def home(lab):
         until("all are at h1", lambda: len(lab.view(1, "/v1/status/clients")["clients"]) == 20 and shown[-1] == truth())
 
     until("Home Assistant has found the plugs", lambda: shown[-1] == truth() or hass.poll(), 200)
+    assert hass.poll() is None, "Home Assistant has ended:\n" + open(f"{lab.work}/hass.log").read()[-2000:]
     step("without a fault")
     step("the cable of h1 is pulled", lambda: lab.cable(1, False))
     step("it is back", lambda: lab.cable(1, True))
