@@ -15,7 +15,8 @@ fn request(node: &Process, line: &str) -> UnixStream {
 }
 
 fn send(stream: &mut UnixStream, text: &str) {
-    write!(stream, "{:x}\r\n{text}\r\n", text.len()).expect("it is taken");
+    // In one write, since the node may close the connection as soon as it has the text.
+    stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).expect("it is taken");
 }
 
 /// Publishes `logs/NUMBER`, whose first line is its number.
