@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     extract::State,
     http::{StatusCode, Uri},
@@ -23,6 +23,7 @@ use banyan_proto::{
     },
 };
 use banyan_runtime::handle::forget::ForgetError;
+use tokio_util::sync::CancellationToken;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 
@@ -42,6 +43,15 @@ impl fmt::Debug for Controls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Controls").field("config", &self.config).finish_non_exhaustive()
     }
+}
+
+/// Lets `POST /v1/leave` stop the whole program as a signal does, so that its services end before its node.
+#[derive(Debug, Clone, Default)]
+pub struct Leaving {
+    /// Cancelled by the request.
+    pub asked: CancellationToken,
+    /// Cancelled by the program when its node has left.
+    pub done: CancellationToken,
 }
 
 /// The routes of this module. `POST /v1/events` is registered in the parent module, together with `GET /v1/events`.
@@ -85,8 +95,12 @@ async fn join(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
     Ok(json_view(Joined { peer_id: shared.node.join(&address).await?.to_string() }))
 }
 
-async fn leave(State(shared): State<Shared>, uri: Uri) -> Answer {
+async fn leave(State(shared): State<Shared>, program: Option<Extension<Leaving>>, uri: Uri) -> Answer {
     query::expect_none(&uri)?;
+    if let Some(Extension(leaving)) = program {
+        leaving.asked.cancel();
+        leaving.done.cancelled().await;
+    }
     shared.node.leave().await?;
     Ok(json_view(Left { peer_id: shared.node.peer_id().to_string() }))
 }

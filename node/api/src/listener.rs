@@ -62,28 +62,36 @@ impl Listener for Socket {
     }
 }
 
-/// The socket of a node, with what the page for sharing needs.
-pub(super) struct Beside(pub(super) Socket, pub(super) super::open::Sharing);
+/// The socket of `banyan run`, with what its routes need from that program.
+pub(super) struct Beside {
+    pub(super) socket: Socket,
+    pub(super) sharing: super::open::Sharing,
+    pub(super) leaving: super::control::Leaving,
+}
 
 impl Listener for Beside {
     type Stream = Watched;
     const CONNECTIONS_MAX: usize = Socket::CONNECTIONS_MAX;
 
     async fn accept(&self) -> io::Result<Watched> {
-        self.0.accept().await
+        self.socket.accept().await
     }
 
     fn describe(&self, connection: &Watched) -> Extensions {
-        self.0.describe(connection)
+        self.socket.describe(connection)
     }
 
     fn on_start(&self, shared: &Shared) {
         if cfg!(feature = "video") {
-            banyan_system::spawn(super::open::resume_sharing(shared.clone(), self.1.clone()));
+            banyan_system::spawn(super::open::resume_sharing(shared.clone(), self.sharing.clone()));
         }
     }
 
     fn routes(&mut self, routes: Router) -> Router {
-        self.0.routes(routes).layer(axum::Extension(self.1.audience.clone())).layer(axum::Extension(self.1.clone()))
+        self.socket
+            .routes(routes)
+            .layer(axum::Extension(self.sharing.audience.clone()))
+            .layer(axum::Extension(self.sharing.clone()))
+            .layer(axum::Extension(self.leaving.clone()))
     }
 }

@@ -73,6 +73,8 @@ pub struct LocalApi {
     pub socket: Socket,
     /// The hooks into the program.
     pub controls: Controls,
+    /// How a request to leave stops the program.
+    pub leaving: super::control::Leaving,
     /// The audience of the node's HTTP port. The page for sharing names that port to viewers.
     pub audience: super::live::Audience,
     /// The node's data directory. The page for sharing outlives a restart by a file in it.
@@ -82,7 +84,7 @@ pub struct LocalApi {
 impl Service for LocalApi {
     fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
         let sharing = super::open::Sharing { audience: self.audience, file: Some(self.data_dir.join("sharing.json")) };
-        let listener = super::listener::Beside(self.socket, sharing);
+        let listener = super::listener::Beside { socket: self.socket, sharing, leaving: self.leaving };
         Box::pin(accept_all(node, listener, self.controls, stop.cancelled_owned()))
     }
 }

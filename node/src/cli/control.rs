@@ -1,7 +1,8 @@
 //! `banyan leave`, `capacity`, `tags`, `event`, `join`, `log`: the commands that change a running node.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
+use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::{Serialize, de::DeserializeOwned};
@@ -114,10 +115,9 @@ enum LogAction {
 }
 
 pub(crate) async fn leave(args: LeaveArgs) -> Outcome {
-    send(&args.show, Method::POST, "/v1/leave", None::<&()>, |left: &Left| {
-        format!("{} has left the mesh", short(&left.peer_id))
-    })
-    .await
+    // The node's services stop first, and its handover alone can take most of the usual timeout.
+    let left: Left = client(&args.show)?.post("/v1/leave", Bytes::new(), Duration::from_secs(30)).await?;
+    print_view(args.show.format, left, |_, left| format!("{} has left the mesh\n", short(&left.peer_id)))
 }
 
 pub(crate) async fn capacity(args: CapacityArgs) -> Outcome {

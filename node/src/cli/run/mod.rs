@@ -16,7 +16,12 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring};
+use banyan_api::{
+    LocalApi,
+    control::{Controls, Leaving},
+    http::Http,
+    monitoring::Monitoring,
+};
 #[cfg(feature = "mqtt")]
 use banyan_broker::Mqtt;
 use banyan_system::platform::{Signal, process::raise_open_files_max, supervisor::Supervisor};
@@ -128,7 +133,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     // The socket answers only after the banner, so a script can read the ports there once `banyan wait ready` has ended.
     greet(&node, &args, &socket_path, [page, metrics, broker]).await;
-    ports.start(&node, LocalApi { socket, controls, audience, data_dir: data_dir.clone() });
+    let leaving = Leaving::default();
+    ports.start(&node, LocalApi { socket, controls, leaving: leaving.clone(), audience, data_dir: data_dir.clone() });
     feeding.tasks.spawn(logs::publish(
         node.clone(),
         args.log_files.clone(),
@@ -142,6 +148,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     tokio::select! {
         () = wait_for_signal(&mut signals, &reload) => {}
         () = orphaned.cancelled() => {}
+        () = leaving.asked.cancelled() => {}
         () = node.closed() => {}
     }
 
@@ -155,6 +162,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             video.stop().await;
             feeding.stop().await;
             let left = node.leave().await;
+            leaving.done.cancel();
             ports.stop().await;
             left
         } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")).and_then(|()| {

@@ -520,6 +520,23 @@ fn a_node_publishes_the_logs_of_its_patterns_each_once() {
 }
 
 #[test]
+fn a_node_that_is_asked_to_leave_first_delivers_the_last_lines_of_its_logs() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (log, output) = (Log::new(folder.path().join("app.log")), folder.path().join("out.log"));
+    log.append(&lines(0..2));
+    let store = Process::start(folder.path(), "store", &[]);
+    let mut web =
+        Process::start(folder.path(), "web", &["--bootstrap", &store.address(), "--logs", &log.path.to_string_lossy()]);
+    let collect = format!("subscribe logs/web{} --output out.log", log.path.display());
+    let _collector = Running::named(&store, "collector", &collect);
+    until_it_has(&output, &lines(0..2));
+    log.append(&lines(2..9));
+    assert!(web.json(&["leave"]).is_some());
+    assert_eq!(web.ended(), Some(0));
+    until_it_has(&output, &lines(0..9));
+}
+
+#[test]
 fn a_log_that_a_node_cannot_publish_is_its_problem_until_it_can() {
     let folder = tempfile::tempdir().expect("a folder");
     let log = Log::new(folder.path().join("app.log"));
