@@ -328,6 +328,7 @@ fn a_publisher_that_stops_before_its_collector_has_all_is_told_and_so_is_its_nod
     until("the node knows that", || behind(&node) == Some(0));
     assert_eq!(collector.stop(), Some(0));
     log.append(&lines(2..5));
+    until("lines that wait in the log count", || behind(&node) > Some(0));
     assert_eq!(publisher.stop(), Some(0));
     assert!(publisher.said().contains("3 lines of logs/web/app have not reached vault"), "{}", publisher.said());
     until("the node remembers", || problem(&node, "follower_away").is_some_and(|text| text.contains("stopped")));

@@ -287,7 +287,8 @@ impl Core {
     /// The lag of the named followers of `track`, if this node publishes it. The publication has at least `objects`.
     pub(in crate::core) fn follower_lags(&self, now: Instant, track: &TrackName, objects: u64) -> Vec<FollowerLag> {
         let Some(line) = self.published(track) else { return Vec::new() };
-        let newest = line.lock().newest().max(objects);
+        // A publisher that waits for a follower has at least one more object in its store.
+        let newest = (line.lock().newest() + u64::from(line.is_unread())).max(objects);
         let mut lags = Vec::new();
         for reached in self.followers.reached(now, track, line) {
             let mut lag = FollowerLag::default();
