@@ -5,13 +5,15 @@ use std::{
     process::{Child, ChildStdin, Stdio},
     sync::{Arc, Mutex},
     thread,
+    time::Instant,
 };
 
 use banyan_node::{
     media::{Cutter, Piece},
     relay::Mark,
 };
-use banyan_testkit::eventually;
+use banyan_proto::relay::epochs::YOUNG;
+use banyan_testkit::{eventually, until};
 
 use crate::kit::fleet::Fleet;
 
@@ -61,6 +63,13 @@ fn late(pieces: &[Piece]) -> Vec<u8> {
     header.chain(&pieces[newest..]).flat_map(|piece| piece.payload.to_vec()).collect()
 }
 
+/// Waits until a subscriber of a running publication is certainly late. Nodes learn a publication's age from their parents,
+/// short by the message's delay, and a relay that is still fetching a young publication does not know its newest object.
+fn until_it_is_late() {
+    let began = Instant::now();
+    until("the publication is no longer young", || began.elapsed() > YOUNG);
+}
+
 fn publisher(fleet: &Fleet, line: &str) -> (Child, ChildStdin) {
     let mut child = fleet.command(0, line).stdin(Stdio::piped()).spawn().expect("it runs");
     let input = child.stdin.take().expect("it is piped");
@@ -80,6 +89,7 @@ fn viewers_who_come_late_begin_with_the_header_and_the_newest_key_frame_and_go_o
     input.write_all(&VIDEO[..sent]).expect("it is taken");
     let early = Reader::new(&fleet, 1, "subscribe cam/1 --from oldest");
     early.expect("a viewer who wants all of it", &VIDEO[..sent]);
+    until_it_is_late();
     let viewers: Vec<Reader> = (2..6).map(|at| Reader::new(&fleet, at, "subscribe cam/1")).collect();
     let shown = late(&pieces);
     viewers.iter().for_each(|viewer| viewer.expect("a viewer who comes late", &shown));
@@ -101,6 +111,7 @@ fn the_newest_value_is_there_at_once_also_after_a_relay_was_killed() {
     input.write_all(b"rain\nsun\n").expect("it is taken");
     // Whoever is there before the track begins gets all of it.
     Reader::new(&fleet, 0, "subscribe weather --framing lines --from oldest").expect("both values", b"rain\nsun\n");
+    until_it_is_late();
     let newest = |fleet: &Fleet, at| Reader::new(fleet, at, "subscribe weather --framing lines --from newest");
     let mut readers: Vec<Reader> = (1..6).map(|at| newest(&fleet, at)).collect();
     readers.iter().for_each(|reader| reader.expect("the newest value", b"sun\n"));
