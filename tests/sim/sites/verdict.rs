@@ -172,7 +172,11 @@ impl Figures {
         let came = |id: usize| got.get(id).copied().flatten();
         self.lost += flowed.published(seconds).filter(|id| came(*id).is_none()).count();
         if mode == Mode::Reliable {
-            let first = plan.hosts[host].late.and_then(|_| got.iter().position(Option::is_some)).unwrap_or(0);
+            // A late host is owed everything from its first object. If it has none, it is owed what was sent after it had joined.
+            let first = plan.hosts[host].late.map_or(0, |late| {
+                let joined = flowed.sent.partition_point(|at| *at < late.ceil() + 1.0);
+                got.iter().position(Option::is_some).unwrap_or(joined)
+            });
             let missing = || (first..flowed.sent.len()).filter(|id| came(*id).is_none());
             self.lost_reliable += missing().count();
             self.first_lost = self.first_lost.or(missing().next().map(|id| (host, id)));
