@@ -277,7 +277,8 @@ fn random_faults_break_nothing() {
 
 #[test]
 fn a_feed_outlives_drawn_restarts_kills_and_cuts() {
-    for seed in seeds(1..=30) {
+    // In the last seed, a member becomes the publisher before it knows the retention of the publication that it holds.
+    for seed in seeds((1..=30).chain([332_502_854])) {
         run("feed", Params::new(0, seed));
     }
 }

@@ -147,11 +147,17 @@ impl Replica {
                 epochs.archive.learn(now, member.since, &holdings, running);
                 for held in &holdings.0 {
                     self.is_offered |= held.keep.is_some_and(|keep| !keep.is_stored()) && !held.spans.is_empty();
-                    if Some(held.epoch) == running
-                        && let Some(keep) = held.keep
-                    {
+                    let Some(keep) = held.keep else { continue };
+                    if Some(held.epoch) == running {
                         // A parent of an earlier version does not tell what is kept.
                         self.promised = Some((held.epoch, keep));
+                    } else if let Some(line) = epochs.stored(held.epoch) {
+                        // A publication can be over before this node has learned its retention from a parent.
+                        line.with(|track| {
+                            if track.keep().is_none() {
+                                track.set_keep(Some(keep));
+                            }
+                        });
                     }
                 }
                 member.holdings = Some(holdings);
