@@ -30,6 +30,9 @@ struct Program {
     late: BTreeSet<u64>,
     headers: usize,
     rotations: u32,
+    /// The rotations of a file that had only the header.
+    bare_rotations: u32,
+    is_restored: bool,
 }
 
 impl Program {
@@ -57,6 +60,8 @@ impl Program {
             late: BTreeSet::new(),
             headers: 0,
             rotations: 0,
+            bare_rotations: 0,
+            is_restored: false,
         };
         program.begin_file();
         program
@@ -100,6 +105,7 @@ impl Program {
 
     fn rotate(&mut self) {
         self.rotations += 1;
+        self.bare_rotations += u32::from(self.log().metadata().is_ok_and(|log| log.len() == HEADER.len() as u64));
         let settings = self.settings.join("\n");
         // Every rotation is on a day of its own.
         let date = format!("dateformat -20270{}", 100 + self.rotations);
@@ -122,6 +128,19 @@ impl Program {
         let script = "cp -a var backup && rm -r var && mv backup var";
         assert!(Command::new("sh").args(["-c", script]).current_dir(&self.root).status().expect("it runs").success());
         (self.file, self.former) = (open(&self.log()), None);
+        self.is_restored = true;
+    }
+
+    /// Whether a file may have had nothing to tell it from another: it was rotated with only the header, and lost its inode.
+    fn has_lookalikes(&self) -> bool {
+        // The inode of a deleted file is often given to the next one.
+        let has_new_inodes = self.is_restored || !self.has("nocompress") || self.has("rotate 2");
+        self.has_header && self.bare_rotations > 0 && has_new_inodes
+    }
+
+    /// Whether a slow worker may have written to such a file.
+    fn has_grown_lookalikes(&self) -> bool {
+        self.has_lookalikes() && !self.late.is_empty()
     }
 }
 
@@ -194,7 +213,8 @@ fn every_line_comes_once_or_its_file_is_gone_and_that_is_told() {
                     unread = u32::from(program.log().metadata().expect("it is there").len() <= HEADER.len() as u64);
                     if rng.u8(..4) == 0 {
                         let (first, lines) = read_history(tail);
-                        assert!(lines == got[first as usize..] && (first == 0 || program.has("rotate 2")), "{story}");
+                        assert!(lines == got[first as usize..], "the history differs: {story}");
+                        assert!(first == 0 || program.has("rotate 2") || program.has_grown_lookalikes(), "{story}");
                     }
                 }
             }
@@ -206,10 +226,12 @@ fn every_line_comes_once_or_its_file_is_gone_and_that_is_told() {
         let number = |line: &Vec<u8>| String::from_utf8_lossy(line).split(',').next()?.parse::<u64>().ok();
         let numbers: Vec<u64> = got.iter().filter_map(number).collect();
         let distinct: BTreeSet<u64> = numbers.iter().copied().collect();
-        assert_eq!(distinct.len(), numbers.len(), "lines came twice: {story}");
+        let is_twice = |line: &&u64| numbers.iter().filter(|other| other == line).count() > 1;
+        let is_excused = |line: &u64| program.has_grown_lookalikes() && program.late.contains(line);
+        assert!(distinct.iter().filter(is_twice).all(is_excused), "lines came twice: {story}");
         assert!(distinct.first() >= Some(&earlier), "earlier lines came: {story}");
         assert!(has_late || numbers.is_sorted(), "lines are out of order: {story}");
-        let missing = program.written - earlier - numbers.len() as u64;
+        let missing = program.written - earlier - distinct.len() as u64;
         let headers = (got.len() - numbers.len(), program.headers - earlier_headers);
         // A late line is in a file that one rotation less can delete.
         if program.has("rotate 2") && unread_most + u32::from(has_late) > 2 {
@@ -221,7 +243,9 @@ fn every_line_comes_once_or_its_file_is_gone_and_that_is_told() {
             assert_eq!((missing, warnings), (0, Vec::new()), "{story}");
             // After a truncation, a copy that has only the header cannot be told from a copy of the log's beginning.
             assert!(
-                headers.0 == headers.1 || headers.0 < headers.1 && program.has("copytruncate"),
+                headers.0 == headers.1
+                    || headers.0 < headers.1 && program.has("copytruncate")
+                    || program.has_lookalikes() && headers.0.abs_diff(headers.1) <= program.bare_rotations as usize,
                 "{headers:?}: {story}"
             );
         }
