@@ -112,7 +112,7 @@ const INTRODUCTION: &str = "\
 
 This page compares Banyan with other systems [on rate-limited links](#links), [on fast links](#fast-links) and [on one machine](#one-machine). Separate pages cover [tracks and video](benchmarks/tracks.md), [multiple sites](benchmarks/sites.md), [large meshes](benchmarks/crowds.md), and [packages and file transfers](benchmarks/library.md).
 
-**The two tables for rate-limited links combine runs on two machines.** Banyan's rows are single runs of version 0.4.0 on two cores of a 2 GHz Intel Xeon. All other rows were measured earlier, on two cores of a faster AMD EPYC.
+Each table for rate-limited links comes from one run on one machine, with Banyan 0.5.0. The figures [on one machine](#one-machine) are of version 0.4.0.
 Banyan was built without link-time optimisation.
 
 ```sh
@@ -130,7 +130,6 @@ $bench run --seconds 2 --budget 38 --out docs   # one machine, in less than 40 m
 const LINKS: &str = "\
 ## Notes on both tables
 
-- **Exceptions.** Banyan's rows are single runs on the Xeon, not on the EPYC. In the first table, the row for zenoh's chain is the median of three runs.
 - **CPU limit.** In the first table, Banyan and zenoh's chain saturate both cores, so their rates are limited by the machine.
 - **Rates and latency.** A receiver's rate is its payload divided by the time until its last object arrived. The links allow bursts of 64 kB, which hides the [serialisation delay of a real wire](benchmarks/tracks.md).
 - **Settings.** Each node is a process. Banyan runs with its defaults, and zenoh with larger queues and buffers than its defaults. `tests/bench/src/systems/` has all settings.
