@@ -130,16 +130,23 @@ os.wait()
 
 def test_a_logging_handler_writes_through_a_restart_and_at_exit(mesh: Mesh) -> None:
     a = mesh.add("a")
-    script = """import atexit, logging
+    # The package's warning is handled late, as on a busy machine, so the program is at its end by then.
+    script = """import atexit, logging, threading, time
 atexit.register(logging.warning, "last")
 import banyan
 class ToNode(logging.Handler):
     def emit(self, record): node.put("log/" + record.name, record.getMessage(), wait=0 if record.name == "root" else None)
+    def handle(self, record):
+        if record.name == "banyan" and record.levelno == logging.WARNING:
+            ending.wait(); time.sleep(0.1)
+            assert "banyan" in [thread.name for thread in threading.enumerate()], "the client was closed first"
+        return super().handle(record)
+ending = threading.Event()
 node = banyan.Node()
 logging.basicConfig(level=logging.DEBUG, handlers=[ToNode()])
 banyan.Node().close()
 logging.info("first"); print("ready"); input()
-print("writing"); logging.info("meanwhile")
+print("writing"); logging.info("meanwhile"); ending.set()
 """
     program = mesh.python(script, a)
     assert program.stdout and program.stdout.readline() == "ready\n"

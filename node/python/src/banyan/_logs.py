@@ -9,11 +9,13 @@ import logging
 import os
 import sys
 import threading
+import time
 from collections import deque
 from collections.abc import Iterator
 
 # Beyond this the oldest records are dropped, which happens only while a handler is stuck.
 RECORDS_MAX = 1000
+POLL_INTERVAL_S = 0.002
 
 log = logging.getLogger("banyan")
 
@@ -78,6 +80,13 @@ def tell(text: object) -> None:
     with contextlib.suppress(OSError, ValueError):
         if sys.__stderr__:
             os.write(sys.__stderr__.fileno(), f"banyan: {text}\n".encode(errors="replace"))
+
+
+def wait(timeout_s: float) -> None:
+    """Waits until the other thread has emitted all records. Unlike `flush`, this runs no handler, which might block."""
+    deadline = time.monotonic() + timeout_s
+    while (_records or _emitting.locked()) and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_S)
 
 
 def flush(timeout_s: float) -> None:

@@ -194,7 +194,11 @@ def _at_exit() -> None:
         for number in STOP_SIGNALS:
             if _running and signal.getsignal(number) is signal.SIG_DFL:
                 _watch(number)
-        _close_all(timeout_s, _is_failure(exception), _exit_patience_s())
+        try:
+            # A handler may be about to write an earlier record to one of the clients.
+            _logs.wait(THREAD_TIMEOUT_S)
+        finally:
+            _close_all(timeout_s, _is_failure(exception), _exit_patience_s())
     _logs.flush(THREAD_TIMEOUT_S)
 
 
