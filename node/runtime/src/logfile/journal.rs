@@ -66,6 +66,9 @@ pub(super) struct Known {
     pub(super) sample: Print,
     /// The offset up to which the file is read.
     pub(super) end: Print,
+    /// The file's modification time while only its first line is known. It tells files with equal content apart.
+    #[serde(default)]
+    pub(super) modified_ns: u64,
     /// Whether the file has been read to its end since it lost the log's name.
     pub(super) is_done: bool,
     /// Whether the log was truncated after this content, so that its last line may continue in the next file.
@@ -132,7 +135,8 @@ impl Journal {
     /// Makes the entry for a file that was not known. The caller puts it into `files`.
     pub(super) const fn new_entry(&mut self, role: Role, id: FileId, [head, sample, end]: [Print; 3]) -> Known {
         self.entered += 1;
-        Known { key: self.entered, role, id, head, sample, end, is_done: false, is_cut: false, is_torn: false }
+        let key = self.entered;
+        Known { key, role, id, head, sample, end, modified_ns: 0, is_done: false, is_cut: false, is_torn: false }
     }
 
     /// Numbers the lines of `stretch`. They extend the last stretch while that is shorter than `bytes_max`.

@@ -67,18 +67,23 @@ impl<D: Folder> Survey<'_, D> {
                 }
             }
             if let Some(at) = found {
-                if self.candidates[at].is_current() {
-                    self.stale.insert(self.journal.files[index].key);
-                }
-                self.bind(index, at);
+                self.adopt(index, at);
             }
         }
-        Ok(())
+        self.match_header_only(only_rotated)
+    }
+
+    /// Gives the entry `index` a file with another inode.
+    pub(super) fn adopt(&mut self, index: usize, at: usize) {
+        if self.candidates[at].is_current() {
+            self.stale.insert(self.journal.files[index].key);
+        }
+        self.bind(index, at);
     }
 
     /// Whether the entry `index` may take the candidate. A part takes a file that has counted as a copy, unless that was made
     /// by hand and the part may have grown since.
-    fn is_free(&self, at: usize, index: usize) -> bool {
+    pub(super) fn is_free(&self, at: usize, index: usize) -> bool {
         let files = &self.journal.files;
         let may_take_copy = files[index].role == Role::Part && (self.is_watched || self.rank(at) != Rank::Other);
         let is_copy = |key| files.iter().any(|it| it.key == key && it.role == Role::Copy);
@@ -87,36 +92,18 @@ impl<D: Folder> Survey<'_, D> {
 
     fn has_content(&mut self, at: usize, index: usize) -> io::Result<bool> {
         let known = self.journal.files[index];
-        if self.head(at)? != Some(known.head) {
+        if known.is_vague() || self.head(at)? != Some(known.head) {
             return Ok(false);
         }
-        if known.role != Role::Part {
-            let is_telling = known.role == Role::Earlier || !known.is_vague();
-            return Ok(is_telling && !self.candidates[at].is_current() && self.has_sample(at, &known)?);
-        }
-        let Some(mut file) = self.open(at)? else { return Ok(false) };
         let is_current = self.candidates[at].is_current();
-        // An open file is compared with its copies directly. A header is no evidence that it lives on in the new log.
-        if self.is_open(known.key) && (!is_current || known.is_vague()) {
+        if known.role != Role::Part {
+            return Ok(!is_current && self.has_sample(at, &known)?);
+        }
+        // An open file is compared with its copies directly.
+        if self.is_open(known.key) && !is_current {
             return Ok(false);
         }
-        if known.is_vague() {
-            // Files with equal headers keep their order. An old one may have grown only if a later one shows its place.
-            let places = |files: &[Known]| -> Vec<usize> {
-                let parts = files.iter().filter(|it| it.role == Role::Part).filter_map(|it| self.place_of(it.key));
-                parts.filter(|at| !self.candidates[*at].is_current()).collect()
-            };
-            let (earlier, later) = (places(&self.journal.files[..index]), places(&self.journal.files[index + 1..]));
-            let is_in_order = earlier.iter().all(|it| *it < at) && later.iter().all(|it| at < *it);
-            let may_have_grown = !known.is_done || index + 1 == self.journal.files.len() || !later.is_empty();
-            if !is_in_order
-                || self.rank(at) == Rank::Other
-                || !may_have_grown && !file.read_at(known.head.end(), 1)?.is_empty()
-            {
-                return Ok(false);
-            }
-        }
-        Ok(known.is_in(&mut file))
+        Ok(self.open(at)?.is_some_and(|mut file| known.is_in(&mut file)))
     }
 
     /// Whether the candidate has the sample of a file that is not read, and no more if the sample is the whole file.
@@ -141,7 +128,7 @@ impl<D: Folder> Survey<'_, D> {
         if let Some(original) = self.sightings.get_mut(&known.key).and_then(|it| it.open.as_mut()).filter(|_| !is_stale)
         {
             let is_whole = end.end() >= original.about()?.length;
-            return Ok(end.is_in(original) && (is_whole || is_rotated && end.end() > known.head.end()));
+            return Ok(end.end() > known.head.end() && (is_whole || is_rotated) && end.is_in(original));
         }
         let is_short = is_rotated && end.end() < known.length();
         if is_short {

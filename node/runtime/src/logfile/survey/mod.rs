@@ -3,6 +3,7 @@
 //! A file is recognised by its inode together with its content, or by its content alone once it was copied or compressed.
 //! Each entry gets at most one file, so equal headers cannot make a new file pass for one that was read.
 
+mod header_only;
 mod known_files;
 mod new_files;
 mod other_folders;
@@ -233,7 +234,11 @@ impl<'a, D: Folder> Survey<'a, D> {
 
     fn bind(&mut self, index: usize, at: usize) {
         let known = &mut self.journal.files[index];
-        known.id = self.candidates[at].about.id;
+        let about = self.candidates[at].about;
+        known.id = about.id;
+        if known.is_vague() {
+            known.modified_ns = about.modified_ns;
+        }
         self.candidates[at].key = Some(known.key);
     }
 

@@ -50,6 +50,7 @@ impl<D: Folder> Survey<'_, D> {
                 file.sync()?;
             }
             let mut entry = self.journal.new_entry(role, self.candidates[at].about.id, [head, sample, end]);
+            entry.modified_ns = file.about()?.modified_ns;
             if !self.candidates[at].is_current() {
                 entry.is_done = kind != Kind::Unread;
                 entry.is_torn = kind != Kind::Unread;
