@@ -14,6 +14,7 @@ mod groups;
 mod handover;
 mod kit;
 mod mesh;
+mod races;
 mod random;
 mod rights;
 mod rolling;

@@ -13,12 +13,12 @@ use banyan_mqtt::{
 };
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
-use crate::device::Device;
+use crate::{device::Device, races::Moment};
 
 /// Virtual milliseconds.
 pub(crate) type Time = u64;
 pub(crate) const S: Time = 1000;
-const STEP: Time = 20;
+pub(crate) const STEP: Time = 20;
 /// Longest time that bytes take from one node to another.
 pub(crate) const TRANSIT: Time = 3 * STEP;
 
@@ -30,6 +30,8 @@ pub(crate) struct Mesh {
     /// The devices that each publish a number in every step, by turns with QoS 1 and 2, and the next number.
     pub(crate) load: Vec<usize>,
     pub(crate) loaded: u32,
+    /// The steps under load.
+    pub(crate) moments: Vec<Moment>,
     /// The access with which a node starts.
     pub(crate) access: Access,
     base: Instant,
@@ -112,6 +114,7 @@ impl Mesh {
             devices: Vec::new(),
             load: Vec::new(),
             loaded: 0,
+            moments: Vec::new(),
             access: Access::default(),
             base,
             config,
@@ -416,6 +419,9 @@ impl Mesh {
                 let qos = self.loaded as u8 % 2 + 1;
                 let is_sent = self.publish(device, &format!("data/{qos}"), &self.loaded.to_string(), qos, false);
                 self.loaded += u32::from(is_sent);
+            }
+            if !self.load.is_empty() {
+                self.moments.push(Moment::of(self));
             }
         }
     }

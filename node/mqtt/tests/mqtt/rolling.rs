@@ -9,6 +9,7 @@ use mqtt_proto::QoS;
 use crate::{
     handover::{DATA, GROUP, roamer},
     mesh::{Mesh, S},
+    races::{self, Moment},
     random::usual_seeds,
 };
 
@@ -22,6 +23,8 @@ struct Loaded {
     was_cut: bool,
     /// Whether the group may get a message of QoS 2 twice, unreported.
     may_repeat: bool,
+    /// Whether faults come on top of a partition, so that the group may meet the [`races`].
+    has_overlaps: bool,
 }
 
 impl Loaded {
@@ -47,7 +50,8 @@ impl Loaded {
         }
         mesh.run(2 * S);
         mesh.load = writers;
-        Self { mesh, rng, readers, workers, was_cut: false, may_repeat: false }
+        mesh.moments.push(Moment::of(&mesh));
+        Self { mesh, rng, readers, workers, was_cut: false, may_repeat: false, has_overlaps: false }
     }
 
     /// Restarts the nodes one after the other. Now and then a worker moves just before.
@@ -102,6 +106,7 @@ impl Loaded {
     fn overlap(&mut self) {
         self.was_cut = true;
         self.may_repeat = true;
+        self.has_overlaps = true;
         let Self { mesh, rng, workers, .. } = self;
         let restarts = rng.bool();
         let nodes = mesh.nodes.len();
@@ -152,7 +157,7 @@ impl Loaded {
 /// Each reader and the group have got every message, and none of QoS 2 twice. No session has ended, and no will was sent.
 ///
 /// After a cut, wills may have been guessed. And a client may lack messages if a node has reported that.
-fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) -> Result<(), String> {
+fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, has_overlaps, .. }: &Loaded) -> Result<(), String> {
     if mesh.loaded < 100 {
         return Err(format!("only {} messages were written", mesh.loaded));
     }
@@ -178,6 +183,9 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) ->
         }
         let given_up = mesh.devices.iter().flat_map(|device| &device.given_up);
         got.extend(given_up.filter_map(|payload| payload.parse::<u32>().ok()));
+        if *has_overlaps && audience == workers {
+            got.extend(races::may_be_lost(&mesh.moments, workers).into_iter().flatten());
+        }
         if let Some(first) = (0..mesh.loaded).find(|number| !got.contains(number))
             && !audience.iter().any(is_reported)
         {
