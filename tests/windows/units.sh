@@ -23,6 +23,7 @@ lacks=(
     host::tests::links::dialling_oneself_is_recognised
     host::tests::links::tcp_is_preferred_to_quic
     host::tests::links::two_hosts_link_over_quic
+    host::tests::revocation::every_connection_of_a_removed_key_ends_and_those_of_members_go_on
     # Links that the file functions of Windows take for links.
     fs_store::tests::links_within_a_package_are_taken_for_what_they_lead_to
     fs_store::tests::no_operation_follows_a_link
@@ -34,7 +35,7 @@ lacks=(
     platform::windows::local::tests::one_node_answers_on_a_path_however_it_is_written
     # Not Wine's fault: these make names, file modes and archives that only Unix can make.
     fs_store::tests::names_that_only_windows_cannot_hold_stay_part_of_a_package
-    library::root::tests::package_that_cannot_be_read_for_a_while_keeps_its_hashes
+    library::packages::root::tests::package_that_cannot_be_read_for_a_while_keeps_its_hashes
     unpack::tests::zip_is_unpacked
 )
 code=0
