@@ -112,8 +112,7 @@ const INTRODUCTION: &str = "\
 
 This page compares Banyan with other systems [on rate-limited links](#links), [on fast links](#fast-links) and [on one machine](#one-machine). Separate pages cover [tracks and video](benchmarks/tracks.md), [multiple sites](benchmarks/sites.md), [large meshes](benchmarks/crowds.md), and [packages and file transfers](benchmarks/library.md).
 
-Each table for rate-limited links comes from one run on one machine, with Banyan 0.5.0. The figures [on one machine](#one-machine) are of version 0.4.0.
-Banyan was built without link-time optimisation.
+Each table comes from one run on one machine, with Banyan 0.5.0 built without link-time optimisation.
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # --no-default-features builds faster: only Banyan and the static trees
@@ -123,7 +122,7 @@ bench=tests/bench/target/release/bench
 sudo $bench links --out docs                    # rate-limited links; needs Linux, iproute2, uftp and udpcast
 sudo $bench links --trunk 50 --out docs         # the same machines in two buildings
 sudo $bench fast --runs 5 --out docs            # fast links; needs Linux, iproute2, rsync and 5 GB of memory
-$bench run --seconds 2 --budget 38 --out docs   # one machine, in less than 40 minutes; without the two options it takes hours
+$bench run --receivers 16 --seconds 2 --runs 1 --out docs    # one machine; without the options it takes hours
 ```
 ";
 
@@ -146,8 +145,8 @@ One publisher and N receivers run in one process, each node with its own sockets
 
 The baseline is `tls-tree`, a static relay tree written for this benchmark with tokio and rustls. It knows its members in advance, and has no discovery, repair or resumption. `tcp-tree` is the same without encryption.
 
-With 16 receivers, Banyan reaches 69 to 88 % of the throughput of `tls-tree`, and 29 to 34 % of that of `tcp-tree`. It uses 250 to 300 MiB, three to five times as much memory as `tls-tree`, because each node fills a ring buffer.
-Delivery pauses for 73 ms when a relay is killed, and for 79 ms when a relay is frozen. No object is lost.
+With 16 receivers, Banyan reaches 67 to 109 % of the throughput of `tls-tree`, and 32 to 67 % of that of `tcp-tree`. Runs of 2 s are noisy, which explains part of that range. It uses 270 to 300 MiB, three to five times as much memory as `tls-tree`, because each node fills a ring buffer.
+Delivery pauses for 49 ms when a relay is killed, and for 86 ms when a relay is frozen. No object is lost.
 
 The other systems were measured in a separate, earlier run on two cores of a different Xeon, with three runs per case. There, zenoh 1.10 reached 46 to 77 % of the throughput of `tls-tree` with at most 78 MiB, iroh-gossip 0.101 reached 5 to 19 %, and gossipsub 1 to 8 %.
 iroh-gossip and gossipsub both paused for 14 ms after a kill, and for 92 and 20 ms after a freeze.
@@ -168,9 +167,7 @@ const HOW: &str = "\
   In the other systems, where no node relays more than another by design, it is one of the first three that joined. The *gap* is the longest time for which any survivor received no new object. *Lost* and *doubled* count deliveries over all survivors.
 - All systems run on one tokio runtime with one thread per core, except zenoh, which starts its own threads.
 
-## CPU profile
-
-In the sustained run, `perf` attributes 29 % of the time to the kernel, 19 % to AES and 19 % to memory copies. [Decision 9](decisions/0009-data-plane.md) explains the data plane.
+[Decision 9](decisions/0009-data-plane.md) explains Banyan's data plane.
 ";
 
 fn page(out: &mut String, results: &Results, races: &[Race], costs: Option<&Costs>, plots: &[String]) -> fmt::Result {
