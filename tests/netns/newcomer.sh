@@ -32,7 +32,7 @@ command_of() {
 
 run=$(command_of 'banyan run')
 send=$(command_of 'banyan send')
-publish=$(command_of 'banyan publish')
+logs=$(command_of 'banyan run --logs')
 subscribe=$(command_of 'banyan subscribe')
 
 add_host $a
@@ -41,6 +41,7 @@ add_host $b
 install -D "$banyan" "$work/bin/banyan"
 start=${EPOCHREALTIME/[.,]/}
 typed a run "$run"
+node_a=$!
 typed b run "$run"
 wait_for $limit_s "machine A knows machine B" inside $a "$banyan" wait peers=1 --timeout 1
 
@@ -50,10 +51,16 @@ typed a send "$send"
 wait $! || fail "$send: $(cat "$work/a.send.out")"
 diff -r -x '.banyan*' "$work/home$a/dataset" "$work/home$b/library/dataset" || fail "the folder differs on machine B"
 
-seq 5 >"$work/home$a/app.log"
-typed a publish "$publish"
+# The README adds an option to the first command. This machine's logs are in the newcomer's home.
+mkdir "$work/home$a/log"
+seq 5 >"$work/home$a/log/access.log"
+option=${logs#banyan run}
+ip netns pids "h$a" | xargs kill
+wait "$node_a" || true
+typed a logs "$run${option/\/var\/log\/nginx/$work/home$a/log}"
 typed b subscribe "$subscribe"
-wait_for $limit_s "the log is on machine B" cmp -s "$work/home$a/app.log" "$work/home$b/collected/$(hostname)+app.log"
+is_collected() { cmp -s "$work/home$a/log/access.log" "$work/home$b"/collected/*access.log.log; }
+wait_for $limit_s "the log is on machine B" is_collected
 
 took_ms=$(((${EPOCHREALTIME/[.,]/} - start) / 1000))
 ((took_ms < limit_s * 1000)) || fail "it took $took_ms ms"
