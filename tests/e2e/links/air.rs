@@ -1,6 +1,10 @@
 //! Stations of one Wi-Fi, and a publisher on the cable of its access point.
 
-use crate::{lab::Done, wire::Wire};
+use crate::{
+    lab::Done,
+    network::{command, namespace},
+    wire::Wire,
+};
 
 /// Hosts 1, 2, …: the first has a cable, the others share the medium.
 #[derive(Debug)]
@@ -15,6 +19,14 @@ impl Stations {
         let wire = Wire::new();
         for host in 1..=hosts {
             wire.add_host(host)?;
+        }
+        // A node knows a wireless card by its name, among other things.
+        for host in (2..=hosts).map(|host| namespace(host.into())) {
+            for change in
+                ["link set eth0 down", "link set eth0 name wlan0", "link set wlan0 up", "route add default dev wlan0"]
+            {
+                command(&format!("ip -n {host} {change}"))?;
+            }
         }
         wire.share(2..=hosts, (rate * 1e6) as u64);
         Ok(Self { wire })
