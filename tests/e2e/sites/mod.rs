@@ -27,6 +27,9 @@ use crate::{cpu::Cpu, network::Done};
 pub(crate) struct Args {
     /// Cases by name; all but the drawn ones if there are none
     cases: Vec<String>,
+    /// Run only every second case, beginning with the first or the second
+    #[arg(long, value_name = "1|2", value_parser = clap::value_parser!(u8).range(1..=2))]
+    half: Option<u8>,
     /// The seeds of the drawn networks, both ends included
     #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "1..30")]
     seeds: RangeInclusive<u64>,
@@ -83,7 +86,11 @@ enum Job {
 type Cells = [String; 9];
 
 pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
-    let jobs = jobs(args)?;
+    let mut jobs = jobs(args)?;
+    if let Some(half) = args.half {
+        // The cases differ in length, and similar ones follow each other, so the halves take turns.
+        jobs = jobs.into_iter().skip(usize::from(half - 1)).step_by(2).collect();
+    }
     let (mut kept, mut tallies) = (true, BTreeMap::<&str, Tally>::new());
     println!("{HEAD}");
     for (name, job) in jobs {
