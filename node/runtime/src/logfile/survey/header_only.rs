@@ -58,7 +58,9 @@ impl<D: Folder> Survey<'_, D> {
         let mut lookalikes = Vec::new();
         for at in before.map_or(0, |(_, at)| at + 1)..after.map_or(self.candidates.len(), |(_, at)| at) {
             let has_fitting_name = match self.rank(at) {
-                Rank::Learned | Rank::Usual | Rank::Numbered => true,
+                Rank::Learned | Rank::Usual => true,
+                // Once the log's names are known, such a file is another program's log.
+                Rank::Numbered => self.journal.shapes.is_empty(),
                 // A file that has lost the log's name does not get it back, so a header there begins a new file.
                 Rank::Current => !only_rotated && !known.is_done && !self.is_open(known.key),
                 // An open file may just have been compressed to a name that is new for this log.
