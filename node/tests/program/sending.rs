@@ -408,7 +408,9 @@ fn what_is_sent_takes_the_place_of_a_sending_that_was_cut_off() {
     lab.write("image", "first");
     until("it has the first again", || lab.send(&["image"]).0 == Some(0));
     let jobs = pc.json(&["library", "jobs"]).expect("it answers")["jobs"].take();
-    let is_over = |job: &Value| job["state"] == "done" || job["state"] == "cancelled";
+    // The new transfer cancels the old job, unless gossip has told the receiver first that the file was replaced.
+    let is_replaced = |job: &Value| job["state"] == "cancelled" || job["error"]["code"] == "changed";
+    let is_over = |job: &Value| job["state"] == "done" || is_replaced(job);
     assert!(jobs.as_array().expect("is a list").iter().all(is_over), "{jobs}");
 }
 
