@@ -40,7 +40,8 @@ pub(crate) fn may_be_lost(moments: &[Moment], members: &[usize]) -> Vec<Range<u3
         let [before, after] = [before, after].map(|time| time.div_ceil(STEP) as usize);
         moments[at.saturating_sub(before)].loaded..moments[(at + after).min(moments.len() - 1)].loaded
     };
-    let (mut numbers, mut has_had_members) = (Vec::new(), BTreeSet::<usize>::new());
+    let mut numbers = Vec::new();
+    let mut has_had_members = BTreeSet::<usize>::new();
     for (at, (then, now)) in (1..).zip(moments.iter().zip(moments.iter().skip(1))) {
         let served = then.nodes_with(members);
         has_had_members.extend(&served);
@@ -52,7 +53,11 @@ pub(crate) fn may_be_lost(moments: &[Moment], members: &[usize]) -> Vec<Range<u3
             for device in (0..then.homes.len()).filter(|it| then.homes[*it].is_none() && now.homes[*it] == Some(*node))
             {
                 let lost = moments[..at].iter().rposition(|it| it.homes.get(device).is_some_and(Option::is_some));
-                numbers.extend(lost.filter(|_| !members.contains(&device)).map(|lost| around(lost, 2 * STEP, STEP)));
+                if let Some(lost) = lost
+                    && !members.contains(&device)
+                {
+                    numbers.push(around(lost, 2 * STEP, STEP));
+                }
             }
         }
         if now.islands != then.islands && both_sides_stop(&moments[at..]) {

@@ -21,14 +21,13 @@ from ._address import Address
 from ._background import Background, Work
 from ._connection import ABORT_TIMEOUT_S
 from ._durations import Duration, to_limit
-from ._logs import log
+from ._logs import POLL_INTERVAL_S, log
 from ._types import Error
 
 # The wait for a thread that has only a moment's work left.
 THREAD_TIMEOUT_S = 1.0
 # The time that a node which answers still has when a signal handler raises during the wait at exit.
 INTERRUPTION_GRACE_S = 0.25
-POLL_INTERVAL_S = 0.002
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP)
 
 _running: set[Background] = set()

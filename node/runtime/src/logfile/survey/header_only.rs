@@ -85,7 +85,8 @@ impl<D: Folder> Survey<'_, D> {
 
     /// The lookalike at the entry's place, for a file that was written to, or copied without its modification time.
     fn next_in_order(&self, index: usize, lookalikes: &[Lookalike]) -> Option<Lookalike> {
-        let (files, known) = (&self.journal.files, &self.journal.files[index]);
+        let files = &self.journal.files;
+        let known = &files[index];
         match self.neighbours(index) {
             [_, Some((next, _))] => {
                 let newer =
@@ -107,11 +108,12 @@ impl<D: Folder> Survey<'_, D> {
     /// Whether `found` may be the entry's file, as far as its length tells.
     fn may_be(&mut self, index: usize, found: Lookalike) -> io::Result<bool> {
         let known = self.journal.files[index];
-        let is_open = self.is_open(known.key);
-        match self.sightings.get_mut(&known.key).and_then(|it| it.open.as_mut()).filter(|_| is_open) {
+        if self.is_open(known.key)
+            && let Some(original) = self.sightings.get_mut(&known.key).and_then(|it| it.open.as_mut())
+        {
             // If an open file has more than that line, it has been compared with all files already.
-            Some(original) => Ok(!found.has_more && original.read_at(known.head.end(), 1)?.is_empty()),
-            None => Ok(!found.has_more || known.role == Role::Part),
+            return Ok(!found.has_more && original.read_at(known.head.end(), 1)?.is_empty());
         }
+        Ok(!found.has_more || known.role == Role::Part)
     }
 }

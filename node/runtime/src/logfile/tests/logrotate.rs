@@ -132,17 +132,22 @@ fn open(path: &Path) -> fs::File {
 #[test]
 fn every_line_comes_once_or_its_file_is_gone_and_that_is_told() {
     if has_tool("logrotate") {
-        fresh_seeds(12).for_each(|seed| rotate_and_check(seed, false));
+        for seed in fresh_seeds(12) {
+            rotate_and_check(seed, false);
+        }
     }
 }
 
 #[test]
 fn files_that_have_only_the_header_are_told_apart() {
     if has_tool("logrotate") {
-        fresh_seeds(6).for_each(|seed| rotate_and_check(seed, true));
+        for seed in fresh_seeds(6) {
+            rotate_and_check(seed, true);
+        }
         // In these, a later file with the same content appears while a known one loses its inode.
-        seeds([7_004_030, 7_005_034, 8_000_109, 8_000_464, 8_000_629, 8_100_677])
-            .for_each(|seed| rotate_and_check(seed, false));
+        for seed in seeds([7_004_030, 7_005_034, 8_000_109, 8_000_464, 8_000_629, 8_100_677]) {
+            rotate_and_check(seed, false);
+        }
     }
 }
 
