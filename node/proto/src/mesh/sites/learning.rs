@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, table::PeerTable, unstable::sort};
 
 use super::{
     NEAR_MIN, Notice, Sites, SurveyResult,
-    survey::{Distance, Report, Survey, indicates_queue, peers_at},
+    survey::{Distance, Report, Survey, indicates_queue, peers_at, with_stall},
     vote::{self, Ballot},
 };
 use crate::mesh::{Links, extension::Extension, trees::Trees};
@@ -132,9 +132,7 @@ impl Sites {
     pub(super) fn on_echo(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, round: u32, hops: u8) {
         let current = self.survey.as_ref().and_then(|(survey, _)| survey.floor());
         let recent = self.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
-        // The asker allows for twice the floor, so half of a stall in the floor explains all of it.
-        let stall = self.stalls.watch(now);
-        let floor = current.or(recent).map(|floor| floor + stall / 2);
+        let floor = with_stall(current.or(recent), self.stalls.watch(now));
         let idle = if cx.table.is_far(&cx.me, &from) { cx.idle_rtt_to_site_of(&from) } else { None };
         let [floor, idle] =
             [floor, idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
@@ -154,6 +152,7 @@ impl Sites {
     pub(in crate::mesh) fn on_echoed(&mut self, now: Instant, from: PeerId, round: u32, times_us: [Option<u32>; 2]) {
         if let Some((survey, _)) = &mut self.survey {
             let [floor, idle_rtt] = times_us.map(|time| time.map(|us| Duration::from_micros(us.into())));
+            let floor = with_stall(floor, self.stalls.watch(now));
             survey.on_answer(now, &from, round, Report { floor, idle_rtt });
         }
     }
@@ -179,7 +178,7 @@ impl Sites {
     /// Sends the next round of echoes, or ends the survey.
     fn step_survey(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some((mut survey, reach)) = self.survey.take() else { return };
-        survey.stall = survey.stall.max(self.stalls.watch(now));
+        self.stalls.watch(now);
         let late = survey.late_peers(now);
         if let Some(late) = &late {
             self.late = Some((late.clone(), now));

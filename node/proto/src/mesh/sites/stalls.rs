@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 /// The interval of the timer. Lateness below this is ordinary scheduling.
 const TICK: Duration = Duration::from_millis(20);
-/// The timer runs for this long after the last echo, and a stall counts for as long.
+/// The timer runs for this long after the last echo.
 const WATCH_FOR: Duration = Duration::from_secs(1);
 
-/// The timer, and its longest recent delay.
+/// The timer, and its latest delay.
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     /// The next tick, and the time at which the timer stops.
     timer: Option<(Instant, Instant)>,
-    /// The longest recent stall, and when it ended.
-    longest: Option<(Duration, Instant)>,
+    /// The latest stall, and when it ended.
+    latest: Option<(Duration, Instant)>,
 }
 
 impl Stalls {
@@ -24,28 +24,24 @@ impl Stalls {
         self.timer.map(|(tick, _)| tick)
     }
 
-    /// Keeps the timer running. Returns the longest recent stall.
+    /// Keeps the timer running. Returns the stall that has just ended, for which a message may have waited unread, or zero.
     pub(super) fn watch(&mut self, now: Instant) -> Duration {
         // After a stall, the messages that have arrived meanwhile are handled before the timer.
         self.on_timeout(now);
         self.timer = Some((self.deadline().unwrap_or(now + TICK), now + WATCH_FOR));
-        self.recent(now)
+        self.latest.filter(|(_, ended)| now < *ended + TICK).map_or(Duration::ZERO, |(stall, _)| stall)
     }
 
     pub(super) fn on_timeout(&mut self, now: Instant) {
         let Some((tick, until)) = self.timer.take_if(|(tick, _)| *tick <= now) else { return };
         let late = now.saturating_duration_since(tick);
-        if late >= TICK && late >= self.recent(now) / 2 {
+        if late >= TICK {
             // The stall may have begun right after the tick before.
-            self.longest = Some(((late + TICK).max(self.recent(now)), now));
+            self.latest = Some((late + TICK, now));
         }
         if now < until {
             self.timer = Some((now + TICK, until));
         }
-    }
-
-    fn recent(&self, now: Instant) -> Duration {
-        self.longest.filter(|(_, ended)| now < *ended + WATCH_FOR).map_or(Duration::ZERO, |(stall, _)| stall)
     }
 }
 
@@ -54,11 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_timer_shows_a_stall_for_a_second() {
+    fn a_late_timer_shows_a_stall_for_one_tick() {
         let (mut stalls, start) = (Stalls::default(), Instant::now());
         assert_eq!(stalls.watch(start), Duration::ZERO);
         assert_eq!(stalls.watch(start + TICK + TICK / 2), Duration::ZERO);
         assert!(stalls.watch(start + 6 * TICK) >= 4 * TICK);
+        assert!(stalls.watch(start + 6 * TICK + TICK / 2) >= 4 * TICK);
+        assert_eq!(stalls.watch(start + 7 * TICK), Duration::ZERO);
         while let Some(tick) = stalls.deadline() {
             stalls.on_timeout(tick);
         }

@@ -55,14 +55,22 @@ pub(super) struct Survey {
     /// The part of the contention window for which the next round waits, from 0 to 1.
     window_part: f64,
     peers: BTreeMap<PeerId, Answers>,
-    /// The longest time for which this node has stood still. Any answer may have waited that long to be read.
-    pub(super) stall: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Answers {
     rtts: [Option<Duration>; ROUNDS],
-    report: Report,
+    floors: [Option<Duration>; ROUNDS],
+    idle_rtt: Option<Duration>,
+}
+
+impl Answers {
+    /// The lower quartile of the reported floors. Like the delay that it is compared with, it ignores a stall unless that has
+    /// hit nearly every round. A round without a report counts as the worst one.
+    fn floor(&self) -> Option<Duration> {
+        let worst = self.floors.into_iter().flatten().max()?;
+        quartile(1, self.floors.iter().map(|floor| floor.unwrap_or(worst)))
+    }
 }
 
 /// A peer's measurements of its own paths, sent with each answer to an echo.
@@ -103,7 +111,7 @@ pub(super) type Findings = BTreeMap<PeerId, Finding>;
 impl Survey {
     pub(super) fn new(first_round: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
-        Self { first_round, sent: Vec::new(), window_part: 0.0, peers, stall: Duration::ZERO }
+        Self { first_round, sent: Vec::new(), window_part: 0.0, peers }
     }
 
     /// The time of the next round, or of the end; `None` before the first round.
@@ -139,7 +147,8 @@ impl Survey {
         let round = round.wrapping_sub(self.first_round) as usize;
         if let Some((answers, sent)) = self.peers.get_mut(from).zip(self.sent.get(round)) {
             answers.rtts[round].get_or_insert(now.saturating_duration_since(*sent));
-            answers.report = Report { floor: report.floor.or(answers.report.floor), ..report };
+            answers.floors[round] = answers.floors[round].or(report.floor);
+            answers.idle_rtt = report.idle_rtt;
         }
     }
 
@@ -150,7 +159,7 @@ impl Survey {
 
     /// The median of the least round-trip times that the peers have reported.
     pub(super) fn median_floor(&self) -> Option<Duration> {
-        quartile(2, self.peers.values().filter_map(|answers| answers.report.floor))
+        quartile(2, self.peers.values().filter_map(Answers::floor))
     }
 
     fn least_rtt(&self, round: usize) -> Option<Duration> {
@@ -194,7 +203,7 @@ impl Survey {
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, self.finding(now, answers)?))).collect();
         let noise = noise_max(findings.values().map(|finding| finding.delay).collect(), usual);
         for Finding { distance, delay, floor, .. } in findings.values_mut() {
-            if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN).max(self.stall) {
+            if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN) {
                 *distance = Distance::Far;
             }
         }
@@ -210,10 +219,14 @@ impl Survey {
 
     /// The measurements of one peer, with its distance still undecided.
     fn finding(&self, now: Instant, answers: &Answers) -> Option<Finding> {
-        let Report { floor, idle_rtt } = answers.report;
-        let (delay, floor) = quartile(1, self.delays(now, answers).into_iter()).zip(floor)?;
-        Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt })
+        let (delay, floor) = quartile(1, self.delays(now, answers).into_iter()).zip(answers.floor())?;
+        Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt: answers.idle_rtt })
     }
+}
+
+/// Raises the `floor` of one answer so that it explains the `stall` for which that echo has waited, at either end.
+pub(super) fn with_stall(floor: Option<Duration>, stall: Duration) -> Option<Duration> {
+    floor.map(|floor| floor + stall / FAR_FACTOR)
 }
 
 /// The peers that a survey has found at `distance`.

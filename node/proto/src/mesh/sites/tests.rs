@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    survey::{Report, Survey},
+    survey::{Report, Survey, with_stall},
     vote::{Ballot, choose},
     *,
 };
@@ -95,6 +95,31 @@ fn queues_at_the_own_links_of_hosts_make_no_site() {
         }
         let learned = network.learn(Some(SUBNET));
         assert!(learned.iter().all(|site| site.as_deref() == Some(SUBNET)), "seed {seed}: {learned:?}");
+    }
+}
+
+#[test]
+fn a_stall_neither_makes_a_peer_far_nor_hides_a_queue_that_other_rounds_show() {
+    const STALL: Duration = Duration::from_millis(90);
+    const QUEUE: Duration = Duration::from_millis(30);
+    for seed in banyan_testkit::seeds(0..500) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (mut survey, mut now) = (Survey::new(0, (0..8).map(peer)), Instant::now());
+        // Hosts 6 and 7 stall, and only host 7 is behind the queue.
+        let (share, mut undisturbed) = (rng.f64(), 0);
+        while let Some((round, _)) = survey.next_round(now, &mut rng) {
+            for host in 0..8 {
+                let stall = if host >= 6 && rng.f64() < share { STALL } else { Duration::ZERO };
+                undisturbed += usize::from(host == 7 && stall.is_zero());
+                let rtt = QUIET + stall.mul_f64(rng.f64()) + QUEUE * u32::from(host == 7);
+                let report = Report { floor: with_stall(Some(QUIET), stall), ..Report::default() };
+                survey.on_answer(now + rtt, &peer(host), round, report);
+            }
+            now += 2 * STALL;
+        }
+        let findings = survey.findings(now);
+        assert_ne!(findings[&peer(6)].distance, Distance::Far, "seed {seed}");
+        assert!(undisturbed < 2 || findings[&peer(7)].distance == Distance::Far, "seed {seed}");
     }
 }
 
