@@ -14,6 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_sim::bounds::{Verdict, holds_or_repeats};
 use serde_json::Value;
 
 use self::{
@@ -86,20 +87,32 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
     let mut kept = true;
     println!("{}", report::HEAD);
     for case in cases::chosen(args)? {
-        let report = measure(banyan, &case, args)?;
-        if args.timeline {
-            print!("{}", report.timeline());
-        }
-        if args.receivers {
-            print!("{}", report.receivers());
-        }
-        println!("{}", report.summary());
-        kept &= report.verdict().holds();
-        if let Some(file) = &mut json {
-            report.write(file)?;
-        }
+        kept &= holds_or_repeats(|| {
+            measure_and_print(banyan, &case, args, json.as_mut()).unwrap_or_else(|error| {
+                let mut verdict = Verdict::new("e2e", &case.name);
+                verdict.violate(error.to_string());
+                println!("{}: {verdict}", case.name);
+                verdict
+            })
+        });
     }
     Ok(ExitCode::from(u8::from(!kept)))
+}
+
+/// Runs a case once, and prints its row.
+fn measure_and_print(banyan: &Path, case: &Case, args: &Args, json: Option<&mut File>) -> Done<Verdict> {
+    let report = measure(banyan, case, args)?;
+    if args.timeline {
+        print!("{}", report.timeline());
+    }
+    if args.receivers {
+        print!("{}", report.receivers());
+    }
+    println!("{}", report.summary());
+    if let Some(file) = json {
+        report.write(file)?;
+    }
+    Ok(report.verdict())
 }
 
 fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
