@@ -12,6 +12,8 @@ use crate::mesh::quartile;
 
 /// Partners prove a rate if together they are known to carry this many times as much.
 const MARGIN: f64 = 1.25;
+/// The part of a card's speed that Ethernet, IP and TCP leave for data.
+const CARD_PAYLOAD: f64 = 0.94;
 /// Two rates agree if the lower is at least this part of the higher.
 const AGREEMENT: f64 = 0.85;
 /// After this many trains with partners that were fast enough, the best counts even if no other agrees.
@@ -44,6 +46,11 @@ pub(super) fn capacity_of(partners: &[Partner]) -> u64 {
 /// Whether two rates are equal within the error of a train.
 pub(in crate::mesh::uplink) fn agree(one: u64, other: u64) -> bool {
     one.min(other) as f64 >= AGREEMENT * one.max(other) as f64
+}
+
+/// Whether partners of this `capacity` cannot have limited a train to `rate`.
+fn is_ample(capacity: u64, rate: u64) -> bool {
+    capacity as f64 >= MARGIN * rate as f64
 }
 
 /// The result of one train.
@@ -109,8 +116,7 @@ impl Series {
 
     /// Whether a train that gets `rate` from partners of this `capacity` was limited by this node's link.
     fn is_proof(&self, rate: u64, capacity: u64) -> bool {
-        capacity as f64 >= MARGIN * rate as f64
-            || self.prior.card.is_some_and(|card| MARGIN * rate as f64 >= card as f64)
+        is_ample(capacity, rate) || self.prior.card.is_some_and(|card| MARGIN * rate as f64 >= card as f64)
     }
 
     /// Whether `partners` are too slow to tell anything new.
@@ -192,7 +198,12 @@ impl Series {
         let rates = self.trials.iter().map(|trial| trial.rate).chain(self.prior.expected);
         let is_confirmed = rates.filter(|rate| agree(*rate, best)).count() >= 2;
         let is_proved = proofs.clone().any(|trial| agree(trial.rate, best)) && is_confirmed;
-        if (is_proved || proofs.count() >= NOISY_TRAINS) && !self.needs_others() { Some(best) } else { None }
+        if !is_proved && proofs.count() < NOISY_TRAINS || self.needs_others() {
+            return None;
+        }
+        // Slow partners may have lowered every train. The trains then show only that the card is the limit, whose speed is known.
+        let card = self.prior.card.filter(|_| !self.trials.iter().any(|trial| is_ample(trial.capacity, best)));
+        Some(card.map_or(best, |card| best.max((CARD_PAYLOAD * card as f64) as u64)))
     }
 }
 
@@ -227,7 +238,15 @@ mod tests {
         assert_eq!(result(none, &[(100, &[100, 100]), (60, &[100, 100])]), None);
         assert_eq!(result(none, &[(70, &[150]), (100, &[150]), (40, &[150])]), Some(100), "noise only lowers a rate");
         assert_eq!(result(Prior { expected: Some(90), ..none }, &[(100, &[200])]), Some(100));
-        assert_eq!(result(Prior { card: Some(110), ..none }, &[(100, &[100]), (100, &[100])]), Some(100));
+    }
+
+    #[test]
+    fn a_card_that_is_nearly_reached_gives_the_result_unless_faster_partners_show_less() {
+        let card = Prior { card: Some(100), ..Prior::default() };
+        assert_eq!(result(card, &[(70, &[80]), (70, &[80])]), None);
+        assert_eq!(result(card, &[(82, &[90]), (80, &[90])]), Some(94));
+        assert_eq!(result(card, &[(96, &[90]), (95, &[90])]), Some(96));
+        assert_eq!(result(card, &[(82, &[150]), (80, &[150])]), Some(82));
     }
 
     #[test]
