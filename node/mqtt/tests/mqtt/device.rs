@@ -41,8 +41,8 @@ pub(crate) struct Device {
     pub(crate) greeted: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
-    /// On which of its connections it has received each of these, and on which node in which epoch.
-    pub(crate) arrivals: Vec<(usize, Option<(usize, u64)>)>,
+    /// On which of its connections it has received each of these, on which node in which epoch, and when.
+    pub(crate) arrivals: Vec<(usize, Option<(usize, u64)>, Time)>,
     /// The payloads that it has sent again on a later connection.
     pub(crate) resent: Vec<String>,
     /// Whether the node to which it has last connected had a copy of its session.
@@ -203,7 +203,7 @@ impl Mesh {
             Packet::Connack(connack) => self.greet(device, connack.session_present),
             Packet::Publish(message) => {
                 if !matches!(message.qos_pid, QosPid::Level2(pid) if !own.unreleased.insert(pid)) {
-                    own.arrivals.push((own.resumed.len(), own.link.map(|(node, epoch, _)| (node, epoch))));
+                    own.arrivals.push((own.resumed.len(), own.link.map(|(node, epoch, _)| (node, epoch)), self.now));
                     own.got.push((
                         message.topic_name.to_string(),
                         String::from_utf8_lossy(&message.payload).into_owned(),

@@ -45,6 +45,10 @@ const KNOWN: &[u64] = &[
     312_598_103,
     415_293_247,
     415_296_325,
+    522_191_206,
+    522_192_898,
+    522_194_576,
+    522_196_695,
     537_549_447,
     537_550_036,
     537_550_686,
@@ -167,15 +171,17 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
 }
 
 /// Whether `device` has its last message on `topic` from a node that has failed, and its session has gone on from a copy. The
-/// others cannot know that the message needs a correction while that node is off, or if it had not learnt of a later value.
-/// Nor can they tell the age of the copy if the clocks are minutes apart.
+/// others cannot know that the message needs a correction while that node is off, or if it had not learnt of a later value,
+/// or has failed before it could correct it. Nor can they tell the age of the copy if the clocks are minutes apart.
 fn is_left_by_failed_node(mesh: &Mesh, device: &Device, topic: &str) -> bool {
     let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
     let adoption = format!("the session of client {:?} resumes from its replica", device.hello.client_id);
-    let Some((node, epoch)) = device.arrivals[last].1 else { return false };
+    let (_, Some((node, epoch)), arrived) = device.arrivals[last] else { return false };
     let values = mesh.nodes[node].final_values.get(&epoch);
     let is_skewed = mesh.nodes.iter().any(|other| other.skew.abs_diff(mesh.nodes[node].skew) > 120_000_000);
-    values.is_some_and(|values| !mesh.serves(node) || is_skewed || values.get(topic) == Some(&device.got[last].1))
+    let was_correction_due = mesh.nodes[node].ended.get(&epoch).is_some_and(|ended| *ended <= arrived + S / 4);
+    let is_unknown = !mesh.serves(node) || is_skewed || was_correction_due;
+    values.is_some_and(|values| is_unknown || values.get(topic) == Some(&device.got[last].1))
         && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
 }
 
@@ -236,7 +242,7 @@ fn check_repeats(mesh: &Mesh, written: &BTreeMap<String, Time>, number: usize) -
     let device = &mesh.devices[number];
     let is_named = mesh.mishaps(number).iter().any(|mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked));
     let mut seen = BTreeMap::new();
-    for ((topic, payload, _), &(connection, link)) in device.got.iter().zip(&device.arrivals) {
+    for ((topic, payload, _), &(connection, link, _)) in device.got.iter().zip(&device.arrivals) {
         let first = seen.insert(payload, (connection, link)).filter(|_| topic.starts_with("data/"));
         let Some((first, first_link)) = first else { continue };
         // The node has failed before the news of the connection could reach another.

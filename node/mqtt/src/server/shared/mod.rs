@@ -151,14 +151,18 @@ impl Group {
     ) -> Result<Self, TopicError> {
         let level = record::level(name);
         // What is older than this node's last seat in the group has been served.
-        if let Some(record) = seats::last_record(topics, &level) {
-            asked.since = asked.since.min(topics.age(record));
+        let last = seats::last_record(topics, &level);
+        let claimed = last.map_or(asked.since, |record| asked.since.min(topics.age(record)));
+        // The claim goes by stamps and the subscription by ages, which differ a little. So the subscription should begin earlier,
+        // and it can if a final record tells which of the older messages this node has taken.
+        if !last.is_some_and(|record| seats::seat::is_final(record)) {
+            asked.since = claimed;
         }
         let listener = topics.add_listener();
         let (listens_from, subscribed) = match succession {
             Some(succession) => (succession.until, topics.subscribe_at(now, listener, &asked, succession.positions())),
             None => {
-                let since_us = u64::try_from(asked.since.as_micros()).unwrap_or(u64::MAX);
+                let since_us = u64::try_from(claimed.as_micros()).unwrap_or(u64::MAX);
                 (now.unix_us.saturating_sub(since_us), topics.subscribe(now, listener, asked).map(drop))
             }
         };

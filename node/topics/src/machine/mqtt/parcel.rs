@@ -471,8 +471,15 @@ impl Topics {
                 },
                 _ => return None,
             };
-            if let (true, Entry::Message(message, ..)) = (parcel.is_copy, &entry) {
-                self.learn_from_copy(message);
+            match &entry {
+                Entry::Message(message, ..) if parcel.is_copy => self.learn_from_copy(message),
+                // The node of the copy had an older value. This entry will be skipped, but may have been meant as a correction.
+                Entry::Value { topic, version: (stamp, _), is_first: false }
+                    if parcel.is_copy && self.value(topic).is_some_and(|value| Entry::version_of(value).0 > *stamp) =>
+                {
+                    self.mark_owed(listener, topic, self.now);
+                }
+                _ => {}
             }
             self.inbox.push(listener, entry, false);
         }

@@ -76,6 +76,8 @@ impl Topics {
             return Standing::Believed;
         }
         match offset {
+            // An adopted session has no connection, and its record no longer says how the last one ended.
+            _ if record.stamp % STAMP_STEP == ADOPTED => Standing::Believed,
             FACT.. => Standing::Refuted,
             0 if server == self.me => Standing::Refuted,
             0 if self.is_running(server.writer, server.epoch) => Standing::Doubted,
