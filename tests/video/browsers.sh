@@ -4,11 +4,11 @@
 #
 #   tests/video/browsers.sh [path to banyan] [case …]       # the cases are in tests/video/cases.py; SHOTS=DIR keeps screenshots
 #
-# Needs root, ffmpeg, Chromium, Firefox, Xvfb, Openbox, xdotool, nftables and Python; exits 77 without. With chromium-headless-shell, two cores suffice.
+# Needs root, curl, ffmpeg, Chromium, Firefox, Xvfb, Openbox, xdotool, nftables and Python; exits 77 without. With chromium-headless-shell, two cores suffice.
 # Partners that are missing are named and left out.
 set -euo pipefail
 source "$(dirname "$0")/../netns/hosts.sh"
-needs ffmpeg chromium firefox-esr Xvfb openbox xdotool nft python3
+needs curl ffmpeg chromium firefox-esr Xvfb openbox xdotool nft python3
 isolate "$@"
 
 # Nodes run on hosts 1 to 3, viewers on host 9.

@@ -45,6 +45,13 @@ pub(crate) fn may_be_lost(moments: &[Moment], members: &[usize]) -> Vec<Range<u3
     for (at, (then, now)) in (1..).zip(moments.iter().zip(moments.iter().skip(1))) {
         let served = then.nodes_with(members);
         has_had_members.extend(&served);
+        // A node that stops hands its members' sessions to a node in its reach, where they are members until they return.
+        let nodes = 0..now.islands.len();
+        for stopped in nodes.clone().filter(|node| then.are_running[*node] && !now.are_running[*node]) {
+            if has_had_members.contains(&stopped) {
+                has_had_members.extend(nodes.clone().filter(|node| now.islands[*node] == now.islands[stopped]));
+            }
+        }
         for node in now.nodes_with(members).difference(&served).filter(|node| now.is_cut_off(**node)) {
             // The member is told a step after its node has accepted it.
             let before = if has_had_members.contains(node) { S } else { 0 };
