@@ -25,13 +25,6 @@ def summary(seen):
     return statistics.median(delays), stalls
 
 
-def processor_time():
-    """All time of the machine's processors so far, and its idle part, in ticks."""
-    with open('/proc/stat') as stat:
-        ticks = [int(word) for word in stat.readline().split()[1:9]]
-    return sum(ticks), ticks[3] + ticks[4]
-
-
 def watch_clock(lab):
     lab.nodes(2)
     lab.damage = lab.clock(1, 'clock')
@@ -130,12 +123,7 @@ def window(lab, source, viewer):
     took = (pupil.run('window.shown') - page.run('window.chosen')) / 1000
     print(f'  a picture {took:.2f} s after the choice, at a load of {os.getloadavg()[0]:.1f}')
     time.sleep(6)
-    (total, idle), median = processor_time(), summary(pupil.watch(10))[0]
-    total_after, idle_after = processor_time()
-    busy = 1 - (idle_after - idle) / (total_after - total)
-    print(f'  the processors were {busy:.0%} busy')
-    # As in `e2e`, times are not judged on saturated processors. Three browsers can fill two cores.
-    assert busy > 0.9 or (median < 0.6 and took < 2)
+    assert summary(pupil.watch(10))[0] < 0.6 and took < 2
 
 
 def share_loss(lab):
