@@ -15,15 +15,19 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-export CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$work/target
+export CARGO_TARGET_DIR=$work/target
 # A mutation may well make the machines spin.
 limit_s=300
 # Five of these seven seeds must be beyond a bound of the baseline, or three must miss a goal.
 speed_seeds='--seeds 1..7 --quantile'
 
 # The profile of the tests optimises the simulator, and little else.
+compile() {
+    (cd "$work/tree" && CARGO_INCREMENTAL=1 CARGO_PROFILE_TEST_CODEGEN_UNITS=256 cargo build --quiet --locked --profile test -p banyan-tests --bin sim)
+}
+# A mutation changes a few lines, so its build is incremental. rustc now and then panics on that, and then needs an empty cache.
 build() {
-    (cd "$work/tree" && cargo build --quiet --locked --profile test -p banyan-tests --bin sim)
+    compile || { rm -rf "$CARGO_TARGET_DIR/debug/incremental" && compile; }
     cp "$CARGO_TARGET_DIR/debug/sim" "$work/sim"
 }
 
