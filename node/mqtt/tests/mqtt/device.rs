@@ -16,6 +16,9 @@ use crate::{
 
 pub(crate) const KEEP_ALIVE: Time = 6 * S;
 
+/// On which of a device's connections a message has arrived, from which node in which epoch, and when.
+type Arrival = (usize, Option<(usize, u64)>, Time);
+
 pub(crate) struct Device {
     pub(crate) hello: v5::Connect,
     pub(crate) filters: Vec<(&'static str, QoS)>,
@@ -41,8 +44,8 @@ pub(crate) struct Device {
     pub(crate) greeted: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
-    /// On which of its connections it has received each of these, on which node in which epoch, and when.
-    pub(crate) arrivals: Vec<(usize, Option<(usize, u64)>, Time)>,
+    /// How it has received each of these.
+    pub(crate) arrivals: Vec<Arrival>,
     /// The payloads that it has sent again on a later connection.
     pub(crate) resent: Vec<String>,
     /// Whether the node to which it has last connected had a copy of its session.
