@@ -104,9 +104,11 @@ fn a_stall_neither_makes_a_peer_far_nor_hides_a_queue_that_other_rounds_show() {
     const QUEUE: Duration = Duration::from_millis(30);
     for seed in banyan_testkit::seeds(0..500) {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let (mut survey, mut now) = (Survey::new(0, (0..8).map(peer)), Instant::now());
+        let mut survey = Survey::new(0, (0..8).map(peer));
+        let mut now = Instant::now();
         // Hosts 6 and 7 stall, and only host 7 is behind the queue.
-        let (share, mut undisturbed) = (rng.f64(), 0);
+        let share = rng.f64();
+        let mut undisturbed = 0;
         while let Some((round, _)) = survey.next_round(now, &mut rng) {
             for host in 0..8 {
                 let stall = if host >= 6 && rng.f64() < share { STALL } else { Duration::ZERO };

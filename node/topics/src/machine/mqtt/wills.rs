@@ -25,6 +25,11 @@ enum Standing {
     Refuted,
 }
 
+/// Whether a client's `record` was written by a node that took the session over without a connection of the client.
+const fn is_adoption(record: &Message) -> bool {
+    record.stamp % STAMP_STEP == ADOPTED
+}
+
 impl Topics {
     /// Like [`Topics::put_at`], for the will of the MQTT connection during which the client's `record` had the stamp `claim`.
     ///
@@ -68,7 +73,7 @@ impl Topics {
         }
         // An adoption is no connection, though it may have chosen the same claim behind a cut.
         let offset = record.stamp - will.claim();
-        let is_same_connection = offset < STAMP_STEP && offset != ADOPTED;
+        let is_same_connection = offset < STAMP_STEP && !is_adoption(record);
         // A node of version 0.2.0 does not mark its guesses.
         let is_guess = will.is_guess() || (is_same_connection && server.writer != message.id.writer);
         // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
@@ -77,7 +82,7 @@ impl Topics {
         }
         match offset {
             // An adopted session has no connection, and its record no longer says how the last one ended.
-            _ if record.stamp % STAMP_STEP == ADOPTED => Standing::Believed,
+            _ if is_adoption(record) => Standing::Believed,
             FACT.. => Standing::Refuted,
             0 if server == self.me => Standing::Refuted,
             0 if self.is_running(server.writer, server.epoch) => Standing::Doubted,
@@ -131,7 +136,7 @@ impl Topics {
         if let Some(record) = self.value(&will.record)
             && record.id.source() != source
             && record.stamp >= will.claim().saturating_add(STAMP_STEP)
-            && record.stamp % STAMP_STEP != ADOPTED
+            && !is_adoption(record)
         {
             return true;
         }

@@ -202,8 +202,12 @@ impl Series {
             return None;
         }
         // Slow partners may have lowered every train. The trains then show only that the card is the limit, whose speed is known.
-        let card = self.prior.card.filter(|_| !self.trials.iter().any(|trial| is_ample(trial.capacity, best)));
-        Some(card.map_or(best, |card| best.max((CARD_PAYLOAD * card as f64) as u64)))
+        if let Some(card) = self.prior.card
+            && !self.trials.iter().any(|trial| is_ample(trial.capacity, best))
+        {
+            return Some(best.max((CARD_PAYLOAD * card as f64) as u64));
+        }
+        Some(best)
     }
 }
 
