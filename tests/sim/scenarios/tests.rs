@@ -277,8 +277,9 @@ fn random_faults_break_nothing() {
 
 #[test]
 fn a_feed_outlives_drawn_restarts_kills_and_cuts() {
-    // In the last seed, a member becomes the publisher before it knows the retention of the publication that it holds.
-    for seed in seeds((1..=30).chain([332_502_854])) {
+    // In seed 332502854, a member becomes the publisher before it knows the retention of the publication that it holds.
+    // In seed 40258569, a follower passes over a publication before its first object.
+    for seed in seeds((1..=30).chain([332_502_854, 40_258_569])) {
         run("feed", Params::new(0, seed));
     }
 }

@@ -28,6 +28,8 @@ pub(super) struct Follower {
     is_closed: bool,
     /// Whether the follower has passed over any publication.
     has_skipped: bool,
+    /// The number of publications that had begun when the follower first came.
+    came_after: Option<usize>,
     /// The publication that was announced last.
     announced: Option<usize>,
     /// The time of the last item, if that item was a gap in this session.
@@ -51,6 +53,7 @@ impl Follower {
             next: None,
             is_closed: false,
             has_skipped: false,
+            came_after: None,
             announced: None,
             gap_at: None,
         }
@@ -89,6 +92,7 @@ impl Follower {
                 world.say(|| format!("{self} begins at {:?}", self.position));
                 let start = if self.position.is_some() { Start::Latest } else { Start::Oldest };
                 self.session = world.follow(self.host, track, self.position, start).map(|place| (life, place));
+                self.came_after.get_or_insert(record.begun());
                 self.gap_at = None;
             }
             return;
@@ -145,8 +149,13 @@ impl Follower {
 
     fn enter(&mut self, record: &mut Record, epoch: u64) -> Result<(), String> {
         let publication = record.find(epoch).ok_or("is in a publication that nobody began")?;
-        self.announced = Some(publication);
-        let Some(next) = self.next else { return Ok(()) };
+        let previous = self.announced.replace(publication);
+        let Some(next) = self.next else {
+            // Even before its first object, a follower is owed every publication that has begun since it came.
+            let owed = self.came_after.max(previous.map(|previous| previous + 1));
+            self.has_skipped |= owed.is_some_and(|owed| owed < publication);
+            return Ok(());
+        };
         if publication == next.publication && !self.is_closed {
             return Ok(());
         }

@@ -183,8 +183,13 @@ impl Record {
 
     // --- Looking -------------------------------------------------------------------------------
 
+    /// The number of publications so far.
+    pub(super) const fn begun(&self) -> usize {
+        self.publications.len()
+    }
+
     pub(super) const fn newest(&self) -> usize {
-        self.publications.len().saturating_sub(1)
+        self.begun().saturating_sub(1)
     }
 
     pub(super) fn find(&self, epoch: u64) -> Option<usize> {
