@@ -5,6 +5,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -127,6 +128,11 @@ class Process:
     def wait(self, condition: str) -> None:
         waited = subprocess.run([PROGRAM, "wait", condition, "--timeout", str(PATIENCE_S)], env=self.environment)
         assert waited.returncode == 0, self.log.read_text()
+
+    def halt(self, how: int = signal.SIGSTOP) -> None:
+        """Suspends or kills the node, and waits: its threads run on until one of them has taken the signal."""
+        self.process.send_signal(how)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def restart(self, kill: bool, meanwhile: Callable[[], object] = lambda: None) -> None:
         self.process.kill() if kill else self.process.terminate()

@@ -91,7 +91,7 @@ def test_every_call_ends_after_its_limit(mesh: Mesh, state: str) -> None:
 
     with contextlib.ExitStack() as stack:
         if state == "frozen":
-            a.process.send_signal(signal.SIGSTOP)
+            a.halt()
         else:
             a.process.kill()
             a.process.wait()
@@ -176,7 +176,7 @@ def test_a_question_whose_asker_has_given_up_does_not_reach_the_handler(mesh: Me
             assert {each[0].outcome for each in pool.map(lambda _: node.ask("q", "late", timeout=0.3), range(10))} == {
                 "timeout"
             }
-            a.process.send_signal(signal.SIGSTOP)
+            a.halt()
             with pytest.raises(banyan.Timeout):
                 node.ask("q", "to a node that hangs", timeout=0.3)
             a.process.send_signal(signal.SIGCONT)

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import os
 import pickle
 import random
 import signal
@@ -53,9 +52,7 @@ del publisher
     ]
     programs = [mesh.python(text + ending, a) for text, ending in zip(scripts, ENDINGS, strict=True)]
     assert all(program.stdout and program.stdout.readline() == "ready\n" for program in programs)
-    a.process.send_signal(fault)
-    # The node's other threads run on until one of them has taken the signal.
-    os.waitid(os.P_PID, a.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+    a.halt(fault)
     for program in programs:
         print(file=program.stdin, flush=True)
     for number, (program, code) in enumerate(zip(programs, ENDINGS.values(), strict=True)):

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import pickle
-import signal
 
 import banyan
 import pytest
@@ -45,7 +44,7 @@ def test_send_has_progress_and_a_result_for_each_node(mesh: Mesh) -> None:
         assert node.send(folder, to="b", delete=False).receivers[0].ok
         assert (mesh.folder / "b.library/model/weights").exists()
 
-        b.process.send_signal(signal.SIGSTOP)
+        b.halt()
         with pytest.raises(banyan.Timeout) as late:
             node.send(folder, to="b", timeout=1)
         assert isinstance(pickle.loads(pickle.dumps(late.value)), banyan.Incomplete)

@@ -38,7 +38,7 @@ def test_an_interrupted_wait_at_exit_reports_the_loss_once(mesh: Mesh, fault: in
     )
     programs = [mesh.python(SCRIPT % (defaults + beginning, ending), a) for beginning, ending, _ in CASES]
     assert all(program.stdout and program.stdout.readline() == "ready\n" for program in programs)
-    a.process.send_signal(fault)
+    a.halt(fault)
     for program in programs:
         print(file=program.stdin, flush=True)
     for program, case in zip(programs, CASES, strict=True):

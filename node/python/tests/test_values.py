@@ -67,7 +67,7 @@ def test_a_late_reader_gets_the_last_whole_value_after_an_interrupted_one(mesh: 
         for number in (1, 2):
             writer.publish_value("w", bytes([number]) * 32 * MIB)
             assert values.next(PATIENCE_S).payload[0] == number
-        b.process.send_signal(signal.SIGSTOP)
+        b.halt()
         with pytest.raises(banyan.Timeout, match="on its way to b"):
             writer.publish_value("w", bytes([3]) * 32 * MIB, timeout=1)
         b.process.send_signal(signal.SIGCONT)
