@@ -18,11 +18,14 @@ jobs:
     timeout-minutes: 120
     container:
       # A fixed compiler, because each new one brings lints of its own.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests with several hosts make network namespaces, and need an init that reaps their processes.
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       # The container's own /tmp is an overlay, on which some tests of the disk would be skipped, and so fail.

@@ -60,7 +60,7 @@ impl Config {
             sync_interval: (Duration::from_secs(10), Duration::from_secs(30)),
             full_digest_max: 100,
             suspicion: SuspicionConfig::default(),
-            tombstone_life: Duration::from_secs(15 * 60),
+            tombstone_life: Duration::from_mins(15),
             table_rows_max: 4096,
             author_rate: (20, 200),
             starved: Duration::from_millis(100),

@@ -89,17 +89,23 @@ macro_rules! name_type {
 
 name_type!(
     /// The name of a track.
-    TrackName, "track name", is_track,
+    TrackName,
+    "track name",
+    is_track,
     "1 to 128 characters of A-Z a-z 0-9 . _ / -, without \"..\" or \"//\" and no slash at either end"
 );
 name_type!(
     /// A peer's human-readable name.
-    Label, "label", is_label,
+    Label,
+    "label",
+    is_label,
     "1 to 64 characters of A-Z a-z 0-9 _ -"
 );
 name_type!(
     /// The name that the nodes of one mesh share.
-    MeshName, "mesh name", is_label,
+    MeshName,
+    "mesh name",
+    is_label,
     "1 to 64 characters of A-Z a-z 0-9 _ -"
 );
 

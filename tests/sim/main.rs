@@ -120,7 +120,8 @@ fn main() -> ExitCode {
                 let code = run(scenario, &args, args.capacity);
                 for capacity in FIXED_CAPACITIES.into_iter().filter(|_| args.fixed) {
                     eprintln!("with --capacity {capacity}:");
-                    run(scenario, &args, Some(capacity));
+                    // These runs are only for comparison, and are expected to miss the goals.
+                    let _ = run(scenario, &args, Some(capacity));
                 }
                 code
             }

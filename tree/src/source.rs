@@ -39,7 +39,7 @@ pub(crate) struct OriginAge {
 }
 
 /// Cap on the origin's age.
-const AGE_MAX: Duration = Duration::from_secs(3600);
+const AGE_MAX: Duration = Duration::from_hours(1);
 
 impl OriginAge {
     pub(crate) fn from_ms(now: Instant, age_ms: u64) -> Self {

@@ -50,9 +50,7 @@ impl UserEvents {
     }
 
     fn expire(&mut self, now: Instant) {
-        while self.kept.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) >= RETENTION) {
-            self.kept.pop_front();
-        }
+        while self.kept.pop_front_if(|(at, _)| now.saturating_duration_since(*at) >= RETENTION).is_some() {}
     }
 
     fn keep(&mut self, now: Instant, signed: SignedOp) {

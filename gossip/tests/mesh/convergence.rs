@@ -26,7 +26,7 @@ fn restarts_neither_revive_a_dead_peer_nor_keep_its_tombstone() {
                 world.link(restarted, other);
             }
         }
-        world.run(Duration::from_secs(3600));
+        world.run(Duration::from_hours(1));
         let mut deaths_at_witness = 0;
         for (at, event) in &world.events {
             match *event {

@@ -115,7 +115,7 @@ fn a_silent_tombstone_still_contradicts() {
         }
         a.apply(now, None, death(10, 1, 50, 1));
         // Both live on, apart, until the tombstone is no longer shared.
-        run(&mut [&mut a], &[1], &mut now, Duration::from_secs(8 * 60));
+        run(&mut [&mut a], &[1], &mut now, Duration::from_mins(8));
         link(&mut a, 1, &mut b, 2, now);
         run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_secs(2));
         assert_eq!(b.table().status(&peer(50)), Some(Status::Dead), "among {others} others");

@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MISHAP_INTERVAL: Duration = Duration::from_secs(20);
 /// A session counts as abandoned if its client has been away for as long as one of these, with so many queued messages.
 /// The first is mosquitto's limit of a queue. The delay lets a client restart.
-const ABANDONED: [(Duration, usize); 2] = [(Duration::from_secs(10), 1000), (Duration::from_secs(24 * 3600), 100)];
+const ABANDONED: [(Duration, usize); 2] = [(Duration::from_secs(10), 1000), (Duration::from_hours(24), 100)];
 
 /// Keeps the problems of the server listed.
 pub(super) async fn keep_listed(port: &Port) -> Infallible {

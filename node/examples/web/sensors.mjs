@@ -1,4 +1,4 @@
-// Writes two values, then prints all temperatures of the mesh, through restarts of the node. It needs no package:
+// Writes two values, then prints all temperatures of the mesh, through restarts of the node. It needs Node.js 26, and no package:
 //
 //   node sensors.mjs                                                            on the machine's socket
 //   BANYAN_URL=http://localhost:7070 BANYAN_TOKEN=… node sensors.mjs            on an HTTP port

@@ -59,7 +59,7 @@ pub fn read(package: PackageId, pieces: u32, journal: &[u8]) -> PieceSet {
     let mut found = PieceSet::empty(pieces);
     let Some(mut rest) = journal.strip_prefix(&header(package)[..]) else { return found };
     while let Some((payload, next)) = next_record(package, (journal.len() - rest.len()) as u64, rest) {
-        for range in payload.chunks_exact(RANGE_BYTES) {
+        for range in payload.as_chunks::<RANGE_BYTES>().0 {
             let number = |at: usize| u32::from_le_bytes(range[at..at + 4].try_into().expect("four bytes"));
             let (first, end) = (number(0), number(0).saturating_add(number(4)));
             for piece in first..end.min(pieces) {

@@ -100,7 +100,7 @@ pub(super) fn programs(pat: &[u8]) -> Vec<u16> {
 
 /// The number of each program, and the PID of its map.
 pub(super) fn services(pat: &[u8]) -> impl Iterator<Item = (u16, u16)> {
-    let entries = entries(pat, SECTION_HEAD_BYTES).chunks_exact(4);
+    let entries = entries(pat, SECTION_HEAD_BYTES).as_chunks::<4>().0.iter();
     // Program number 0 refers to the network information table.
     entries.filter_map(|entry| Some((u16_at(entry, 0).filter(|number| *number > 0)?, u16_at(entry, 2)? & 0x1FFF)))
 }

@@ -34,7 +34,7 @@ pub const SHORT_OUTAGE: Duration = Duration::from_secs(120);
 /// A viewer counts as stalled when it has not taken a part of its stream within this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a recorder's warning is shown.
-const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
+const WARNING_LIFE: Duration = Duration::from_hours(24);
 /// A player of HLS counts for this long after it has asked for the playlist: more than the longest target duration.
 const POLLER_LIFE: Duration = Duration::from_secs(25);
 /// Maximum number of players of HLS that are counted.

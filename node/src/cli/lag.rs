@@ -57,7 +57,7 @@ pub(super) async fn explanation(client: &Client, why_path: &str) -> Outcome<Stri
 /// publication reports them.
 pub(super) async fn warn_of_holdups(client: &Client, published: &TrackName, mode: Mode) -> Infallible {
     if mode == Mode::Live {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     let mut reminders = Reminders::default();
     loop {

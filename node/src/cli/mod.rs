@@ -69,7 +69,6 @@ use crate::client::cast;
 use crate::client::{self, ending, events, pipe, signals, source};
 
 /// Runs the program and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     let words = hidden::words();
     if words.len() < 2 && process::is_clicked() {

@@ -223,7 +223,7 @@ impl Publishing {
                 biased;
                 permit = body.reserve(), if self.input.replay.unsent_len() > 0 => match permit {
                     Ok(permit) => permit.send(Ok(Frame::data(self.input.next_write()))),
-                    Err(_) => return std::future::pending().await,
+                    Err(_) => std::future::pending().await,
                 },
                 () = self.input.read(), if self.input.may_read() => {}
             }

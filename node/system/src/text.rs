@@ -81,7 +81,7 @@ pub fn duration(text: &str) -> Option<Duration> {
         sum = sum.checked_add(Duration::try_from_secs_f64(value * seconds).ok()?)?;
         rest = unit[end..].trim_start();
     }
-    Some(sum).filter(|_| last.is_finite())
+    last.is_finite().then_some(sum)
 }
 
 /// Parses a size such as `4096`, `64KiB`, `64K`, `1.5 MiB`. Returns `None` if invalid, and for the ambiguous units `kB`

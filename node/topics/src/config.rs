@@ -15,7 +15,7 @@ pub const PROPERTIES_BYTES_MAX: usize = 64 * 1024;
 /// Most filters of one subscription.
 pub const SUBSCRIPTION_FILTERS_MAX: usize = 256;
 /// Longest wait for the answers to a question.
-pub const ASK_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+pub const ASK_TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
 /// The beginning of the topics of records; see [`Topics::keep_all`](crate::Topics::keep_all).
 pub const RECORDS: &str = "$banyan/";
@@ -80,7 +80,7 @@ impl Default for Config {
             values_bytes: 256 * MIB,
             cached_values: 300_000,
             cached_values_bytes: 192 * MIB,
-            removal_age: Duration::from_secs(7 * 24 * 3600),
+            removal_age: Duration::from_hours(7 * 24),
             queue_bytes: 128 * MIB,
             filters: 16_384,
             peers: 256,

@@ -206,7 +206,7 @@ impl Soak {
 
     /// Waits until all nodes are back and attached.
     fn calm(&mut self) -> Done {
-        self.do_later(Instant::now() + Duration::from_secs(3600))?;
+        self.do_later(Instant::now() + Duration::from_hours(1))?;
         let before: Vec<u64> = self.subscribers.iter().map(|subscriber| subscriber.take().objects).collect();
         for (place, before) in before.into_iter().enumerate() {
             let more = || (self.subscribers[place].take().objects > before + 10).then_some(());

@@ -113,7 +113,7 @@ impl World {
         let mut rng = fastrand::Rng::with_seed(options.seed);
         let net = Network::new(options.weather, rng.fork());
         Self {
-            base: Instant::now() + Duration::from_secs(3600),
+            base: Instant::now() + Duration::from_hours(1),
             now: 0,
             queue: Queue::default(),
             hosts: Vec::new(),

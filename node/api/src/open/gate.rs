@@ -12,9 +12,9 @@ use blake3::Hash;
 use serde::{Deserialize, Serialize};
 
 /// The lifetime of a ticket.
-pub(super) const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
+pub(super) const TICKET_LIFETIME: Duration = Duration::from_mins(10);
 /// The page closes after this long without a request.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(30);
 /// Maximum numbers of unused tickets, of tokens (one per browser), and of users. At a limit, a new entry evicts an old one.
 const TICKETS_MAX: usize = 16;
 const TOKENS_MAX: usize = 32;

@@ -74,7 +74,7 @@ const REFUSAL: &[u8] =
     this page is for the user who ran `banyan open` alone";
 
 /// The page for sharing is not opened again if its last browser was admitted longer ago than this.
-const RESUME_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(12 * 3600);
+const RESUME_AGE_MAX: std::time::Duration = std::time::Duration::from_hours(12);
 
 /// What the page for sharing needs of the program around the node.
 #[derive(Debug, Clone, Default)]

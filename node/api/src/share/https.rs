@@ -64,7 +64,7 @@ pub fn self_signed(data_dir: &Path, address: SocketAddr) -> io::Result<PathBuf> 
         let ip = Some(address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
         let names = host_name().filter(|name| name.is_ascii()).into_iter().chain(ip).chain(["localhost".to_owned()]);
         let made = rcgen::generate_simple_self_signed(names.collect::<Vec<_>>()).map_err(io::Error::other)?;
-        write_private(&path, (made.cert.pem() + &made.key_pair.serialize_pem()).as_bytes())?;
+        write_private(&path, (made.cert.pem() + &made.signing_key.serialize_pem()).as_bytes())?;
     }
     Ok(path)
 }

@@ -199,9 +199,7 @@ impl Download {
         }
         let (seen, have) = (&mut self.ring.upstreams.get_mut(&peer)?.seen, &self.sources.get(&peer)?.have);
         let is_wanted = |piece: &Piece| self.pieces.pool().contains(*piece) && have.contains(*piece);
-        while seen.front().is_some_and(|piece| !is_wanted(piece)) {
-            seen.pop_front();
-        }
+        while seen.pop_front_if(|piece| !is_wanted(piece)).is_some() {}
         let first = seen.front()?.0;
         let (mut end, mut bytes) = (first, 0);
         for piece in seen.iter() {

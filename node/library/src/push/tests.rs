@@ -145,9 +145,7 @@ fn spread(peers: usize, pieces: u32) -> (u32, u32) {
         let mut came = Vec::new();
         for turn in 0..peers {
             let to = (steps as usize + turn) % peers;
-            while offered[to].front().is_some_and(|piece| have[to].contains(Piece(*piece))) {
-                offered[to].pop_front();
-            }
+            while offered[to].pop_front_if(|piece| have[to].contains(Piece(*piece))).is_some() {}
             if let Some(piece) = offered[to].pop_front() {
                 came.push((to, piece));
                 sent += 1;

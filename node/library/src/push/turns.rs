@@ -44,9 +44,7 @@ impl Offers {
     /// The target that is to get pieces that were never offered, and how many bytes of them.
     pub(super) fn next_fed(&mut self, now: Instant) -> Option<(PeerId, u64)> {
         for peer in self.peers.values_mut() {
-            while peer.unspread.front().is_some_and(|piece| self.had[piece.0 as usize] > 1) {
-                peer.unspread.pop_front();
-            }
+            while peer.unspread.pop_front_if(|piece| self.had[piece.0 as usize] > 1).is_some() {}
         }
         if let Some(turn) = &mut self.turn
             && now >= turn.begun + FIRST_TURN

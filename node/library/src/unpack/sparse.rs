@@ -97,7 +97,7 @@ impl Sparse {
     ) -> io::Result<Self> {
         let mut parts = Vec::new();
         let mut take = |fields: &[u8]| -> io::Result<()> {
-            for field in fields.chunks_exact(24).take_while(|field| field[0] != 0) {
+            for field in fields.as_chunks::<24>().0.iter().take_while(|field| field[0] != 0) {
                 let numbers = number(&field[..12]).zip(number(&field[12..]));
                 parts.push(numbers.ok_or_else(invalid)?);
             }

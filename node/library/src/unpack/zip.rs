@@ -198,7 +198,8 @@ impl Entry {
         let name_len = usize::from(u16_at(&fixed, 28));
         let extra = &variable[name_len..name_len + usize::from(u16_at(&fixed, 30))];
         // Values that exceed 32 bits are in the Zip64 extra field, in this order.
-        let mut wide = field(extra, ZIP64_FIELD).unwrap_or_default().chunks_exact(8).map(|number| u64_at(number, 0));
+        let (wide, _) = field(extra, ZIP64_FIELD).unwrap_or_default().as_chunks();
+        let mut wide = wide.iter().copied().map(u64::from_le_bytes);
         let mut number = |at: usize| match u32_at(&fixed, at) {
             u32::MAX => wide.next().ok_or_else(|| invalid("its directory is damaged")),
             number => Ok(number.into()),

@@ -119,8 +119,14 @@ impl Index {
             None => table(b"stz2", 4).and_then(|sizes| Some((sizes.clone(), Err(*sizes.get(3)?))))?,
         };
         let delays = runs(b"ctts");
-        let lowest =
-            delays.entries.chunks_exact(8).filter_map(|entry| u32_at(entry, 4)).map(|delay| delay as i32).min();
+        let lowest = delays
+            .entries
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .filter_map(|entry| u32_at(entry, 4))
+            .map(|delay| delay as i32)
+            .min();
         timing.lead = i32::try_from(-rescale(lowest.unwrap_or(0).min(0).into(), timing.scale, 90_000)).unwrap_or(0);
         Some(Self {
             count: u32_at(&sizes, 4)?.min(INDEX_SAMPLES_MAX),

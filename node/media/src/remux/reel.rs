@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn files_end_by_time_or_size_and_together_hold_every_sample() {
-        let (second, hour) = (Duration::from_secs(1), Duration::from_secs(3600));
+        let (second, hour) = (Duration::from_secs(1), Duration::from_hours(1));
         for (length, bytes_max, count) in
             [(second, u64::MAX, 3), (2 * second, u64::MAX, 2), (hour, 1, 3), (hour, u64::MAX, 1)]
         {

@@ -142,6 +142,7 @@ fn base64(text: &str) -> Bytes {
 }
 
 fn hexadecimal(text: &str) -> Option<Bytes> {
-    let pairs = text.as_bytes().chunks_exact(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
+    let (pairs, _) = text.as_bytes().as_chunks::<2>();
+    let pairs = pairs.iter().map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
     pairs.collect::<Option<Vec<u8>>>().filter(|config| config.len() >= 2).map(Bytes::from)
 }

@@ -51,7 +51,7 @@ fn source_that_starts_again_brings_a_new_header() {
 fn key_frames_in_ts_are_found_without_indicators() {
     for name in ["h264-aac.ts", "h265.ts", "mpeg2.ts"] {
         let mut bare = stream(name).to_vec();
-        for packet in bare.chunks_exact_mut(188).filter(|packet| packet[3] & 0x20 != 0 && packet[4] > 0) {
+        for packet in bare.as_chunks_mut::<188>().0.iter_mut().filter(|packet| packet[3] & 0x20 != 0 && packet[4] > 0) {
             packet[5] &= !0x40;
         }
         assert!(bare != stream(name));

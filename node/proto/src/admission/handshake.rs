@@ -96,8 +96,8 @@ fn secrets(keyring: &Keyring) -> Vec<[u8; 32]> {
 #[must_use]
 pub fn hinting_nonce(mut random: [u8; 32], keyring: &Keyring) -> [u8; 32] {
     let (salt, hints) = random.split_at_mut(SALT_BYTES);
-    for (place, secret) in hints.chunks_exact_mut(HINT_BYTES).zip(secrets(keyring)) {
-        place.copy_from_slice(&hint(&secret, salt));
+    for (place, secret) in hints.as_chunks_mut().0.iter_mut().zip(secrets(keyring)) {
+        *place = hint(&secret, salt);
     }
     random
 }
@@ -162,7 +162,7 @@ impl Listening {
         };
         let nonces = Nonces { dialer: dialer.try_into().expect("the rest of a hello is a nonce"), listener: nonce };
         let (salt, hints) = dialer.split_at(SALT_BYTES);
-        let is_hinted = |secret: &&[u8; 32]| hints.chunks_exact(HINT_BYTES).any(|given| given == hint(secret, salt));
+        let is_hinted = |secret: &&[u8; 32]| hints.as_chunks().0.contains(&hint(secret, salt));
         let hinted = secrets.iter().find(is_hinted);
         let is_hinted = hinted.is_some();
         let secret = hinted.unwrap_or(&secrets[0]);

@@ -17,7 +17,7 @@ use super::{
 /// Delay of the first question. By then the hosts that heard this node's announcement have had time to connect.
 const FIRST_DELAY_MS: RangeInclusive<u64> = 520..=620;
 /// Intervals between the queries of a search, as (first, longest). The interval doubles each time (RFC 6762, 5.2).
-const QUERY_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+const QUERY_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hours(1));
 /// Ages at which a record is refreshed, in percent of its TTL. Jitter adds up to 2 points (RFC 6762, 5.2).
 const REFRESH_PERCENT: [u32; 2] = [80, 90];
 /// A query also counts as the refresh of each record whose refresh is due within this percentage of its TTL.

@@ -151,7 +151,7 @@ impl Responder {
                     (false, false) => now + shared_delay,
                     (false, true) => now,
                 };
-                let sole_asker = Some(from.ip()).filter(|_| query.is_truncated);
+                let sole_asker = query.is_truncated.then_some(from.ip());
                 let pending = self.pending.entry(index).or_insert(Pending { at, sole_asker });
                 pending.at = pending.at.min(at);
                 pending.sole_asker = pending.sole_asker.filter(|_| pending.sole_asker == sole_asker);

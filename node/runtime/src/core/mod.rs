@@ -531,7 +531,7 @@ impl Core {
     }
 
     fn deadline(&self) -> Instant {
-        let far = Instant::now() + Duration::from_secs(3600);
+        let far = Instant::now() + Duration::from_hours(1);
         let beat = self.heartbeat.as_ref().map(Heartbeat::next_beat);
         let book = self.book_keeper.as_ref().map(BookKeeper::next_save);
         let timers =

@@ -18,7 +18,7 @@ use crate::state::members::{SavedGone, SavedMembers};
 /// Maximum number of dead or departed peers that are remembered, at up to 4 KiB each, and of live peers that are stored.
 const PEERS_MAX: usize = 256;
 /// A dead peer is listed for as long as the mesh redials it. After that it can still be forgotten by its name.
-const LISTED_FOR: Duration = Duration::from_secs(24 * 3600);
+const LISTED_FOR: Duration = Duration::from_hours(24);
 /// Peers that die within this time have gone together. A partition is noticed on all links within a few seconds, and some
 /// seconds later for the peers without a link.
 const TOGETHER: Duration = Duration::from_secs(20);

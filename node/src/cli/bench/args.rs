@@ -23,7 +23,7 @@ const DEPTH_MAX: u16 = 16;
 /// The maximum `--rate`, in objects per second.
 const RATE_MAX: i64 = 1_000_000;
 /// The maximum duration of a benchmark.
-const TIME_MAX: Duration = Duration::from_secs(3600);
+const TIME_MAX: Duration = Duration::from_hours(1);
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn durations_have_bounds() {
         assert_eq!(parse_seconds("0.5"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_seconds("3600"), Ok(Duration::from_secs(3600)));
+        assert_eq!(parse_seconds("3600"), Ok(Duration::from_hours(1)));
         assert_eq!(parse_seconds("2m"), Ok(Duration::from_secs(120)));
         for text in ["", "0", "-1", "3601", "NaN", "inf", "1x"] {
             assert!(parse_seconds(text).is_err(), "{text}");

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Longer than a double lesson or a lecture, so that each is one file.
-const RECORD_LENGTH: Duration = Duration::from_secs(3 * 3600);
+const RECORD_LENGTH: Duration = Duration::from_hours(3);
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct VideoArgs {

@@ -203,7 +203,7 @@ impl ListenState<'_> {
             Heard::Message { .. } if is_counted => None,
             Heard::Message { topic, content, last_value, .. } => {
                 if self.args.raw {
-                    self.out.extend(bytes_of(content).into_iter().chain([b'\n']));
+                    self.out.extend(bytes_of(content).into_iter().chain(*b"\n"));
                 } else if !is_printed {
                     self.out.extend(format!("{} {}\n", escaped(topic.as_bytes()), escaped(&bytes_of(content))).bytes());
                 }

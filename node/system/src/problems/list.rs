@@ -11,7 +11,7 @@ use banyan_proto::views::problems::{EndedProblem, Problem, Severity};
 use super::{Kind, Report};
 
 /// How long a loss is listed after it was last raised: long enough to be found on the next morning.
-const LOSS_LIFE: Duration = Duration::from_secs(24 * 3600);
+const LOSS_LIFE: Duration = Duration::from_hours(24);
 /// Maximum number of problems of one kind that are kept, each of at most 8 KiB. Further ones are dropped.
 const KEPT_MAX: usize = 1024;
 /// Maximum number of problems of one kind that are shown. One more entry counts the others.

@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn what_a_finder_names_is_dismissed_without_being_listed() {
-        const LATE: Kind = DOWN.after(Duration::from_secs(3600));
+        const LATE: Kind = DOWN.after(Duration::from_hours(1));
         let problems = Problems::default();
         problems.set_dismissible(LATE, || Vec::from(["a", "b"].map(|subject| Report::new(subject, "", ""))));
         assert_eq!(problems.dismiss("test_down", Some("c")), []);

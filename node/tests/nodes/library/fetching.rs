@@ -145,7 +145,7 @@ async fn source_with_wrong_bytes_is_left_out_and_named() {
     }
     // The files are old enough to be remembered by size and time, so that what changes below is not seen.
     let path = b.path().join("set/large.bin");
-    let old = SystemTime::now() - Duration::from_secs(3600);
+    let old = SystemTime::now() - Duration::from_hours(1);
     fs::File::options().write(true).open(&path).and_then(|file| file.set_modified(old)).expect("sets the time");
     let honest = Shared::start(a.path(), None).await;
     let liar = Shared::start(b.path(), Some(&honest)).await;

@@ -723,8 +723,7 @@ fn a_writer_that_has_stopped_in_order_is_not_lost() {
     world.run(10 * S);
     let listener = world.listen(1, filters(&["a"]));
     world.run(HOUR);
-    let lost =
-        world.with(1, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, Duration::from_secs(3600)));
+    let lost = world.with(1, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, Duration::from_hours(1)));
     assert_eq!((lost, world.listeners[listener].gaps()), (vec![], vec![]));
     assert_eq!(world.with(1, |topics, _| topics.dead_writers()), []);
 }

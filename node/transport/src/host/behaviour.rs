@@ -1,5 +1,8 @@
 //! The swarm's behaviours: Banyan's streams, connection limits, identify, Kademlia, mDNS.
 
+// The derived `NetworkBehaviour` passes on the events of `connection_limits`, which has none.
+#![allow(unreachable_code)]
+
 use std::{
     collections::{BTreeSet, VecDeque},
     net::IpAddr,
@@ -38,7 +41,7 @@ pub(super) struct Behaviour {
 }
 
 /// The interval between identify requests to a connected peer.
-const IDENTIFY_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const IDENTIFY_INTERVAL: Duration = Duration::from_mins(10);
 /// Maximum number of pending outgoing connections, including Kademlia's.
 const PENDING_OUTGOING_MAX: u32 = 128;
 

@@ -136,7 +136,7 @@ mod tests {
     fn a_clock_in_1970_changes_nothing_about_who_is_believed() {
         let alice = Keypair::generate_ed25519();
         let (der, _) = certificate::generate(&alice).expect("a certificate");
-        for now in [UNIX_EPOCH, UNIX_EPOCH + Duration::from_secs(86_400), SystemTime::now()] {
+        for now in [UNIX_EPOCH, UNIX_EPOCH + Duration::from_hours(24), SystemTime::now()] {
             let verified = Certificate::verify(&der, now).expect("it is right");
             assert_eq!(verified.peer(), alice.public().to_peer_id());
             assert!(verified.verify_signature(SignatureScheme::ECDSA_NISTP256_SHA256, b"hello", &[0x30, 0]).is_err());

@@ -47,8 +47,8 @@ const LOOKUPS_MAX: usize = 64;
 /// Kademlia: the bucket size. It is at least the size of a small mesh, so that each node knows all others.
 const BUCKET_SIZE: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-const PROVIDER_TTL: Duration = Duration::from_secs(30 * 60);
-const PROVIDER_REPUBLISH: Duration = Duration::from_secs(10 * 60);
+const PROVIDER_TTL: Duration = Duration::from_mins(30);
+const PROVIDER_REPUBLISH: Duration = Duration::from_mins(10);
 
 /// Builds the Kademlia behaviour. It stores the routing table, and up to 1,024 keys with 20 providers each.
 pub(super) fn kademlia(protocol: StreamProtocol, me: Libp2pId) -> kad::Behaviour<kad::store::MemoryStore> {

@@ -109,7 +109,7 @@ fn run_of(moof: &[u8], id: u64) -> Option<Run> {
     }
     let begin = number(child(traf, b"tfdt")?, 4, 8)?;
     let samples = child(traf, b"trun")?.get(12..)?;
-    let duration: u64 = samples.chunks_exact(16).filter_map(|sample| number(sample, 0, 4)).sum();
+    let duration: u64 = samples.as_chunks::<16>().0.iter().filter_map(|sample| number(sample, 0, 4)).sum();
     Some(Run { begin, end: begin.checked_add(duration)?, is_key: number(samples, 8, 4)? & NON_SYNC == 0 })
 }
 

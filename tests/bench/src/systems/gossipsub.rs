@@ -104,7 +104,7 @@ fn swarm(size: usize) -> Result<Swarm<Behaviour>, Failure> {
         .with_tokio()
         .with_tcp(tcp::Config::default().nodelay(true), noise::Config::new, yamux::Config::default)?
         .with_behaviour(|_| behaviour)?
-        .with_swarm_config(|config| config.with_idle_connection_timeout(Duration::from_secs(3_600)))
+        .with_swarm_config(|config| config.with_idle_connection_timeout(Duration::from_hours(1)))
         .build();
     Ok(swarm)
 }

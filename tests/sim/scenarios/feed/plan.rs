@@ -56,7 +56,7 @@ impl Plan {
             1 | 2 => Some(Keep::for_time(Duration::from_millis(rng.u64(500..10_000)))),
             3 => Some(Keep::for_bytes(1 << rng.u8(8..21))),
             4 => Some(Keep::for_bytes(1 << 30)),
-            _ => Some(Keep::for_time(Duration::from_secs(3600))),
+            _ => Some(Keep::for_time(Duration::from_hours(1))),
         };
         let is_orderly = rng.u8(..4) == 0;
         Self {

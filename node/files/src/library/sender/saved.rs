@@ -25,7 +25,7 @@ const DONE: &str = "done";
 /// Size limit of either file; enough for the largest order.
 const FILE_BYTES_MAX: u64 = 257 * 1024 * 1024;
 /// A sending without `keep_offering` does not go on if it is older than this. Receivers keep its pieces as long.
-const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const AGE_MAX: Duration = Duration::from_hours(24);
 /// After a restart, the nodes that were on get this long to turn up.
 const RETURN_TIME: Duration = Duration::from_secs(60);
 

@@ -117,7 +117,7 @@ impl Fetch {
                 self.report_progress();
                 return Ok(());
             }
-            let due = self.planner.poll_timeout().unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
+            let due = self.planner.poll_timeout().unwrap_or_else(|| Instant::now() + Duration::from_hours(1));
             tokio::select! {
                 biased;
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),

@@ -60,7 +60,7 @@ impl Room {
     fn run(&mut self, awaited: impl Fn(&Node) -> bool) -> f64 {
         let one_copy = self.sim.manifest.bytes() as f64 / self.sim.nodes[0].up;
         while self.sim.nodes[1..].iter().any(|node| node.alive && awaited(node) && node.done.is_none()) {
-            assert!(self.sim.since_start() < Duration::from_secs(3_600), "it does not end");
+            assert!(self.sim.since_start() < Duration::from_hours(1), "it does not end");
             self.look();
         }
         self.sim.since_start().as_secs_f64() / one_copy

@@ -56,7 +56,9 @@ pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
 /// The recorded MPEG-TS with another content of a table.
 fn with_table(pid: u16, table: u8, content: &[u8]) -> Vec<u8> {
     let mut stream = TS.to_vec();
-    for packet in stream.chunks_exact_mut(188).filter(|packet| packet[1..3] == (0x4000 | pid).to_be_bytes()) {
+    for packet in
+        stream.as_chunks_mut::<188>().0.iter_mut().filter(|packet| packet[1..3] == (0x4000 | pid).to_be_bytes())
+    {
         let section = psi::section(table, 0, content);
         packet[5..5 + section.len()].copy_from_slice(&section);
     }

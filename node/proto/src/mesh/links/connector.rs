@@ -51,7 +51,7 @@ const REMEMBERED_MAX: usize = 1024;
 /// Number of random peers drawn from the table for each missing link. A drawn peer may already be linked.
 const SAMPLES_PER_LINK: usize = 4;
 /// A dead or departed peer is redialled for this long. A node without any link ignores this limit.
-const REDIAL_GONE_FOR: Duration = Duration::from_secs(24 * 3600);
+const REDIAL_GONE_FOR: Duration = Duration::from_hours(24);
 /// The pause between dials of a departed peer is its absence divided by this: most restarts are short.
 const ABSENCE_DIVISOR: u32 = 8;
 /// The longest such pause, in units of [`ConnectorConfig::revisit`].

@@ -17,7 +17,7 @@ fn rows_do_not_pile_up_in_a_stalled_link_and_the_peer_catches_up() {
     for seed in fresh_seeds(3) {
         let mut world = World::seeded(seed, NODES, |config| {
             // Periodic comparisons must not do the catching up.
-            config.gossip.sync_interval = (Duration::from_secs(3_600), Duration::from_secs(3_601));
+            config.gossip.sync_interval = (Duration::from_hours(1), Duration::from_secs(3_601));
         });
         world.run(Duration::from_secs(10));
         let stalled = world.order[NODES - 1];
@@ -50,7 +50,7 @@ fn rows_do_not_pile_up_in_a_stalled_link_and_the_peer_catches_up() {
 /// Two linked nodes. The link has stalled, and node 0 has sent enough rows for a late marker.
 fn stalled_pair() -> World {
     let mut world = World::new(2, |config| {
-        config.gossip.sync_interval = (Duration::from_secs(3_600), Duration::from_secs(3_601));
+        config.gossip.sync_interval = (Duration::from_hours(1), Duration::from_secs(3_601));
     });
     world.run(Duration::from_secs(10));
     world.cut.insert(world.order[1]);

@@ -49,7 +49,7 @@ fn after_a_power_cut_those_who_come_back_are_one_mesh_within_10_s() {
         world.run(Duration::from_secs(20));
         let books = world.books();
         (0..5).for_each(|index| world.crash(index));
-        world.run(Duration::from_secs(3_600));
+        world.run(Duration::from_hours(1));
         for (index, machine) in [(1, 1), (2, 77), (3, 3), (4, 4)] {
             world.return_to(index, machine, &books);
             world.run(Duration::from_secs(seconds_apart));

@@ -20,9 +20,7 @@ impl<T: Copy, const MILLIS: u64> Recent<T, MILLIS> {
 
     /// Drops the samples that are too old at `now`, and adds one with the time `at`.
     pub(super) fn push(&mut self, now: Instant, at: Instant, value: T) {
-        while self.0.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) > Self::SPAN) {
-            self.0.pop_front();
-        }
+        while self.0.pop_front_if(|(at, _)| now.saturating_duration_since(*at) > Self::SPAN).is_some() {}
         self.0.push_back((at, value));
     }
 

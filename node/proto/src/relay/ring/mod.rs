@@ -403,8 +403,7 @@ impl Ring {
         let Some(id) = self.entries.front().map(|entry| entry.content.id()) else {
             return;
         };
-        while self.entries.front().is_some_and(|entry| entry.content.id() == id) {
-            let entry = self.entries.pop_front().expect("there is a front");
+        while let Some(entry) = self.entries.pop_front_if(|entry| entry.content.id() == id) {
             self.evicted += 1;
             self.subtract_from_totals(&entry.content);
         }

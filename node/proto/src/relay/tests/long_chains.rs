@@ -115,8 +115,7 @@ impl Chain {
                 link.down.push_back((link.busy_until + HOP_DELAY, frame));
             });
         }
-        while link.down.front().is_some_and(|(at, _)| *at <= now) {
-            let (_, frame) = link.down.pop_front().expect("there is a front");
+        while let Some((_, frame)) = link.down.pop_front_if(|(at, _)| *at <= now) {
             if !matches!(frame, Frame::Start { .. }) {
                 assert_eq!(link.pull.take(now, track, frame), Ok(None), "a gap at node {child}");
             }
@@ -124,8 +123,7 @@ impl Chain {
         if let AckStep::Send(Frame::Ack(id)) = link.acks.poll(now, track) {
             link.up.push_back((now + HOP_DELAY, id));
         }
-        while link.up.front().is_some_and(|(at, _)| *at <= now) {
-            let (_, id) = link.up.pop_front().expect("there is a front");
+        while let Some((_, id)) = link.up.pop_front_if(|(at, _)| *at <= now) {
             parent.on_ack_frame(now, link.feed.reader(), id);
         }
     }

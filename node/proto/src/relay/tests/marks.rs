@@ -208,7 +208,7 @@ fn the_newest_value_is_there_at_once_however_old_it_is() {
     let mut feed = Track::new_origin(TrackConfig::default(), Mode::Live);
     for id in 0..5 {
         feed.publish(now, &payload(id));
-        now += Duration::from_secs(3_600);
+        now += Duration::from_hours(1);
         feed.handle_timeout(now);
     }
     let (newest, _) = feed.open_reader(now, ReaderKind::Local, Start::Newest);

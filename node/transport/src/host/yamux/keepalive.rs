@@ -99,7 +99,7 @@ mod tests {
     fn a_process_that_was_suspended_asks_before_it_gives_up() {
         let start = Instant::now();
         let mut keepalive = Keepalive::new(start, PERIODS);
-        let woken = start + Duration::from_secs(3_600);
+        let woken = start + Duration::from_hours(1);
         assert_eq!(keepalive.poll(woken), Step::Ping);
         assert_eq!(next(&mut keepalive, woken), (woken + PERIODS.answer, Step::Close));
     }

@@ -86,7 +86,7 @@ fn quota_deletes_only_what_this_node_wrote_and_nobody_touched() {
 
 #[test]
 fn quota_warns_when_it_deletes_a_recording_that_is_younger_than_one_file() {
-    for (length, warns) in [(Duration::ZERO, false), (Duration::from_secs(3600), true)] {
+    for (length, warns) in [(Duration::ZERO, false), (Duration::from_hours(1), true)] {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut shelf = Shelf::open(folder.path(), folder.path(), 200).expect("it opens");
         shelf.plan(1, length);
@@ -180,7 +180,7 @@ fn full_disk_costs_the_oldest_recordings_as_long_as_that_helps() {
 fn file_that_a_full_disk_has_ended_makes_room_only_for_another_publication() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
-    shelf.plan(1, Duration::from_secs(3600));
+    shelf.plan(1, Duration::from_hours(1));
     shelf.begin(&track(), 1, 0, 1, None).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
     let lesson = shelf.entries[0].file();
     shelf.open.get_mut(&track()).expect("it is open").file = File::open(&lesson).expect("it opens for reading");
@@ -274,7 +274,7 @@ fn set_time(file: &Path, time: SystemTime) {
     File::options().write(true).open(file).and_then(|file| file.set_modified(time)).expect("it is set");
 }
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[test]
 fn age_holds_however_and_whenever_the_folder_was_moved() {

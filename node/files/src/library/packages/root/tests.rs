@@ -12,7 +12,7 @@ fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
     for (file, content) in [("data", "content"), ("version.ini", "version=1")] {
         fs::write(game.join(file), content).expect("writes");
         // Old enough to be remembered by size and time.
-        let old = SystemTime::now() - std::time::Duration::from_secs(3600);
+        let old = SystemTime::now() - std::time::Duration::from_hours(1);
         let file = fs::File::options().write(true).open(game.join(file)).expect("opens");
         file.set_modified(old).expect("sets the time");
     }

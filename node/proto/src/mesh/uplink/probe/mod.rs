@@ -45,7 +45,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The time for which a query waits for its slowest answer.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(150);
 /// The wait for the next series doubles from the first to the second of these, while the result stays the same.
-const RECHECK: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(6 * 3_600));
+const RECHECK: (Duration, Duration) = (Duration::from_secs(120), Duration::from_hours(6));
 /// A new result below the peers' is checked this soon. It may stem from the gossip of a forming mesh, above all at a bootstrap node.
 const EARLY_RECHECK: Duration = Duration::from_secs(4);
 /// Maximum number of peers in a query. A node with fewer possible partners among its links may dial one more.
