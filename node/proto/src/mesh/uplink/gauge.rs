@@ -6,6 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::unstable::SHARE_OF_TWO;
 
 use super::{
     Traffic,
@@ -71,12 +72,16 @@ pub(super) struct Gauge {
     meters: BTreeMap<TrackName, TrackMeter>,
     /// Time since which most near children lag.
     full_since: Option<Instant>,
+    /// Time since which objects wait for the connections of all near children, of which there are several.
+    blocked_since: Option<Instant>,
+    /// Bytes a second that the near children need together.
+    demand: u64,
 }
 
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
         let (out, unpaced, lags, meters) = Default::default();
-        Self { sampled_at: now, out, unpaced, lags, meters, full_since: None }
+        Self { sampled_at: now, out, unpaced, lags, meters, full_since: None, blocked_since: None, demand: 0 }
     }
 
     pub(super) fn meter(&self, track: &TrackName) -> Option<&TrackMeter> {
@@ -102,6 +107,7 @@ impl Gauge {
         let mut lags = BTreeMap::new();
         let mut bytes = traffic.packages;
         let mut unpaced = 0;
+        let mut demand = 0u64;
         for carried in &traffic.tracks {
             let (track, mut meter) = self
                 .meters
@@ -125,10 +131,14 @@ impl Gauge {
                 lag.standing = standing;
                 bytes += lag.note(now, flow, need, heard(&flow.child));
                 lags.insert(key, lag);
+                if standing == Standing::Near {
+                    demand = demand.saturating_add(need);
+                }
             }
         }
         self.meters = meters;
         self.lags = lags;
+        self.demand = demand;
         self.out.push(now, since, bytes + unpaced);
         self.unpaced.push(now, now, unpaced);
         // The uplink is full if three quarters of the near children lag. With many children, half is enough,
@@ -138,16 +148,24 @@ impl Gauge {
         let one_in = if self.full_since.is_some() { 3 } else { 2 };
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && one_in * lagging >= children;
         self.full_since = if is_full { Some(self.full_since.unwrap_or(now)) } else { None };
+        let (blocked, _) = self.count_children(|lag| !lag.behind().is_zero());
+        let are_all_blocked = children > 1 && blocked == children;
+        self.blocked_since = if are_all_blocked { Some(self.blocked_since.unwrap_or(now)) } else { None };
     }
 
-    /// Counts the near children; returns (lagging, all). A child of several tracks counts once, and lags if
-    /// any of its tracks does: a full uplink delays only the heaviest.
+    /// Counts the near children; returns (lagging, all).
     fn count_lagging(&self) -> (usize, usize) {
+        self.count_children(|lag| lag.since.is_some())
+    }
+
+    /// Counts the near children; returns (delayed, all). A child of several tracks counts once, and is delayed if
+    /// any of its tracks is: a full uplink delays only the heaviest.
+    fn count_children(&self, is_delayed: impl Fn(&Lag) -> bool) -> (usize, usize) {
         let mut children: BTreeMap<&PeerId, bool> = BTreeMap::new();
         for ((_, child), lag) in self.near() {
-            *children.entry(child).or_default() |= lag.since.is_some();
+            *children.entry(child).or_default() |= is_delayed(lag);
         }
-        (children.values().filter(|lags| **lags).count(), children.len())
+        (children.values().filter(|is_delayed| **is_delayed).count(), children.len())
     }
 
     /// Whether so many near children lag that the uplink counts as full, if that lasts.
@@ -197,6 +215,17 @@ impl Gauge {
         }
     }
 
+    /// The rate of the uplink, if the children keep up but need more than [`SHARE_OF_TWO`] of it. The uplink is `known` to
+    /// carry so many bytes a second.
+    ///
+    /// While all connections are blocked, as behind a key frame, they measure the uplink as the train of a probe would.
+    pub(super) fn overbooked_rate(&self, now: Instant, known: u64) -> Option<u64> {
+        let lasted = now.saturating_duration_since(self.blocked_since?);
+        let rate = self.out.per_second(now, lasted);
+        let is_overbooked = self.demand as f64 > SHARE_OF_TWO * rate.max(known) as f64;
+        (lasted >= STARVED_AFTER && rate > 0 && is_overbooked).then_some(rate)
+    }
+
     fn slow_paths(&self, now: Instant) -> Verdict {
         let slow = self.lags.iter().filter(|(_, lag)| lag.has_lasted(now, SLOW_AFTER));
         let paths: Vec<SlowPath> = slow
@@ -223,6 +252,7 @@ impl Gauge {
     /// Records a *cut*: the uplink was found full, and children are shed. The remaining children need time to catch up, so
     /// their lag timers begin anew.
     pub(super) fn on_cut(&mut self) {
+        self.blocked_since = None;
         for lag in self.lags.values_mut() {
             lag.restart();
         }

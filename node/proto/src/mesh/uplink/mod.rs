@@ -209,7 +209,11 @@ impl Uplink {
         });
         let is_chain_new = self.congestion.note_chain(now, cx);
         match self.gauge.judge(now, |suspect| !is_chain_new && self.is_cause_of(now, cx, suspect)) {
-            Verdict::Clear => {}
+            Verdict::Clear => {
+                if let Some(rate) = self.gauge.overbooked_rate(now, self.capacity.known()) {
+                    self.on_full(now, cx, rate);
+                }
+            }
             Verdict::Full(rate) => self.on_full(now, cx, rate),
             Verdict::SlowPaths(paths) => {
                 for path in paths.into_iter().filter(|path| path.is_far || !is_chain_new) {

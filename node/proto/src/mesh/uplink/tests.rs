@@ -146,6 +146,23 @@ fn an_uplink_that_starves_all_children_is_found_within_a_second_but_an_only_chil
 }
 
 #[test]
+fn a_key_frame_shows_that_children_which_keep_up_leave_too_little_of_the_uplink() {
+    // The Mbit/s that are found a second after a key frame, on an uplink of 100.
+    let found = |mut star: Star, need: u64, paths: &[u64], known: u64| {
+        star.behind.fill(0.4 * (need * MBIT) as f64);
+        assert_eq!(star.run(1, need, 100, paths), None, "the children catch up");
+        star.gauge.overbooked_rate(star.now, known * MBIT).map(|rate| (rate + MBIT / 2) / MBIT)
+    };
+    assert_eq!(found(Star::new(2), 44, &[], 0), Some(100));
+    assert_eq!(found(Star::new(3), 30, &[], 0), Some(100));
+    assert_eq!(found(Star::new(2), 41, &[], 0), None, "two children fit");
+    assert_eq!(found(Star::new(1), 90, &[], 0), None, "an only child proves nothing");
+    assert_eq!(found(Star::new(2), 10, &[11], 0), None, "only one connection is blocked");
+    assert_eq!(found(Star::new(2), 10, &[11, 11], 100), None, "the uplink is known to have room");
+    assert_eq!(found(Star { far: 2, ..Star::new(2) }, 44, &[], 0), None, "a link between sites may be the cause");
+}
+
+#[test]
 fn a_starved_child_lags_without_a_break_although_its_connection_takes_bytes_in_bursts() {
     let (mut lag, start) = (lag::Lag::default(), Instant::now());
     // A burst in every third sample brings nine tenths of the track.
