@@ -31,7 +31,11 @@ pub fn user_sid() -> Option<String> {
 }
 
 fn of_this<T>(what: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
-    let (id, mut system) = (Pid::from_u32(process::id()), System::new());
+    of(Pid::from_u32(process::id()), what, read)
+}
+
+fn of<T>(id: Pid, what: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
+    let mut system = System::new().ok()?;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[id]), false, what);
     system.process(id).map(read)
 }
@@ -70,11 +74,8 @@ pub const fn opener() -> Option<&'static str> {
 /// Whether the program was started from Explorer. Its console window then closes when the program exits.
 pub fn is_clicked() -> bool {
     let parent = of_this(ProcessRefreshKind::nothing(), Process::parent).flatten();
-    let mut system = System::new();
-    parent.is_some_and(|parent| {
-        system.refresh_processes_specifics(ProcessesToUpdate::Some(&[parent]), false, ProcessRefreshKind::nothing());
-        system.process(parent).is_some_and(|parent| parent.name().eq_ignore_ascii_case("explorer.exe"))
-    })
+    let is_explorer = |process: &Process| process.name().eq_ignore_ascii_case("explorer.exe");
+    parent.and_then(|parent| of(parent, ProcessRefreshKind::nothing(), is_explorer)).unwrap_or(false)
 }
 
 /// Always fails: suspending a child process is not supported on Windows.
