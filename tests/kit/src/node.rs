@@ -22,12 +22,8 @@ const LOG_LINES_SHOWN: usize = 40;
 
 /// The path of the `banyan` binary that was built with the tests, or of the one that `BANYAN_PROGRAM` names.
 pub fn program() -> PathBuf {
-    if let Some(named) = env::var_os("BANYAN_PROGRAM").or_else(|| env::var_os("CARGO_BIN_EXE_banyan")) {
-        return named.into();
-    }
-    // Older versions of cargo do not set that variable at run time. They put the tests into `deps/`, beside the binary.
-    let test = env::current_exe().expect("the test has a path");
-    test.parent().expect("it is in a folder").with_file_name("banyan")
+    let named = env::var_os("BANYAN_PROGRAM").or_else(|| env::var_os("CARGO_BIN_EXE_banyan"));
+    named.expect("cargo runs the test, or BANYAN_PROGRAM names the binary").into()
 }
 
 /// A command of the binary, which the settings of the user who runs the tests do not reach.
