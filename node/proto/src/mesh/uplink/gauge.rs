@@ -223,7 +223,8 @@ impl Gauge {
         let lasted = now.saturating_duration_since(self.blocked_since?);
         let rate = self.out.per_second(now, lasted);
         let is_overbooked = self.demand as f64 > SHARE_OF_TWO * rate.max(known) as f64;
-        (lasted >= STARVED_AFTER && rate > 0 && is_overbooked).then_some(rate)
+        // Children that get less than they need will lag, and `judge` then finds out whose link is the cause.
+        (lasted >= STARVED_AFTER && rate >= self.demand && is_overbooked).then_some(rate)
     }
 
     fn slow_paths(&self, now: Instant) -> Verdict {

@@ -160,6 +160,10 @@ fn a_key_frame_shows_that_children_which_keep_up_leave_too_little_of_the_uplink(
     assert_eq!(found(Star::new(2), 10, &[11], 0), None, "only one connection is blocked");
     assert_eq!(found(Star::new(2), 10, &[11, 11], 100), None, "the uplink is known to have room");
     assert_eq!(found(Star { far: 2, ..Star::new(2) }, 44, &[], 0), None, "a link between sites may be the cause");
+
+    let mut star = Star::new(2);
+    assert!(star.run(1, 60, 100, &[]).is_some());
+    assert_eq!(star.gauge.overbooked_rate(star.now, 0), None, "children that fall behind are judged by their lag");
 }
 
 #[test]
