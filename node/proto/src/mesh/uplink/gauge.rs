@@ -61,6 +61,14 @@ pub(super) enum Standing {
     Deferred,
 }
 
+/// Numbers of near children.
+struct NearChildren {
+    all: usize,
+    lagging: usize,
+    /// Those for whose connections objects wait.
+    blocked: usize,
+}
+
 /// The recent history of the uplink.
 #[derive(Debug)]
 pub(super) struct Gauge {
@@ -144,28 +152,28 @@ impl Gauge {
         // The uplink is full if three quarters of the near children lag. With many children, half is enough,
         // because TCP lets a few connections keep up. From then on a third is enough: connections take turns, and starved
         // children leave.
-        let (lagging, children) = self.count_lagging();
+        let NearChildren { all: children, lagging, blocked } = self.count_near();
         let one_in = if self.full_since.is_some() { 3 } else { 2 };
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && one_in * lagging >= children;
         self.full_since = if is_full { Some(self.full_since.unwrap_or(now)) } else { None };
-        let (blocked, _) = self.count_children(|lag| !lag.behind().is_zero());
         let are_all_blocked = children > 1 && blocked == children;
         self.blocked_since = if are_all_blocked { Some(self.blocked_since.unwrap_or(now)) } else { None };
     }
 
-    /// Counts the near children; returns (lagging, all).
-    fn count_lagging(&self) -> (usize, usize) {
-        self.count_children(|lag| lag.since.is_some())
-    }
-
-    /// Counts the near children; returns (delayed, all). A child of several tracks counts once, and is delayed if
-    /// any of its tracks is: a full uplink delays only the heaviest.
-    fn count_children(&self, is_delayed: impl Fn(&Lag) -> bool) -> (usize, usize) {
-        let mut children: BTreeMap<&PeerId, bool> = BTreeMap::new();
+    /// Counts the near children. A child of several tracks counts once, and lags or is blocked if any of its tracks does or is:
+    /// a full uplink delays only the heaviest.
+    fn count_near(&self) -> NearChildren {
+        let mut children: BTreeMap<&PeerId, (bool, bool)> = BTreeMap::new();
         for ((_, child), lag) in self.near() {
-            *children.entry(child).or_default() |= is_delayed(lag);
+            let (lags, is_blocked) = children.entry(child).or_default();
+            *lags |= lag.since.is_some();
+            *is_blocked |= !lag.behind().is_zero();
         }
-        (children.values().filter(|is_delayed| **is_delayed).count(), children.len())
+        NearChildren {
+            all: children.len(),
+            lagging: children.values().filter(|(lags, _)| *lags).count(),
+            blocked: children.values().filter(|(_, is_blocked)| *is_blocked).count(),
+        }
     }
 
     /// Whether so many near children lag that the uplink counts as full, if that lasts.
@@ -195,9 +203,18 @@ impl Gauge {
         self.lags.iter().filter(|(_, lag)| lag.standing == Standing::Near)
     }
 
-    /// The cause of the present lags. `is_uplink` decides for a child whose siblings give no clear picture.
-    pub(super) fn judge(&self, now: Instant, is_uplink: impl Fn(Suspect<'_>) -> bool) -> Verdict {
-        let is_alone = self.count_lagging().1 == 1;
+    /// What holds up the children. The uplink is `known` to carry so many bytes a second. `is_uplink` decides for a child whose
+    /// siblings give no clear picture.
+    pub(super) fn judge(&self, now: Instant, known: u64, is_uplink: impl Fn(Suspect<'_>) -> bool) -> Verdict {
+        match self.judge_lags(now, is_uplink) {
+            Verdict::Clear => self.overbooked_rate(now, known).map_or(Verdict::Clear, Verdict::Full),
+            verdict => verdict,
+        }
+    }
+
+    /// The cause of the present lags.
+    fn judge_lags(&self, now: Instant, is_uplink: impl Fn(Suspect<'_>) -> bool) -> Verdict {
+        let is_alone = self.count_near().all == 1;
         let suspects = || self.near().map(|((track, child), lag)| Suspect { track, child, lag, is_alone });
         let are_starved = suspects().all(|it| it.lag.is_starved) && suspects().any(|it| !is_alone || is_uplink(it));
         // The time for which the uplink has been full. It was so already while the children's lag grew to `LATE`.
@@ -215,15 +232,14 @@ impl Gauge {
         }
     }
 
-    /// The rate of the uplink, if the children keep up but need more than [`SHARE_OF_TWO`] of it. The uplink is `known` to
-    /// carry so many bytes a second.
+    /// The rate of the uplink, if the children keep up but need more than [`SHARE_OF_TWO`] of it.
     ///
     /// While all connections are blocked, as behind a key frame, they measure the uplink as the train of a probe would.
-    pub(super) fn overbooked_rate(&self, now: Instant, known: u64) -> Option<u64> {
+    fn overbooked_rate(&self, now: Instant, known: u64) -> Option<u64> {
         let lasted = now.saturating_duration_since(self.blocked_since?);
         let rate = self.out.per_second(now, lasted);
         let is_overbooked = self.demand as f64 > SHARE_OF_TWO * rate.max(known) as f64;
-        // Children that get less than they need will lag, and `judge` then finds out whose link is the cause.
+        // Children that get less than they need will lag, and `judge_lags` then finds out whose link is the cause.
         (lasted >= STARVED_AFTER && rate >= self.demand && is_overbooked).then_some(rate)
     }
 
@@ -247,7 +263,7 @@ impl Gauge {
     }
 
     pub(super) fn has_several_near_children(&self) -> bool {
-        self.count_lagging().1 > 1
+        self.count_near().all > 1
     }
 
     /// Records a *cut*: the uplink was found full, and children are shed. The remaining children need time to catch up, so

@@ -208,12 +208,9 @@ impl Uplink {
             cx.trees.of(tracks).any(|(_, tree)| is_barred(tree) && tree.load().fits_alone(downlink))
         });
         let is_chain_new = self.congestion.note_chain(now, cx);
-        match self.gauge.judge(now, |suspect| !is_chain_new && self.is_cause_of(now, cx, suspect)) {
-            Verdict::Clear => {
-                if let Some(rate) = self.gauge.overbooked_rate(now, self.capacity.known()) {
-                    self.on_full(now, cx, rate);
-                }
-            }
+        let known = self.capacity.known();
+        match self.gauge.judge(now, known, |suspect| !is_chain_new && self.is_cause_of(now, cx, suspect)) {
+            Verdict::Clear => {}
             Verdict::Full(rate) => self.on_full(now, cx, rate),
             Verdict::SlowPaths(paths) => {
                 for path in paths.into_iter().filter(|path| path.is_far || !is_chain_new) {

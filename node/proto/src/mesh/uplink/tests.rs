@@ -25,6 +25,8 @@ struct Star {
     excused: u8,
     /// Whether each child also gets a light track, which never lags.
     has_light_track: bool,
+    /// The Mbit/s that the uplink is known to carry.
+    known: u64,
 }
 
 impl Star {
@@ -39,6 +41,7 @@ impl Star {
             silent: None,
             excused: 0,
             has_light_track: false,
+            known: 0,
         }
     }
 
@@ -73,7 +76,7 @@ impl Star {
                 _ => Standing::Near,
             };
             self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing, heard);
-            match self.gauge.judge(self.now, |_| false) {
+            match self.gauge.judge(self.now, self.known * MBIT, |_| false) {
                 Verdict::Clear => {}
                 verdict => return Some((verdict, self.now - begun)),
             }
@@ -142,28 +145,32 @@ fn an_uplink_that_starves_all_children_is_found_within_a_second_but_an_only_chil
     let mut star = Star::new(1);
     assert!(!matches!(star.run(1, 10, 100, &[6]), Some((Verdict::Full(_), _))));
     assert_eq!(star.gauge.held_up(), [(track("cam"), peer(0))]);
-    assert!(matches!(star.gauge.judge(star.now, |suspect| suspect.is_alone), Verdict::Full(_)));
+    assert!(matches!(star.gauge.judge(star.now, 0, |suspect| suspect.is_alone), Verdict::Full(_)));
 }
 
 #[test]
 fn a_key_frame_shows_that_children_which_keep_up_leave_too_little_of_the_uplink() {
-    // The Mbit/s that are found a second after a key frame, on an uplink of 100.
-    let found = |mut star: Star, need: u64, paths: &[u64], known: u64| {
+    // The Mbit/s that are found within a second of a key frame, on an uplink of 100.
+    let found = |mut star: Star, need: u64, paths: &[u64]| {
         star.behind.fill(0.4 * (need * MBIT) as f64);
-        assert_eq!(star.run(1, need, 100, paths), None, "the children catch up");
-        star.gauge.overbooked_rate(star.now, known * MBIT).map(|rate| (rate + MBIT / 2) / MBIT)
+        star.run(1, need, 100, paths).map(|(verdict, _)| match verdict {
+            Verdict::Full(rate) => (rate + MBIT / 2) / MBIT,
+            verdict => panic!("the children catch up: {verdict:?}"),
+        })
     };
-    assert_eq!(found(Star::new(2), 44, &[], 0), Some(100));
-    assert_eq!(found(Star::new(3), 30, &[], 0), Some(100));
-    assert_eq!(found(Star::new(2), 41, &[], 0), None, "two children fit");
-    assert_eq!(found(Star::new(1), 90, &[], 0), None, "an only child proves nothing");
-    assert_eq!(found(Star::new(2), 10, &[11], 0), None, "only one connection is blocked");
-    assert_eq!(found(Star::new(2), 10, &[11, 11], 100), None, "the uplink is known to have room");
-    assert_eq!(found(Star { far: 2, ..Star::new(2) }, 44, &[], 0), None, "a link between sites may be the cause");
+    assert_eq!(found(Star::new(2), 44, &[]), Some(100));
+    assert_eq!(found(Star::new(3), 30, &[]), Some(100));
+    assert_eq!(found(Star::new(2), 41, &[]), None, "two children fit");
+    assert_eq!(found(Star::new(1), 90, &[]), None, "an only child proves nothing");
+    assert_eq!(found(Star::new(2), 10, &[11]), None, "only one connection is blocked");
+    assert_eq!(found(Star { known: 100, ..Star::new(2) }, 10, &[11, 11]), None, "the uplink is known to have room");
+    assert_eq!(found(Star { far: 2, ..Star::new(2) }, 44, &[]), None, "a link between sites may be the cause");
 
+    // The first child gets less than the track's rate, and the second catches up.
     let mut star = Star::new(2);
-    assert!(star.run(1, 60, 100, &[]).is_some());
-    assert_eq!(star.gauge.overbooked_rate(star.now, 0), None, "children that fall behind are judged by their lag");
+    star.behind.fill(0.4 * (10 * MBIT) as f64);
+    let verdict = star.run(3, 10, 100, &[5, 12]);
+    assert!(matches!(verdict, Some((Verdict::SlowPaths(_), _))), "a child that falls behind is judged by its lag");
 }
 
 #[test]
