@@ -27,6 +27,20 @@ fn in_a_chain_an_orphan_takes_the_place_of_its_silent_parent() {
 }
 
 #[test]
+fn a_displaced_relay_gets_its_place_back_if_the_orphan_is_too_slow() {
+    let mut solo = in_chain();
+    let (relay, orphan) = (peer(20), peer(21));
+    solo.take(relay);
+    let lost = Some(relay);
+    let join = Message::Join { request: 1, source: Some(SOURCE), height: 0, need: None, repair: true, lost };
+    let ticket = solo.ask(orphan, join).expect("its parent is silent");
+    solo.input(Input::ChildOpened { peer: orphan, ticket });
+    assert!(solo.tree.is_deferred(&relay));
+    solo.input(Input::SlowChild { peer: orphan });
+    assert!(solo.tree.is_deferred(&orphan) && !solo.tree.is_deferred(&relay));
+}
+
+#[test]
 fn who_is_sent_on_asks_the_end_of_the_chain_first_and_waits_for_its_answer() {
     let mut solo = in_chain();
     for level in 1..=20 {

@@ -111,6 +111,11 @@ impl Child {
         self.shed.is_some_and(|shed| shed.why == why)
     }
 
+    /// Whether the child is shed, and gets only the bandwidth that its siblings leave.
+    fn yields_bandwidth(&self) -> bool {
+        self.is_shed_for(ShedFor::Link) || self.is_shed_for(ShedFor::Newcomer)
+    }
+
     fn deadline(&self) -> Option<Instant> {
         let reserved = match self.stage {
             Stage::Reserved { until } => Some(until),
@@ -150,10 +155,6 @@ impl Children {
     /// The number of tree levels below this node.
     pub(crate) fn height(&self) -> u8 {
         self.all.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
-    }
-
-    pub(crate) fn any_is_shed_for(&self, why: ShedFor) -> bool {
-        self.all.values().any(|child| child.is_shed_for(why))
     }
 
     /// Whether a child that stays has slots and a cable.
@@ -203,6 +204,16 @@ impl Children {
             child.height = height;
             child.tail = tail;
         }
+    }
+
+    /// Lets all children stay that get only the bandwidth that their siblings leave. Returns whether there were any.
+    pub(crate) fn keep_deferred(&mut self) -> bool {
+        let mut any = false;
+        for child in self.all.values_mut().filter(|child| child.yields_bandwidth()) {
+            child.shed = None;
+            any = true;
+        }
+        any
     }
 
     /// Lets up to `count` children stay that were shed for the reason `why`.

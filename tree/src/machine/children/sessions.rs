@@ -171,8 +171,7 @@ impl Tree {
     /// spare bandwidth. The remaining children thus receive every object, and can feed the shed ones.
     pub(crate) fn defer_children(&mut self) {
         for (peer, child) in &mut self.children.all {
-            let deferred =
-                child.is_open() && (child.is_shed_for(ShedFor::Link) || child.is_shed_for(ShedFor::Newcomer));
+            let deferred = child.is_open() && child.yields_bandwidth();
             if child.deferred != deferred {
                 child.deferred = deferred;
                 self.outputs.push_back(Output::Defer { child: *peer, ticket: child.ticket, deferred });

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, Load, ShedFor, machine::Tree, wire::ChildLimit};
+use crate::{Context, Load, machine::Tree, wire::ChildLimit};
 
 /// Time for which a child with a slow link may not relay.
 const SLOW_CHILD_PERIOD: Duration = Duration::from_secs(60);
@@ -75,8 +75,7 @@ impl Tree {
         }
         self.pulse(now);
         // Shed children wait until the others have caught up, and a slow one never does. So choose again who stays.
-        if self.children.any_is_shed_for(ShedFor::Link) {
-            self.children.keep_shed_for(ShedFor::Link, usize::MAX);
+        if self.children.keep_deferred() {
             self.fit_children(now, cx);
         }
     }
