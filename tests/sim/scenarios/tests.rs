@@ -254,6 +254,16 @@ fn drawn_networks_get_most_of_the_best_possible() {
     run_drawn("drawn");
 }
 
+/// In the first network, a slow orphan takes the place of a relay that has paused. In the second, relays take a link between
+/// unnamed sites for their uplinks.
+#[test]
+fn a_wrong_guess_about_the_cause_of_a_lag_is_corrected() {
+    for seed in [21_561_156, 21_561_981] {
+        let share = run("drawn", Params::new(0, seed)).get("slowest_share").expect("it is measured");
+        assert!(share >= 0.7, "seed {seed}: {share}");
+    }
+}
+
 #[test]
 fn several_publishers_on_one_switch_starve_nobody() {
     run_drawn("drawn-publishers");

@@ -33,6 +33,8 @@ struct Limit {
 #[derive(Debug, Default)]
 pub(super) struct Congestion {
     limit: Option<Limit>,
+    /// The children whose lag has led to the limit. They counted as near then.
+    held_up: Vec<PeerId>,
     /// The last child whose own link was blamed for its lag, and when.
     blamed: Option<(PeerId, Instant)>,
     /// Since when this node has been in the chain of a paced track.
@@ -52,10 +54,18 @@ impl Congestion {
         self.limit.map(|limit| limit.until)
     }
 
-    /// Records that the uplink is full at `sent` bytes a second, although it is `known` to have carried that much.
-    pub(super) fn on_full(&mut self, now: Instant, sent: u64, known: u64) {
+    /// Records that the uplink has `held_up` these children at `sent` bytes a second, although it is `known` to have carried
+    /// that much.
+    pub(super) fn on_full(&mut self, now: Instant, sent: u64, known: u64, held_up: Vec<PeerId>) {
+        self.held_up = held_up;
         let is_disturbed = (sent as f64) < FAIR_PART * known as f64;
         self.limit = Some(Limit { rate: sent, until: now + LIMITED_FOR, is_disturbed });
+    }
+
+    /// Ends a limit that rests on a child in another site. An unnamed site is learned only after its link has filled, and until
+    /// then that link looks like this node's uplink.
+    pub(super) fn note_sites(&mut self, is_far: impl Fn(&PeerId) -> bool) {
+        self.limit.take_if(|_| self.held_up.iter().any(is_far));
     }
 
     pub(super) const fn on_slow_child(&mut self, now: Instant, child: PeerId) {

@@ -204,6 +204,7 @@ impl Uplink {
         self.watch_bottleneck(now, cx, traffic, tracks);
         self.capacity.note_sent(self.gauge.carried(now));
         self.congestion.note_sent(self.gauge.carried(now));
+        self.congestion.note_sites(|child| cx.paths.is_far(child));
         self.is_downlink_doubtful = self.capacity.downlink().is_some_and(|downlink| {
             cx.trees.of(tracks).any(|(_, tree)| is_barred(tree) && tree.load().fits_alone(downlink))
         });
@@ -222,12 +223,13 @@ impl Uplink {
 
     /// Limits this node to `rate`, at which its uplink holds up its children.
     fn on_full(&mut self, now: Instant, cx: &mut Context<'_>, rate: u64) {
+        let held_up = self.gauge.held_up();
+        self.congestion.on_full(now, rate, self.capacity.known(), held_up.iter().map(|(_, child)| *child).collect());
         if !self.gauge.has_several_near_children() {
             // The child's link may be the cause after all. The ban makes the child withdraw its figure for that link.
-            let held_up = self.gauge.held_up().into_iter();
-            self.actions.extend(held_up.map(|(track, peer)| Action::Tree(track, Input::SlowChild { peer })));
+            self.actions
+                .extend(held_up.into_iter().map(|(track, peer)| Action::Tree(track, Input::SlowChild { peer })));
         }
-        self.congestion.on_full(now, rate, self.capacity.known());
         self.gauge.on_cut();
         self.must_cut = true;
         self.step_prober(now, cx, Prober::restart);

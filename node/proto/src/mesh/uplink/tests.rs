@@ -278,12 +278,22 @@ fn a_full_uplink_limits_the_children_for_a_minute_and_leaves_the_measurement_alo
     let mut world = World::new(1, |_| {});
     let now = world.now;
     world.mesh(0).uplink.capacity.on_measured(100);
-    world.mesh(0).uplink.congestion.on_full(now, 30, 100);
+    world.mesh(0).uplink.congestion.on_full(now, 30, 100, Vec::new());
     for (seconds, usable) in [(59, 30), (2, 100)] {
         world.run(Duration::from_secs(seconds));
         let uplink = &world.mesh(0).uplink;
         assert_eq!((uplink.rate(), uplink.usable_rate()), (Some(100), Some(usable)));
     }
+}
+
+#[test]
+fn a_limit_ends_if_a_child_that_lagged_turns_out_to_be_in_another_site() {
+    let mut congestion = congestion::Congestion::default();
+    congestion.on_full(Instant::now(), 30, 100, vec![peer(1), peer(2)]);
+    congestion.note_sites(|child| *child == peer(3));
+    assert_eq!(congestion.rate(), Some(30));
+    congestion.note_sites(|child| *child == peer(2));
+    assert_eq!(congestion.rate(), None);
 }
 
 // --- Shares ----------------------------------------------------------------------------------
