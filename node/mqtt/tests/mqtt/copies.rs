@@ -122,6 +122,30 @@ fn nodes_fail_one_after_the_other_and_return_in_any_order() {
 }
 
 #[test]
+fn unacknowledged_messages_follow_a_client_that_has_resumed_from_an_older_replica() {
+    for seed in seeds(2) {
+        let mut mesh = Mesh::new(seed, 2, Config::default());
+        let reader = mesh.plug(0, true, &[("data/#", QoS::Level1)]);
+        mesh.run(2 * S);
+        mesh.kill(1);
+        write(&mut mesh, 0, "acknowledged");
+        mesh.devices[reader].hangs = true;
+        write(&mut mesh, 0, "in flight");
+        mesh.send_to(reader, None, true);
+        mesh.devices[reader].hangs = false;
+        write(&mut mesh, 0, "queued");
+        mesh.kill(0);
+
+        mesh.start(1);
+        mesh.send_to(reader, Some(1), true);
+        mesh.run(20 * S);
+        mesh.start(0);
+        mesh.run(20 * S);
+        assert_eq!(mesh.devices[reader].payloads("data/"), ["acknowledged", "in flight", "queued"]);
+    }
+}
+
+#[test]
 fn a_crash_that_the_client_has_come_back_from_costs_nothing_in_the_next() {
     for returns_before_node in [false, true] {
         let mut mesh = Mesh::new(1, 2, Config::default());

@@ -148,3 +148,33 @@ fn a_crash_without_a_cut_is_only_a_doubt_for_the_sessions_elsewhere() {
     assert_eq!(readers.map(|reader| is_reported(&mesh, reader)), [false; 2]);
     assert_eq!(readers.map(|reader| mesh.mishaps(reader)), [[Mishap::MaybeLost]; 2]);
 }
+
+#[test]
+fn a_resumed_session_waits_for_the_log_of_a_restarting_writer_if_the_copies_begin_late() {
+    for seed in banyan_testkit::seeds(0..4) {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        // Behind a cut, so that no other node collects messages for the session.
+        mesh.isolate(0, 1);
+        mesh.run(8 * S);
+        let reader = mesh.add(true, &DATA);
+        mesh.send_to(reader, Some(0), true);
+        mesh.run(8 * S);
+        mesh.stop_alone(0);
+        mesh.isolate(0, 0);
+
+        let writer = mesh.plug(2, false, &[]);
+        mesh.publish(writer, "data/a", "only in the log", 1, false);
+        mesh.run(S);
+        mesh.plug(1, false, &DATA);
+        mesh.publish(writer, "data/a", "also copied", 1, false);
+        mesh.run(S);
+        mesh.leave(2);
+
+        mesh.start(0);
+        mesh.run(S);
+        mesh.start(2);
+        mesh.run(20 * S);
+        assert_eq!(mesh.devices[reader].payloads("data/"), ["only in the log", "also copied"]);
+        assert!(!is_reported(&mesh, reader));
+    }
+}

@@ -386,7 +386,8 @@ impl Topics {
             usize::from(source.writer != self.me.writer && self.peers.get(&source.writer).is_some_and(Peer::is_live));
         let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };
         let is_settled = over.is_some_and(|since| self.now - since >= grace) && !review.offering;
-        let has_history = span.is_none() && interest.has_history() && !review.offering;
+        // A listener that asks for the past takes what there is. A resumed session is owed all of it, and waits as at a position.
+        let takes_any = span.is_none() && interest.has_history() && !interest.asked.reliable && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)
         });
@@ -396,7 +397,7 @@ impl Topics {
         if let Some((&(_, holder), &offer)) = best {
             // Copies of an earlier epoch may still be offered, and could not be delivered behind these.
             let is_next = span.is_some() || !review.offering;
-            if (is_whole(&offer) && is_next) || is_settled || has_history || self.now - offer.received >= GAP_WAIT_MAX {
+            if (is_whole(&offer) && is_next) || is_settled || takes_any || self.now - offer.received >= GAP_WAIT_MAX {
                 interest.offers.remove(&(source, holder));
                 let place = interest.places.entry(source).or_default();
                 place.state = State::Recalling { holder, untrusted: false };

@@ -76,7 +76,10 @@ impl Session {
         for aside in all(topics, record).into_iter().filter(|aside| !aside.was_connected) {
             let Some(other) = aside.unpack(topics, now, access, record) else { continue };
             if other.session.serial == self.serial {
-                topics.take_unread(self.listener, other.session.listener);
+                // The aside's positions lie behind its unacknowledged messages too, so no log supplies those later.
+                let own = other.session.in_flight.iter().filter(|delivery| delivery.group.is_none());
+                let in_flight: Vec<_> = own.filter_map(|delivery| delivery.message.as_ref()).collect();
+                topics.take_unread(self.listener, other.session.listener, &in_flight);
             }
             topics.remove_listener(now, other.session.listener);
         }

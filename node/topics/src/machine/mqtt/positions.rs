@@ -236,12 +236,17 @@ impl Topics {
     }
 
     /// Lets `listener` catch up with `other`, which is another version of it: queues the messages of `other` that lie beyond
-    /// its own positions, and goes on behind them.
+    /// its own positions, and goes on behind them. The messages `in_flight` have left the queue of `other`, but are not
+    /// acknowledged.
     #[doc(hidden)]
-    pub fn take_unread(&mut self, listener: Handle, other: Handle) {
+    pub fn take_unread(&mut self, listener: Handle, other: Handle, in_flight: &[&Arc<Message>]) {
+        let entries = self.inbox.queues.get(&other).into_iter().flat_map(|queue| &queue.entries);
+        let queued = entries.filter_map(|entry| match entry {
+            Entry::Message(message, true, _) => Some(message),
+            _ => None,
+        });
         let mut unread = Vec::new();
-        for entry in self.inbox.queues.get(&other).into_iter().flat_map(|queue| &queue.entries) {
-            let Entry::Message(message, true, _) = entry else { continue };
+        for message in in_flight.iter().copied().chain(queued) {
             let mut readers = self.subscriptions_of(listener).filter(|(_, own)| own.wants(message)).peekable();
             let lacks = |own: &Interest| own.stranded_at(message.id.source()).is_some_and(|at| at <= message.id.number);
             if readers.peek().is_some() && readers.all(|(_, own)| lacks(own)) {
@@ -264,9 +269,12 @@ impl Topics {
         }
         for (id, source, next) in steps {
             let Some(own) = self.interests.get_mut(&id) else { continue };
-            let is_closed =
-                own.has_passed(source) || own.places.get(&source).is_some_and(|it| it.state == State::Closed);
-            own.places.insert(source, Place::inherited(Some(Span { start: next, next, since: self.now }), is_closed));
+            let before = own.places.remove(&source).unwrap_or_default();
+            let is_closed = own.has_passed(source) || before.state == State::Closed;
+            let mut place = Place::inherited(Some(Span { start: next, next, since: self.now }), is_closed);
+            // Messages that were skipped before stay lost, and the note that proves it may not have been read yet.
+            (place.skipped, place.has_broken) = (before.skipped, before.has_broken);
+            own.places.insert(source, place);
             self.due.interests.insert(id);
         }
         for message in unread {
@@ -321,5 +329,35 @@ impl Topics {
             }
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::{Config, Filter};
+
+    #[test]
+    fn catching_up_with_another_version_keeps_the_evidence_of_skipped_messages() {
+        let now = Now { at: Instant::now(), unix_us: 1 << 50 };
+        let mut topics = Topics::new(PeerId::from_key_bytes([1; 32]), 1, Config::default(), Vec::new(), now);
+        let source = Source { writer: PeerId::from_key_bytes([2; 32]), epoch: 1 };
+        let mut listen_at = |next, skipped| {
+            let listener = topics.add_listener();
+            let asked = Subscription::new(vec![Filter::new("data/#").expect("it is a filter")]);
+            let id = topics.subscribe(now, listener, asked).expect("there is room");
+            let mut place = Place::inherited(Some(Span { start: next, next, since: 0 }), false);
+            place.skipped = skipped;
+            topics.interests.get_mut(&id).expect("it was just made").places.insert(source, place);
+            (listener, id)
+        };
+        let (listener, id) = listen_at(20, 0..10);
+        let (other, _) = listen_at(30, 0..0);
+        topics.take_unread(listener, other, &[]);
+        let place = &topics.interests[&id].places[&source];
+        assert_eq!(place.position(0), Some(30));
+        assert!(place.has_lost(5));
     }
 }
