@@ -79,7 +79,7 @@ impl Receivers {
         let rows: Vec<_> = receivers.iter().map(row).collect();
         eprint!("{}", table(Style::PLAIN, &["RECEIVER", "CONFIRMED OBJECTS", "STATE"], &rows));
         shortfall.map_or(Ok(()), |message| {
-            Err(Failure::new(Exit::Partial, message, "publish it again for the incomplete receivers"))
+            Err(Failure::new(Exit::Partial, message, "restart the incomplete subscribers, and then publish it again"))
         })
     }
 }

@@ -19,7 +19,8 @@ use super::{
 use crate::{Keep, relay::Mode, views::delivery::Delivered};
 
 /// The hint for a publication that has not ended normally.
-const INCOMPLETE: &str = "subscribers that received a part are notified that it is incomplete; publish it again";
+const INCOMPLETE: &str =
+    "subscribers that received a part are notified that it is incomplete; restart them, and then publish it again";
 
 /// The minimum run time for a restartable source to count as live. If a live source fails, the request ends with a trailer,
 /// and the node decides whether to pause or interrupt the track. An earlier failure aborts the request.

@@ -98,7 +98,7 @@ pub enum LibraryError {
     #[doc(hidden)]
     KeptByTransfer(String),
     /// The node has stopped.
-    #[error("the library has stopped")]
+    #[error("the node has stopped")]
     Unavailable,
 }
 

@@ -72,7 +72,7 @@ impl Sender {
             if standings.is_empty() && !is_new {
                 let which = match audience.is_everybody() {
                     true => "no other node is known".to_owned(),
-                    false => format!("no node is known as {}", audience.unmatched(&known).join(" or ")),
+                    false => format!("no other node is known as {}", audience.unmatched(&known).join(" or ")),
                 };
                 return Err(LibraryError::NoTarget(which));
             }
