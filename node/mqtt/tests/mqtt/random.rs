@@ -46,6 +46,7 @@ const KNOWN: &[u64] = &[
     415_293_247,
     415_296_325,
     452_396_998,
+    504_162_882,
     522_191_206,
     522_192_898,
     522_194_576,
@@ -85,6 +86,7 @@ const KNOWN: &[u64] = &[
     870_770_036,
     888_876_263,
     895_872_862,
+    935_675_837,
     985_204_586,
     985_204_788,
 ];
@@ -186,6 +188,23 @@ fn is_left_by_failed_node(mesh: &Mesh, device: &Device, topic: &str) -> bool {
         && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
 }
 
+/// Whether only nodes that are off know the will of `device`. A running node has its last message on `topic`, but failed before
+/// it got the record of that connection.
+fn is_will_unknown(mesh: &Mesh, device: &Device, topic: &str) -> bool {
+    let Some(own) = &mesh.nodes[0].running else { return false };
+    let value = |topic: &str| own.topics.value(&topic.parse().expect("a topic"));
+    let record = format!("$banyan/clients/{}", &blake3::hash(device.hello.client_id.as_bytes()).to_hex()[..32]);
+    let (Some(birth), Some(record)) = (value(topic), value(&record)) else { return false };
+    let server = usize::from(birth.id().writer.key_bytes()[0] - 1);
+    let running = mesh.nodes.iter().filter(|node| node.running.is_some());
+    let has_failed_since =
+        running.flat_map(|node| node.ended.values()).any(|ended| Some(ended) > device.greeted.last());
+    !mesh.serves(server)
+        && has_failed_since
+        && record.id().writer != birth.id().writer
+        && record.unix_us() < birth.unix_us()
+}
+
 /// Checks the mesh as it is, and again when the nodes that have stayed off are back.
 fn check_until_whole(stirred: &mut Stirred) -> Result<(), String> {
     check(stirred)?;
@@ -208,6 +227,9 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
     }
     for (number, device) in mesh.devices.iter().enumerate() {
         let (topic, truth) = (format!("up/{number}"), if device.home.is_some() { "online" } else { "offline" });
+        if device.home.is_none() && is_will_unknown(mesh, device, &topic) {
+            continue;
+        }
         if device.is_connected != device.home.is_some() || values.get(&topic).is_none_or(|value| value != truth) {
             return Err(format!(
                 "device {number} is {truth} ({}), and its value is {:?}",
