@@ -80,7 +80,8 @@ def clients(lab):
 def servers(lab):
     """Name, address and port for the clients on h1 and h2: their own nodes, or a broker on h3."""
     need("mosquitto")
-    lab.start([1, 2])
+    # New nodes measure their links, and those megabytes would count as the traffic of the first messages.
+    lab.start([1, 2], flags=["--mqtt", "127.0.0.1:1883", "--no-probes"])
     brokers = [(kind, "10.78.0.3", port) for kind, port in [("mosquitto", 1884), ("nats-server", 1885)] if shutil.which(kind)]
     for kind, _, port in brokers:
         lab.broker(3, kind, port)
