@@ -231,17 +231,17 @@ impl Topics {
         }
     }
 
-    /// Whether the last value on the topic of `guess` is another guess, such as this node's own, of the same `will` or with the
-    /// same words. A retraction would turn that into a fact.
-    fn holds_same_guess(&self, guess: &Message, will: &Will) -> bool {
+    /// Whether the last value on the topic of `guess` is a will with the same words, or another guess of the same `will`.
+    fn holds_same_will(&self, guess: &Message, will: &Will) -> bool {
         let Some(value) = self.value(guess.topic()) else { return false };
-        let Some(held) = value.will.as_ref().filter(|held| held.is_guess()) else { return false };
-        (held.record == will.record && held.claim() == will.claim()) || value.payload() == guess.payload()
+        let Some(held) = value.will.as_ref().filter(|held| !held.is_retraction()) else { return false };
+        let is_same_guess = held.is_guess() && held.record == will.record && held.claim() == will.claim();
+        is_same_guess || value.payload() == guess.payload()
     }
 
     fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
-        // This node has believed the guess, and a later record does not show that it was wrong. The client's server knows.
-        if self.holds_same_guess(guess, will) {
+        // Repeating that will corrects nobody. It would turn a guess into a fact, or outrank a birth that is still on its way here.
+        if self.holds_same_will(guess, will) {
             return;
         }
         let former = match self.value(guess.topic()) {
