@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -47,6 +48,18 @@ struct Copied {
     own_end: Option<u64>,
     /// The number of the epoch's messages, if its writer has stopped in good order.
     end: Option<u64>,
+}
+
+impl Copied {
+    /// Whether there is neither a copy of a message with one of these `numbers`, nor a trace of one that was evicted.
+    fn has_none(&self, numbers: Range<u64>) -> bool {
+        match self.log.step(numbers.start) {
+            Some(Step::Message(message)) => message.number() >= numbers.end,
+            Some(Step::Lost { first, .. }) => first >= numbers.end,
+            Some(Step::Forgotten { .. }) => false,
+            None => true,
+        }
+    }
 }
 
 impl Copies {
@@ -249,7 +262,12 @@ impl Topics {
         }
         let (from, unsure) = copied.log.resolve(start, covered.next, None);
         let is_last = copied.end == Some(covered.next);
-        if matches!(start, Start::Time(_)) && from == covered.next && !is_last {
+        let ends_earlier = match start {
+            // Messages on other topics may lie between the last copy and the end of the range.
+            Start::Time(time) => from == covered.next || (covered.since <= time && copied.has_none(from..covered.next)),
+            Start::Number(_) => false,
+        };
+        if ends_earlier && !is_last {
             // The copies end before that time. Their end would be too early a position, and bring old messages from others.
             served.out.push(Frame::Recalled { id, source, end: 0, last: false });
             return Ok(());
