@@ -222,6 +222,11 @@ impl Topics {
         };
         // A node skips a retraction unless it has believed the guess. So a position behind it does not tell that it was got.
         let takes_back = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
+        // Nor does it tell that of a guess, which the other node may still have doubted. Had it not, the listener would be ahead.
+        let was_doubted = |interest: &Interest| {
+            let ahead = self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()));
+            value.will.as_ref().is_some_and(|will| will.is_guess()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
+        };
         // The positions of a copy may be those of another side of a cut, where its client has not been.
         let may_be_behind = |interest: &Interest| {
             let queue = self.inbox.queues.get(&interest.listener);
@@ -231,7 +236,7 @@ impl Topics {
             .filter(|interest| interest.asked.values && interest.phase >= phase)
             .filter(|interest| {
                 let is_news = is_new(interest, value) || old.is_some_and(|old| is_new(interest, old));
-                is_news || takes_back || may_be_behind(interest)
+                is_news || takes_back || was_doubted(interest) || may_be_behind(interest)
             })
             .map(|interest| interest.listener)
             .collect()
