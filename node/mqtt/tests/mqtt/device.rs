@@ -42,6 +42,8 @@ pub(crate) struct Device {
     pub(crate) began: Vec<Time>,
     /// When each connection was accepted.
     pub(crate) greeted: Vec<Time>,
+    /// When it was sent to another node, or switched off.
+    pub(crate) moved: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
     /// How it has received each of these.
@@ -98,6 +100,7 @@ impl Mesh {
             resumed,
             began: Vec::new(),
             greeted: Vec::new(),
+            moved: Vec::new(),
             got,
             arrivals: Vec::new(),
             resent: Vec::new(),
@@ -117,6 +120,7 @@ impl Mesh {
         let link = self.link(device).filter(|_| is_noticed);
         let own = &mut self.devices[device];
         (own.home, own.link, own.is_connected, own.next) = (home, None, false, 0);
+        own.moved.push(self.now);
         if let Some((node, id)) = link {
             self.with(node, |own, now| {
                 own.connections.remove(&id);

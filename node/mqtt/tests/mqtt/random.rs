@@ -12,7 +12,7 @@ use mqtt_proto::QoS;
 
 use crate::{
     device::{Device, KEEP_ALIVE},
-    mesh::{Mesh, S, TRANSIT, Time},
+    mesh::{Mesh, Node, S, TRANSIT, Time},
 };
 
 /// Seeds that have shown faults.
@@ -62,6 +62,9 @@ const KNOWN: &[u64] = &[
     537_554_688,
     537_554_755,
     551_000_455,
+    753_245_538,
+    753_249_232,
+    753_249_732,
     774_117_049,
     774_121_587,
     806_890_890,
@@ -181,14 +184,32 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
 /// or has failed before it could correct it. Nor can they tell the age of the copy if the clocks are minutes apart.
 fn is_left_by_failed_node(mesh: &Mesh, device: &Device, topic: &str) -> bool {
     let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
-    let adoption = format!("the session of client {:?} resumes from its replica", device.hello.client_id);
     let (_, Some((node, epoch)), arrived) = device.arrivals[last] else { return false };
     let values = mesh.nodes[node].final_values.get(&epoch);
-    let is_skewed = mesh.nodes.iter().any(|other| other.skew.abs_diff(mesh.nodes[node].skew) > 120_000_000);
     let was_correction_due = mesh.nodes[node].ended.get(&epoch).is_some_and(|ended| *ended <= arrived + S / 4);
-    let is_unknown = !mesh.serves(node) || is_skewed || was_correction_due;
+    let is_unknown = !mesh.serves(node) || is_skewed(mesh, &mesh.nodes[node]) || was_correction_due;
     values.is_some_and(|values| is_unknown || values.get(topic) == Some(&device.got[last].1))
-        && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
+        && mesh.nodes.iter().any(|node| has_adopted(node, device))
+}
+
+/// Whether `device` has met the last two of these races without a failure of its node: it has left before a correction on `topic`
+/// was due, or a restarted node with a skewed clock has gone on from its copy.
+fn has_resumed_uncorrected(mesh: &Mesh, device: &Device, topic: &str) -> bool {
+    let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
+    let (.., arrived) = device.arrivals[last];
+    let was_correction_due = device.moved.iter().any(|moved| (arrived..=arrived + S / 4).contains(moved));
+    let mut adopters = mesh.nodes.iter().filter(|node| has_adopted(node, device));
+    adopters.any(|node| was_correction_due || (node.epoch > 1 && is_skewed(mesh, node)))
+}
+
+/// Whether the session of `device` has ever gone on from a copy on `node`.
+fn has_adopted(node: &Node, device: &Device) -> bool {
+    node.events.contains(&format!("the session of client {:?} resumes from its replica", device.hello.client_id))
+}
+
+/// Whether the clock of `node` is minutes away from that of another.
+fn is_skewed(mesh: &Mesh, node: &Node) -> bool {
+    mesh.nodes.iter().any(|other| other.skew.abs_diff(node.skew) > 120_000_000)
 }
 
 /// Whether only nodes that are off know the will of `device`. A running node has its last message on `topic`, but failed before
@@ -244,6 +265,7 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
             other.is_connected
                 && other.payloads(&topic).last() != Some(&truth)
                 && !is_left_by_failed_node(mesh, other, &topic)
+                && !has_resumed_uncorrected(mesh, other, &topic)
         };
         if let Some(other) = mesh.devices.iter().find(sees_wrong) {
             return Err(format!(
