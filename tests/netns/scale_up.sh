@@ -19,11 +19,12 @@ bytes=$((${MB:-125} * 1000000))
 at() { BANYAN_SOCKET=$work/$1.sock inside "$1" "$banyan" "${@:2}"; }
 now_ms() { date +%s%3N; }
 received() { ip -j -s link show "port$1" | jq '.[0].stats64.tx.bytes'; }
-gpu() { at "$1" run --label "gpu$1" --tag role=gpu --library "$work/lib$1" --library-accept all >"$work/run$1.log" 2>&1 & }
+gpu() { at "$1" run --label "gpu$1" --tag role=gpu --library "$work/lib$1" --library-accept all "${@:2}" >"$work/run$1.log" 2>&1 & }
 admin() {
     at 1 run --label admin >>"$work/run1.log" 2>&1 &
     at 1 wait "peers=$1" --timeout 60 || fail "the sender does not know the others"
 }
+is_stopped() { [[ -z $(ip netns pids "h$1") ]]; }
 all_have() { at 2 transfers --format json | jq -e "[.data.transfers[] | select(.have == $((last - 1)))] | length == $1" >/dev/null; }
 # The bytes a second that the last host receives, once its streams have been closed as idle.
 idle() {
@@ -68,6 +69,11 @@ say "from their start, the new nodes took $percent % of the time of one copy; no
 
 ((transfers > 0)) || exit 0
 for ((host = 1; host <= last; host++)); do limit_link "$host" 1gbit; done
+# A link probe can come at any time, and would count as idle traffic.
+at "$last" leave >/dev/null
+wait_for 30 "the last node to stop" is_stopped "$last"
+gpu "$last" --no-probes
+at "$last" wait "peers=$((last - 2))" --timeout 60 || fail "the last node has not returned"
 before=$(idle)
 admin $((last - 1))
 for ((number = 1; number <= transfers; number++)); do echo "$number" >"$work/small/$number"; done
