@@ -60,6 +60,9 @@ inside() {
 # kill_host HOST: ends all of its processes without a warning.
 kill_host() { ip netns pids "h$1" | xargs -r kill -9 2>/dev/null || true; }
 
+# is_stopped HOST: whether all of its processes have ended.
+is_stopped() { [[ -z $(ip netns pids "h$1") ]]; }
+
 remove_host() {
     kill_host "$1"
     ip link del "port$1"

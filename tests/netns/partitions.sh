@@ -28,7 +28,6 @@ errors() { get "$1" /v1/problems | jq -er '[.data.problems[] | select(.severity 
 has_peers() { [[ $(get "$1" /v1/status | jq .data.peers) == "$2" ]]; }
 is_cut_off() { [[ $(errors "$1") =~ partitioned|cut_off ]]; }
 is_well() { local kinds && kinds=$(errors "$1") && [[ -z $kinds ]]; }
-is_stopped() { [[ -z $(ip netns pids "h$1") ]]; }
 
 start() {
     inside "$1" "$banyan" run --label "n$1" --socket "$work/$1.sock" --no-probes "${flags[@]}" >>"$work/$1.log" 2>&1 &

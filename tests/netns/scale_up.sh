@@ -24,7 +24,6 @@ admin() {
     at 1 run --label admin >>"$work/run1.log" 2>&1 &
     at 1 wait "peers=$1" --timeout 60 || fail "the sender does not know the others"
 }
-is_stopped() { [[ -z $(ip netns pids "h$1") ]]; }
 all_have() { at 2 transfers --format json | jq -e "[.data.transfers[] | select(.have == $((last - 1)))] | length == $1" >/dev/null; }
 # The bytes a second that the last host receives, once its streams have been closed as idle.
 idle() {
