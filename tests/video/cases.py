@@ -146,13 +146,20 @@ def share_loss(lab):
         assert summary(pupil.watch(60))[1] <= 1
 
 
+def outage(changes, begin, end):
+    """The seconds for which a player stands still, from a failure at `begin` until `end`. `changes` are its `playing` and `waiting` events."""
+    marks = [('waiting', begin), *((kind, at) for kind, at in changes if begin < at < end), ('end', end)]
+    return sum(stop - start for (kind, start), (_, stop) in zip(marks, marks[1:]) if kind == 'waiting')
+
+
 def crowd(lab, victim=2):
     """30 pages, or $PAGES, at the address of node 2. Node 1 has the source."""
     nodes = lab.nodes(3, '--http-seats', '50')
     subprocess.run([*FFMPEG, *'-f lavfi -i testsrc2=s=64x36:r=5 -t 20'.split(), *X264, '-g', '10', 'film.mp4'], check=True)
     lab.banyan(1, 'publish', 'film', 'film.mp4', '--play', '--loop')
     spy = '''{ const plain = fetch; window.fetch = (url, ...more) => { if (url.includes('.mp4')) window.from = new URL(url, location).hostname; return plain(url, ...more); }; }
-        addEventListener('playing', () => { window.resumed = Date.now() / 1000; }, true);'''
+        window.changes = [];
+        for (const kind of ['playing', 'waiting']) addEventListener(kind, () => changes.push([kind, Date.now() / 1000]), true);'''
     browser = Browser(lab, 9)
     pages = [browser.open('http://10.78.0.2:7070/watch/film', (200, 200), spy, apart=True) for _ in range(int(os.environ.get('PAGES', 30)))]
     for page in pages:
@@ -163,8 +170,8 @@ def crowd(lab, victim=2):
     kill(nodes[victim - 1])
     time.sleep(6)
     after = collections.Counter(page.run('from') for page in pages)
-    took = [page.run('resumed') - killed for page, node in zip(pages, before) if node == f'10.78.0.{victim}']
-    print(f'  before: {dict(collections.Counter(before))}; after: {dict(after)}; the moved ones play after {min(took):.1f} to {max(took):.1f} s')
+    took = [outage(page.run('changes'), killed, time.time()) for page, node in zip(pages, before) if node == f'10.78.0.{victim}']
+    print(f'  before: {dict(collections.Counter(before))}; after: {dict(after)}; the moved ones stand still for {min(took):.1f} to {max(took):.1f} s')
     assert max(after.values()) <= len(pages) / 2 and 0 < min(took) and max(took) < 3
 
 
