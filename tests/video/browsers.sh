@@ -13,4 +13,7 @@ isolate "$@"
 
 # Nodes run on hosts 1 to 3, viewers on host 9.
 for host in 1 2 3 9; do add_host "$host"; done
+# A host gets its link-local IPv6 address a second or two later, and Chromium then aborts the pages that it is loading.
+has_link_local() { [[ -n $(ip -n h9 -6 address show dev eth0 -tentative) ]]; }
+[[ ! -e /proc/net/if_inet6 ]] || wait_for 30 "the IPv6 address of the viewers' host" has_link_local
 python3 -Bu "$(dirname "$0")/cases.py" "$(realpath "${1:-target/release/banyan}")" "$work" "${@:2}"
