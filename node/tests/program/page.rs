@@ -33,6 +33,33 @@ const RECORD: &str = "return new Promise((done) => {
     recorder.start(500);
 })";
 
+/// Shows 1,000 lines at once. Returns how often their height was measured, and whether the view then shows the last one.
+const BACKLOG: &str = "return (async () => {
+    const { Watch } = await import(new URL('watch.js', document.querySelector('script[type=module]').src));
+    const screen = document.body.appendChild(document.createElement('div'));
+    const take = new Watch({ screen }).text();
+    const text = screen.firstChild;
+    Object.assign(text.style, { height: '100px', overflow: 'auto' });
+    let measured = 0;
+    const height = () => Reflect.get(Element.prototype, 'scrollHeight', text);
+    Object.defineProperty(text, 'scrollHeight', { get: () => { measured += 1; return height(); } });
+    for (let line = 0; line < 1000; line += 1) take(new TextEncoder().encode(`line ${line}`));
+    await new Promise(requestAnimationFrame);
+    return [measured, text.scrollTop > 0 && height() - text.scrollTop - text.clientHeight < 2];
+})()";
+
+#[test]
+fn a_backlog_of_lines_is_measured_once_and_not_for_each_line() {
+    if !has_browser() {
+        return;
+    }
+    let fleet = Fleet::quiet(1);
+    let mut browser = Browser::open(1280, 1000);
+    browser.go(&fleet.page());
+    // Once before the lines, and once to scroll.
+    assert_eq!(browser.run(BACKLOG), json!([2, true]));
+}
+
 #[test]
 fn page_shows_the_tree_and_how_it_repairs() {
     if !has_browser() {

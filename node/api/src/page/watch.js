@@ -239,11 +239,19 @@ export class Watch {
     const text = element('pre', { tabindex: '0' });
     this.screen.replaceChildren(text);
     const decoder = new TextDecoder();
+    let isMeasured = false;
     return (object) => {
-      const low = text.scrollHeight - text.scrollTop - text.clientHeight < 30;
+      // Measuring and scrolling force a layout. If each line did, a backlog of lines would block the page.
+      if (!isMeasured) {
+        const low = text.scrollHeight - text.scrollTop - text.clientHeight < 30;
+        isMeasured = true;
+        requestAnimationFrame(() => {
+          isMeasured = false;
+          if (low) text.scrollTop = text.scrollHeight;
+        });
+      }
       text.append(`${decoder.decode(object).replace(/\n$/, '')}\n`);
       while (text.childNodes.length > LINES_MAX) text.firstChild.remove();
-      if (low) text.scrollTop = text.scrollHeight;
     };
   }
 }
