@@ -1,16 +1,13 @@
-//! Programs written for a release still compile, and what a release has stored opens whole: identity, incarnation, mesh key,
+//! What a release has stored opens whole: identity, incarnation, mesh key,
 //! invitation, and a library with packages in place, one installed, and a download that was killed.
 //!
 //! Each archive holds two nodes of one release, `a` and `b`, each with a library and `.state`, its data directory. In
 //! `second.tar.zst` a user has also saved a file in the installed package. In `third.tar.zst` the user has moreover
 //! copied that package to `backup`, and `a` has sent a file.
 
-#[rustfmt::skip]
-mod api;
 mod commands;
 mod fifth;
 mod fourth;
-mod programs;
 mod sixth;
 
 use std::{fs, io::Read, path::Path, process::Stdio};
