@@ -55,7 +55,7 @@ struct Hello<'a> {
 }
 
 /// The version of the protocol that its honest peers speak.
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
 /// Maximum ops kept for replaying.
 const KEPT_MAX: usize = 4_096;
 /// The interval of its periodic attacks.
@@ -188,7 +188,7 @@ impl Member {
     }
 
     fn hello(&self) -> Vec<u8> {
-        let version = if self.does("version") { VERSION + 1 } else { VERSION };
+        let version = if self.does("version") { VERSION - 1 } else { VERSION };
         let hello = Hello { version, mesh: &self.args.mesh, incarnation: 1, instance: 1 };
         let mut bytes = Vec::new();
         ciborium::into_writer(&hello, &mut bytes).expect("writing to memory does not fail");

@@ -25,7 +25,7 @@ use tokio::{sync::mpsc, time::timeout};
 use super::meters::{Meters, Queued};
 
 /// Version of the control and data protocols. Peers of another version are refused.
-pub const PROTOCOL_VERSION: u16 = 2;
+pub const PROTOCOL_VERSION: u16 = 3;
 /// Longest greeting, in bytes.
 const HELLO_BYTES_MAX: usize = 1024;
 /// The timeout for the exchange of greetings.

@@ -178,8 +178,8 @@ mod tests {
         mismatches.not_greeted(now, &GreetError::Io(std::io::ErrorKind::UnexpectedEof.into()));
         mismatches.not_greeted(now, &GreetError::TimedOut);
         assert_eq!(mismatches.refusals(now), []);
-        mismatches.not_greeted(now, &GreetError::Version(3));
-        assert_eq!(mismatches.refusals(now), [(GreetError::Version(3).to_string(), 1)]);
+        mismatches.not_greeted(now, &GreetError::Version(2));
+        assert_eq!(mismatches.refusals(now), [(GreetError::Version(2).to_string(), 1)]);
         assert_eq!(mismatches.refusals(now + REFUSAL_LIFETIME), []);
     }
 
