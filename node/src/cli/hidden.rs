@@ -1,16 +1,17 @@
 //! Hiding secrets on the command line.
 //!
-//! Every user of a machine can read command lines with `ps`. So if this program finds a password in its arguments, it
-//! re-executes itself with the password in an environment variable. Other users cannot read the environment.
+//! Every user of a machine can read command lines with `ps`. So if this program finds a secret in its arguments, it
+//! re-executes itself with the secret in an environment variable. Other users cannot read the environment.
 
 use std::{env, ffi::OsString, process};
 
 use banyan_system::{platform::process::reexec, text::without_logins};
 
+use super::config::SECRETS;
+use crate::admission::without_secrets;
+
 /// The prefix of the environment variables that hold hidden arguments. Each name ends with the argument's position.
 const VARIABLE_PREFIX: &str = "_BANYAN_WORD_";
-/// Flags whose value is secret.
-const SECRET_FLAGS: [&str; 3] = ["--http-password", "--mqtt-password", "--rtmp-key"];
 
 /// Returns the command line arguments with their secrets restored. Re-executes the program first if a secret is visible.
 pub(super) fn words() -> Vec<OsString> {
@@ -30,18 +31,19 @@ pub(super) fn words() -> Vec<OsString> {
     words
 }
 
-/// The arguments with secrets masked. Those after `--` belong to another program and stay unchanged.
+/// The arguments with secrets masked: the values of secret settings, cameras' credentials, and keys and invitations in any
+/// place.
 fn mask_secrets(words: &[OsString]) -> Vec<OsString> {
-    let (mut is_secret, mut is_ours) = (false, true);
+    let is_secret_flag = |word: &str| word.strip_prefix("--").is_some_and(|key| SECRETS.contains(&key));
+    let mut is_secret = false;
     let show = |word: &OsString| {
-        let Some(text) = word.to_str().filter(|_| is_ours) else { return word.clone() };
-        is_ours = text != "--";
-        if std::mem::replace(&mut is_secret, SECRET_FLAGS.contains(&text)) {
+        let Some(text) = word.to_str() else { return word.clone() };
+        if std::mem::replace(&mut is_secret, is_secret_flag(text)) {
             return "…".into();
         }
         match text.split_once('=') {
-            Some((flag, _)) if SECRET_FLAGS.contains(&flag) => format!("{flag}=…").into(),
-            _ => without_logins(text).into_owned().into(),
+            Some((flag, _)) if is_secret_flag(flag) => format!("{flag}=…").into(),
+            _ => without_secrets(&without_logins(text)).into_owned().into(),
         }
     };
     words.iter().map(show).collect()
@@ -66,12 +68,19 @@ mod tests {
             ("banyan run --source=cam=rtsp://a:b@camera/1", "banyan run --source=cam=rtsp://camera"),
             (
                 "banyan publish cam/1 -- ffmpeg -i rtsp://a:b@camera/1",
-                "banyan publish cam/1 -- ffmpeg -i rtsp://a:b@camera/1",
+                "banyan publish cam/1 -- ffmpeg -i rtsp://camera",
+            ),
+            (
+                "banyan run --join a --key=b --share-key c --key-file d",
+                "banyan run --join … --key=… --share-key … --key-file d",
             ),
             ("banyan status", "banyan status"),
         ] {
             assert_eq!(shown(line), seen);
             assert_eq!(shown(seen), seen, "once is enough");
+        }
+        for line in ["banyan join", "banyan join --", "banyan invite revoke"] {
+            assert!(!shown(&format!("{line} bnyi0123456789abcdef")).contains("0123"), "{line}");
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The file of `banyan subscribe --position`: one line with the track and the position that the output has reached.
 
 use std::{
-    fs::{File, OpenOptions, TryLockError},
+    fs::{File, TryLockError},
     io::{self, Read, Seek, Write},
     path::{Path, PathBuf},
 };
 
 use banyan_gossip::TrackName;
 use banyan_runtime::logfile::{keep_damaged, parse_plain_position};
-use banyan_system::platform::files::identity;
+use banyan_system::platform::files::{identity, private};
 
 use super::{
     exit::{Exit, Failure, Outcome},
@@ -130,7 +130,7 @@ pub(super) fn in_use(path: &Path) -> Failure {
 }
 
 fn open_or_create(path: &Path) -> io::Result<File> {
-    OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
+    private().read(true).create(true).truncate(false).open(path)
 }
 
 #[cfg(test)]

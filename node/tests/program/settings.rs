@@ -154,3 +154,61 @@ fn the_journal_gets_levels_and_misspelt_variables_are_named() {
     assert!(text.lines().any(|line| line.starts_with("<4>") && line.contains("BANYAN_LISTNE")), "{text}");
     assert!(!text.contains("BANYAN_SERVICE_HOST"), "{text}");
 }
+
+#[test]
+fn a_file_with_a_secret_is_written_and_read_only_as_a_private_one() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("settings.toml");
+    let set_mode = |mode| fs::set_permissions(&file, fs::Permissions::from_mode(mode)).expect("it is ours");
+    for words in [&["config", "init"][..], &["config", "init", "--force"]] {
+        assert!(banyan(words).arg(&file).output().expect("it runs").status.success());
+        assert_eq!(fs::metadata(&file).expect("it is there").mode() & 0o777, 0o600, "{words:?}");
+        set_mode(0o644);
+    }
+    let check = || banyan(&["config", "check"]).arg(&file).output().expect("it runs");
+    for (line, is_secret) in [
+        ("http-password = 'hunter2'", true),
+        ("mqtt-password = 'hunter2'", true),
+        ("share-key = 'hunter2'", true),
+        ("source = ['a = rtsp://admin:hunter2@camera.invalid/1']", true),
+        ("source = ['a = rtsp://camera.invalid/user=admin&password=hunter2']", true),
+        ("source = ['a = rtsp://camera.invalid/overpass?channel=1']", false),
+        ("http-password = ''", false),
+    ] {
+        fs::write(&file, line).expect("it is written");
+        set_mode(0o600);
+        assert!(check().status.success(), "{line}");
+        set_mode(0o644);
+        assert_eq!(check().status.success(), !is_secret, "{line}");
+        if is_secret {
+            let mut node = run(folder.path());
+            node.arg("--config").arg(&file);
+            let output = ended(node);
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                output.status.code() == Some(2) && said.contains("chmod 600") && !said.contains("hunter2"),
+                "{said}"
+            );
+        }
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_process_list_shows_no_secret_of_a_node() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let text = new_key(&folder.path().join("mesh.key"));
+    let key = text.lines().find(|line| line.starts_with("bnyk")).expect("a key");
+    let first = Process::start(folder.path(), "a", &["--key", key, "--share-key=hunter2"]);
+    let invitation = first.json(&["invite", "--uses", "9"]).expect("it invites");
+    let token = invitation["token"].as_str().expect("it has a token");
+    let second = Process::start(folder.path(), "b", &["--join", token]);
+    assert!(second.run(&["wait", "peers=1"]).status.success());
+    for node in [&first, &second] {
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", node.child.id())).expect("it runs");
+        assert!(
+            line.contains("--label") && [key, token, "hunter2"].iter().all(|secret| !line.contains(secret)),
+            "{line}"
+        );
+    }
+}

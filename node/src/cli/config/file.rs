@@ -8,13 +8,16 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use banyan_system::{platform::folders, text};
+use banyan_system::{
+    platform::{files::check_secret, folders},
+    text,
+};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
-use super::settings::{Kind, Layer, Setting, settings};
+use super::settings::{Kind, Layer, SECRETS, Setting, settings};
 use crate::cli::exit::{Exit, Failure, Outcome, one_line};
 
 /// Largest configuration file, in bytes.
@@ -48,22 +51,34 @@ pub(super) fn user_file(mesh: &MeshName) -> Option<PathBuf> {
     Some(of_mesh(&folders::settings()?, mesh))
 }
 
+/// Whether `path` is in the folder of the settings for all users of this machine.
+pub(super) fn is_shared(path: &Path) -> bool {
+    let (Some(shared), Ok(path)) = (folders::settings_of_all(), std::path::absolute(path)) else { return false };
+    path.starts_with(shared.join("banyan"))
+}
+
 fn of_mesh(folder: &Path, mesh: &MeshName) -> PathBuf {
     folder.join("banyan").join(format!("{mesh}.toml"))
 }
 
-/// Reads a configuration file. Fails on any key or value that `banyan run` does not accept.
+/// Reads a configuration file. Fails on any key or value that `banyan run` does not accept, and on a secret that
+/// other users can read.
 pub(super) fn read(path: &Path) -> Outcome<Layer> {
     let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| {
+    let read =
+        fs::File::open(path).and_then(|file| (&file).take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map(|_| file));
+    let file = read.map_err(|error| {
         let exit = match error.kind() {
             std::io::ErrorKind::NotFound => Exit::NotFound,
             std::io::ErrorKind::PermissionDenied => Exit::Denied,
             _ => Exit::Usage,
         };
         let message = format!("cannot read the configuration file {}: {error}", path.display());
-        Failure::new(exit, message, "write one with `banyan config init`")
+        let hint = match exit {
+            Exit::Denied => "let the node's user read it: for the packaged service, chgrp banyan FILE; chmod 640 FILE",
+            _ => "write one with `banyan config init`",
+        };
+        Failure::new(exit, message, hint)
     })?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let message = format!("the configuration file {} is larger than 65536 bytes", path.display());
@@ -73,7 +88,32 @@ pub(super) fn read(path: &Path) -> Outcome<Layer> {
         let message = format!("the configuration file {} is neither UTF-8 nor UTF-16", path.display());
         Failure::usage(message, "save it as UTF-8")
     })?;
-    parse(&text, &path.display().to_string())
+    let layer = parse(&text, &path.display().to_string())?;
+    if let Some(key) = secret_in(&layer) {
+        check_secret(&file, path).map_err(|reason| {
+            let message = format!("the configuration file {} has a secret in {key}, but {reason}", path.display());
+            let hint = "for the packaged service, put secrets into /etc/default/banyan, with mode 600; on Kubernetes, \
+                into a Secret";
+            Failure::usage(message, hint)
+        })?;
+    }
+    Ok(layer)
+}
+
+/// The key of the first setting in `layer` that holds a secret.
+fn secret_in(layer: &Layer) -> Option<&str> {
+    let is_secret = |key: &str, values: &[OsString]| match key {
+        "source" => values.iter().any(|source| has_login(&source.to_string_lossy())),
+        _ => SECRETS.contains(&key),
+    };
+    layer.iter().find(|(key, values)| is_secret(key, values)).map(|(key, _)| key.as_str())
+}
+
+/// Whether `source` has a camera's credentials, before the host or, as some cameras expect them, in the path or the query.
+fn has_login(source: &str) -> bool {
+    let source = source.to_lowercase();
+    let Some((_, address)) = source.split_once("rtsp://") else { return false };
+    ["@", "pass=", "passwd=", "password=", "pwd=", "token="].iter().any(|sign| address.contains(sign))
 }
 
 /// Parses the `text` of a configuration file. `name` identifies the file in errors.

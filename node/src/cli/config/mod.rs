@@ -12,6 +12,7 @@ use std::{
     path::PathBuf,
 };
 
+use banyan_system::platform::files::{make_secret, private};
 use clap::{Args, Subcommand};
 
 use super::{
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::views::control::{Config, Setting};
 
-pub(crate) use settings::{Flags, Loaded, flags, lenient, load};
+pub(crate) use settings::{Flags, Loaded, SECRETS, flags, lenient, load};
 pub use table::manual_table;
 
 #[derive(Debug, Subcommand)]
@@ -134,9 +135,15 @@ fn init(args: &Init) -> Outcome {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             fs::create_dir_all(folder)?;
         }
-        let mut options = fs::OpenOptions::new();
+        // The packaged service and all users read the machine's file. A node refuses it if a secret is added to it like that.
+        let is_shared = file::is_shared(&path);
+        let mut options = if is_shared { fs::OpenOptions::new() } else { private() };
         options.write(true).create_new(!args.force).create(true).truncate(args.force);
-        options.open(&path)?.write_all(text.as_bytes())
+        let mut file = options.open(&path)?;
+        if args.force && !is_shared {
+            make_secret(&file)?;
+        }
+        file.write_all(text.as_bytes())
     };
     write().map_err(|error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {

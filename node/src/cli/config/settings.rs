@@ -27,8 +27,8 @@ use crate::{
 const RELOADABLE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "tag"];
 /// Arguments that may be set in the environment but not in the configuration file: that file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
-/// Settings that are allowed in a file, but whose values are never displayed.
-const SECRETS: [&str; 3] = ["http-password", "mqtt-password", "share-key"];
+/// The settings whose values are secret. They are never displayed, are hidden on the command line, and need a private file.
+pub(crate) const SECRETS: [&str; 6] = ["http-password", "join", "key", "mqtt-password", "rtmp-key", "share-key"];
 /// Arguments that exist only as flags.
 const FLAGS_ONLY: [&str; 2] = ["exit-with-stdin", "help"];
 /// The prefix of the environment variables.

@@ -84,6 +84,23 @@ pub fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     Ok(Some(file))
 }
 
+/// Checks that other users cannot read `file`, which was opened at `path`. The error is a message for the user.
+pub fn check_secret(file: &File, path: &Path) -> Result<(), String> {
+    let about = file.metadata().map_err(|error| error.to_string())?;
+    check_private(path, about.mode(), about.uid(), geteuid().as_raw())
+}
+
+/// Makes a regular `file` pass [`check_secret`]. If root has given the file to a group, that group may still read it.
+pub fn make_secret(file: &File) -> io::Result<()> {
+    let about = file.metadata()?;
+    if !about.is_file() {
+        return Ok(());
+    }
+    let is_for_a_service = about.uid() == 0 && about.gid() != 0;
+    let kept = if is_for_a_service { 0o640 } else { 0o600 };
+    file.set_permissions(fs::Permissions::from_mode(about.mode() & kept))
+}
+
 /// Checks that only the node's `user` and root can read a key file. If root owns the file, its group may read it too, as
 /// with secret volumes and systemd credentials.
 fn check_private(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), String> {

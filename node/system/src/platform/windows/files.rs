@@ -105,6 +105,16 @@ pub fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     }
 }
 
+/// Checks that other users cannot read a file. Always succeeds on Windows, where that is up to the file's folder.
+pub const fn check_secret(_: &File, _: &Path) -> Result<(), String> {
+    Ok(())
+}
+
+/// Makes a file pass [`check_secret`]. Does nothing on Windows.
+pub const fn make_secret(_: &File) -> io::Result<()> {
+    Ok(())
+}
+
 /// The bytes available to this user on the disk that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     fs4::available_space(path)
