@@ -209,7 +209,8 @@ fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let library = folder.path().join("library");
     fs::create_dir(&library).expect("it is made");
-    let settings = ["--library", library.to_str().expect("it is text"), "--record", "t", "--record-quota", "99MiB"];
+    let shared = library.to_str().expect("it is text");
+    let settings = ["--library", shared, "--record-dir", shared, "--record", "t", "--record-quota", "99MiB"];
     let desk = Stage::start(folder.path(), "a", &settings);
     let mut browser = open_teacher(&desk, "");
     click(&mut browser, "#screen-button");
@@ -338,6 +339,29 @@ impl Teacher {
 }
 
 #[test]
+fn guest_gets_no_segment_of_the_video_before_the_lesson() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &["--http-password", "secret"]);
+    let address = desk.address("http");
+    let status = |path: &str| ask(&address, &format!("HEAD {path}"), "", b"").0;
+    let source = Source::start(&desk.node, "t");
+    let (_, playlist) = ask(&address, "GET /live/t.m3u8?key=secret", "", b"");
+    let newest = playlist.lines().rev().find_map(|line| line.strip_prefix("..")?.strip_suffix("?key=secret"));
+    let segment = newest.expect("it has a segment");
+    assert_eq!(status(&format!("{segment}?key=secret")), 200);
+    drop(source);
+    until("the track is free", || desk.node.json(&["tracks"]).unwrap_or_default()["tracks"][0]["state"] != "live");
+
+    let mut teacher = Teacher::at(&desk);
+    let code = teacher.share("t", "");
+    until("the link opens", || teacher.report().is_object() && status(&format!("/watch/t?only={code}")) == 200);
+    assert_eq!(status(&format!("{segment}?only={code}")), 404);
+    until("the guest gets the lesson", || {
+        teacher.report().is_object() && status(&format!("/live/t.m3u8?only={code}")) == 200
+    });
+}
+
+#[test]
 fn invitation_opens_one_lesson_at_every_node_and_nothing_else() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let server = Stage::start(folder.path(), "a", &["--http-password", "secret", "--http-seats", "9"]);
@@ -392,8 +416,8 @@ fn lessons_of_a_pattern_are_recorded_with_their_titles_and_only_a_lost_source_le
     let folder = tempfile::tempdir().expect("a temporary folder");
     let library = folder.path().join("library");
     fs::create_dir(&library).expect("it is made");
-    let settings =
-        ["--library", library.to_str().expect("it is text"), "--record", "room/*", "--record-quota", "99MiB"];
+    let shared = library.to_str().expect("it is text");
+    let settings = ["--library", shared, "--record-dir", shared, "--record", "room/*", "--record-quota", "99MiB"];
     let server = Stage::start(folder.path(), "a", &settings);
     let laptop = Stage::start(folder.path(), "b", &["--bootstrap", &server.node.address()]);
     let _other = Source::start(&laptop.node, "roomy");

@@ -69,6 +69,7 @@ async fn live(
     let audience: Audience = extensions.get().cloned().unwrap_or_default();
     let client = extensions.get().copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
     let guest = extensions.get::<guests::Guest>().copied();
+    let only_epoch = guest.map(|guest| guest.epoch);
     let form = match form {
         "mp4" if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "sound=none")) => Form::MuteMp4,
         "mp4" => Form::Mp4,
@@ -80,7 +81,8 @@ async fn live(
                 (None, Some(guest)) => format!("?only={}", guest.code),
                 (None, None) => String::new(),
             };
-            let listing = hls::playlist(&shared.playlists, track.clone(), &path_to_root(&uri), &query).await?;
+            let listing =
+                hls::playlist(&shared.playlists, track.clone(), only_epoch, &path_to_root(&uri), &query).await?;
             shared.node.video().note_poller(track, client);
             let response = media_response("application/vnd.apple.mpegurl", listing.text.into());
             return Ok(with_left_out_header(response, &listing.left_out));
@@ -105,7 +107,6 @@ async fn live(
     let viewer = query_value(&uri, "viewer");
     let seated =
         audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video().add_viewer(track.clone()));
-    let only_epoch = guest.map(|guest| guest.epoch);
     let pour = Progressive::begin(&shared.node, track, form, seated, viewer.is_some(), only_epoch).await?;
     let left_out = pour.left_out();
     let mut response =
@@ -114,9 +115,10 @@ async fn live(
     Ok(response)
 }
 
-async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+async fn segment(State(shared): State<Shared>, uri: Uri, extensions: Extensions) -> Result<Response, ApiError> {
     let (track, name) = split_segment_path(&uri)?;
-    let (content_type, data) = hls::segment(&shared.playlists, &track, name)?;
+    let only_epoch = extensions.get::<guests::Guest>().map(|guest| guest.epoch);
+    let (content_type, data) = hls::segment(&shared.playlists, &track, only_epoch, name)?;
     Ok(media_response(content_type, data.into()))
 }
 

@@ -66,9 +66,18 @@ struct Playlist {
 #[derive(Debug)]
 struct State {
     segments: Segments,
+    /// The publication of the last lesson. All earlier segments were dropped when it began.
+    lesson: Option<u64>,
     last_request: Instant,
     failed: Option<Unplayable>,
     left_out: Vec<String>,
+}
+
+impl State {
+    /// Whether a viewer who may see only the publication `only_epoch`, if that is given, may have the segments.
+    fn is_for(&self, only_epoch: Option<u64>) -> bool {
+        only_epoch.is_none() || only_epoch == self.lesson
+    }
 }
 
 impl Playlists {
@@ -98,7 +107,6 @@ impl Playlist {
     /// Segments a track until it ends or the requests stop.
     async fn run(&self, mut source: Source) {
         let mut follower = Follower::default();
-        let mut share = None;
         loop {
             let idle = self.lock().last_request + IDLE_TIMEOUT;
             let event = tokio::select! {
@@ -118,7 +126,7 @@ impl Playlist {
                 return;
             }
             // The guests of a lesson must not see what came before it.
-            let begins_share = source.is_share() && share.replace(source.epoch()) != Some(source.epoch());
+            let begins_share = source.is_share() && state.lesson.replace(source.epoch()) != Some(source.epoch());
             if begins_share || matches!(event, SourceEvent::Clear) {
                 state.segments.clear();
             }
@@ -144,8 +152,14 @@ impl Playlist {
 }
 
 /// The playlist of a track. `root` is the relative path from the playlist to the server's root, and `query` is appended
-/// to each segment's URL.
-pub async fn playlist(playlists: &Playlists, track: TrackName, root: &str, query: &str) -> Result<Listing, PlayError> {
+/// to each segment's URL. A guest gets only the lesson `only_epoch`.
+pub async fn playlist(
+    playlists: &Playlists,
+    track: TrackName,
+    only_epoch: Option<u64>,
+    root: &str,
+    query: &str,
+) -> Result<Listing, PlayError> {
     let playlist = open(playlists, &track).await?;
     let mut ready = playlist.ready.subscribe();
     if !*ready.borrow() {
@@ -157,7 +171,7 @@ pub async fn playlist(playlists: &Playlists, track: TrackName, root: &str, query
     if let Some(error) = &state.failed {
         return Err(PlayError::Unplayable(track, error.clone()));
     }
-    if !state.segments.is_ready() {
+    if !(state.segments.is_ready() && state.is_for(only_epoch)) {
         return Err(PlayError::NothingToPlay(track));
     }
     let text = state.segments.playlist(&format!("{root}{}", segments_path(&track)), query);
@@ -172,13 +186,19 @@ fn segments_path(track: &TrackName) -> String {
     format!("segments/{}", track.as_str().replace('/', slash))
 }
 
-/// The content type and the bytes of the file `name` that the playlist of `track` refers to.
-pub fn segment(playlists: &Playlists, track: &TrackName, name: &str) -> Result<(&'static str, Bytes), PlayError> {
+/// The content type and the bytes of the file `name` that the playlist of `track` refers to. A guest gets only the
+/// lesson `only_epoch`.
+pub fn segment(
+    playlists: &Playlists,
+    track: &TrackName,
+    only_epoch: Option<u64>,
+    name: &str,
+) -> Result<(&'static str, Bytes), PlayError> {
     let playlist = playlists.lock().playlists.get(track).cloned();
     let file = playlist.and_then(|playlist| {
         let mut state = playlist.lock();
         state.last_request = Instant::now();
-        state.segments.file(name)
+        if state.is_for(only_epoch) { state.segments.file(name) } else { None }
     });
     file.ok_or_else(|| PlayError::SegmentGone(track.clone()))
 }
@@ -200,6 +220,7 @@ async fn open(playlists: &Playlists, track: &TrackName) -> Result<Arc<Playlist>,
     }
     let state = State {
         segments: Segments::new(inner.next_segment),
+        lesson: None,
         last_request: Instant::now(),
         failed: None,
         left_out: Vec::new(),
