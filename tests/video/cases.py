@@ -316,7 +316,7 @@ def record(lab):
     lab.clock(1, 'clock')
     os.mkdir('library')
     for seconds in (5.1, 6.7, 7.9):
-        node = lab.node(2, *'--library library --record clock --record-quota 1GiB --record-length 4s'.split())
+        node = lab.node(2, *'--record-dir library --record clock --record-quota 1GiB --record-length 4s'.split())
         until('a new file', lambda known=glob.glob('library/*/*.mp4'): glob.glob('library/*/*.mp4') != known)
         time.sleep(seconds)
         killed = time.time()

@@ -38,7 +38,7 @@ class Lab(contextlib.ExitStack):
         return self.banyan(host, *words, stdout=subprocess.PIPE, text=True).communicate()[0]
 
     def node(self, host, *words):
-        node = self.banyan(host, 'run', '--data-dir', f'data{host}', '--label', f'h{host}', '--http', '0.0.0.0:7070', *words)
+        node = self.banyan(host, 'run', '--data-dir', f'data{host}', '--label', f'h{host}', '--http', '0.0.0.0:7070', '--anonymous', 'http', *words)
         assert self.banyan(host, 'wait', 'ready', '--timeout', '20').wait() == 0
         return node
 

@@ -27,7 +27,7 @@ ip address add 10.78.0.100/24 dev switch
 for host in {1..12}; do
     add_host "$host"
     limit_link "$host" 100mbit
-    at "$host" run --label "h$host" --http 0.0.0.0:7070 >"$work/run$host.log" 2>&1 &
+    at "$host" run --label "h$host" --http 0.0.0.0:7070 --anonymous http >"$work/run$host.log" 2>&1 &
 done
 ffmpeg -v error -f lavfi -i "testsrc2=size=1280x720:rate=25" -f lavfi -i "sine=frequency=440" -t 20 -pix_fmt yuv420p \
     -c:v libx264 -preset ultrafast -g 250 -keyint_min 250 -sc_threshold 0 -b:v 3800k -maxrate 4000k -bufsize 4000k \

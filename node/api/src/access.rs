@@ -93,7 +93,7 @@ pub(crate) async fn guard_socket(Extension(right): Extension<Right>, request: Re
     }
 }
 
-/// Whether the HTTP port shows `path` without a token. `is_public` means that other machines can use the port without a password.
+/// Whether the HTTP port shows `path` without a token. `is_public` means that the port serves anonymous clients.
 pub(crate) fn is_open_on_http_port(path: &str, is_public: bool) -> bool {
     ROUTES.iter().any(|route| {
         let is_open = match route.http_port {

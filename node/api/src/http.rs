@@ -1,9 +1,9 @@
 //! The API over TCP, for browsers, metrics scrapers and programs. It is off by default.
 //!
-//! Anybody who reaches the port may read, including any web page that a user's browser visits. So requests cannot change
-//! anything. They must use an address or name of this machine, which prevents DNS rebinding. They must not come from another
-//! web site, except for the streams that [admitted sites](Http::origins) read. Private data, such as the log, is served only on the
-//! unix socket.
+//! [`Clients`] decides whom the port serves. Any web page that a user's browser visits can send requests too. So requests
+//! cannot change anything. They must use an address or name of this machine, which prevents DNS rebinding. They must not come
+//! from another web site, except for the streams that [admitted sites](Http::origins) read. Private data, such as the log, is
+//! served only on the unix socket.
 //!
 //! With a password or tokens, the port answers only those who have one. A token also lets a program use tracks, topics and questions.
 
@@ -17,11 +17,14 @@ use std::{
 use axum::{
     Router,
     body::Body,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header, uri::Authority},
+    http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header, uri::Authority},
     middleware::{self, Next},
     response::{IntoResponse, Response},
 };
-use banyan_system::{guessing::WRONG_SECRET_DELAY, logging};
+use banyan_system::{
+    guessing::WRONG_SECRET_DELAY,
+    ports::{self, Clients},
+};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -42,6 +45,8 @@ use super::{
 /// TCP keep-alive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
+/// The routes for monitoring, which a port without a secret serves to everyone.
+const MONITORING_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
 /// The error for a TCP address that could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -62,12 +67,17 @@ pub struct Http {
     sites: Sites,
     password: Option<Password>,
     tokens: Option<Tokens>,
+    is_anonymous: bool,
     audience: Audience,
 }
 
+/// The extension of the requests on a connection of the node's [owner](ports::is_owner).
+#[derive(Debug, Clone, Copy)]
+struct OwnConnection;
+
 impl Http {
-    /// Binds `address`; with port 0 the system chooses a port. Unless the address is a loopback address, anyone who can
-    /// reach it may read.
+    /// Binds `address`; with port 0 the system chooses a port. The port serves only this process's user and root, on
+    /// loopback, until it gets a [password](Self::password) or is made [anonymous](Self::anonymous).
     ///
     /// # Errors
     /// [`HttpError`].
@@ -82,7 +92,8 @@ impl Http {
             sites: Sites::default(),
             password: None,
             tokens: None,
-            audience: Audience::new(address, 0, ""),
+            is_anonymous: false,
+            audience: Audience::new(address, 0, "", false),
         })
     }
 
@@ -110,6 +121,12 @@ impl Http {
         self
     }
 
+    /// Lets everyone who can reach the port read, unless it has a password.
+    #[must_use]
+    pub fn anonymous(self, is_anonymous: bool) -> Self {
+        Self { is_anonymous, ..self }
+    }
+
     /// Counts the port's viewers in `audience`, and admits its passes.
     #[doc(hidden)]
     pub fn audience(self, audience: Audience) -> Self {
@@ -126,6 +143,10 @@ impl Http {
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    const fn clients(&self) -> Clients {
+        Clients::of(self.password.is_some() || self.tokens.is_some(), self.is_anonymous)
     }
 }
 
@@ -147,19 +168,15 @@ impl Listener for Http {
         stream.peer_addr().ok().map(|client| client.ip().to_canonical())
     }
 
-    fn on_start(&self, shared: &Shared) {
-        if is_public(self.address.ip(), self.password.as_ref(), self.tokens.as_ref()) {
-            logging::info!(
-                address = %self.address,
-                "without http-password, everyone who reaches this address can receive all tracks of the mesh, and see \
-                 the names of its nodes, topics and packages"
-            );
-            let (listed, stopping) = (shared.node.video().add_open_port("HTTP", self.address), shared.stopping.clone());
-            banyan_system::spawn(async move {
-                stopping.cancelled().await;
-                drop(listed);
-            });
+    fn describe(&self, stream: &TcpStream) -> Extensions {
+        let mut known = Extensions::new();
+        if ports::is_owner(stream) {
+            known.insert(OwnConnection);
         }
+        known
+    }
+
+    fn on_start(&self, shared: &Shared) {
         if let Some(tokens) = self.tokens.clone() {
             let following = tokens.keep_current(shared.node.problems().clone());
             banyan_system::spawn(shared.stopping.clone().run_until_cancelled_owned(following));
@@ -167,10 +184,17 @@ impl Listener for Http {
     }
 
     fn routes(&mut self, routes: Router) -> Router {
-        let address = self.address;
+        let (address, clients) = (self.address, self.clients());
+        clients.log_restriction("http", address, "http-password");
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
-        let guard =
-            Guard { bound: address.ip(), hosts, sites, password: self.password.take(), tokens: self.tokens.take() };
+        let guard = Guard {
+            bound: address.ip(),
+            clients,
+            hosts,
+            sites,
+            password: self.password.take(),
+            tokens: self.tokens.take(),
+        };
         let guard = Arc::new(guard);
         let routes =
             routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)));
@@ -182,20 +206,25 @@ impl Listener for Http {
 #[derive(Debug)]
 struct Guard {
     bound: IpAddr,
+    clients: Clients,
     hosts: Vec<String>,
     sites: Sites,
     password: Option<Password>,
     tokens: Option<Tokens>,
 }
 
-/// Whether other machines can use a port at `bound` without a password or a token.
-const fn is_public(bound: IpAddr, password: Option<&Password>, tokens: Option<&Tokens>) -> bool {
-    !bound.is_loopback() && password.is_none() && tokens.is_none()
-}
-
 impl Guard {
-    const fn is_public(&self) -> bool {
-        is_public(self.bound, self.password.as_ref(), self.tokens.as_ref())
+    /// Whether `request` is served without any secret.
+    fn needs_no_secret(&self, request: &Request<Body>) -> bool {
+        let is_owner = request.extensions().get::<OwnConnection>().is_some() && !self.is_proxied(request.headers());
+        self.clients.need_no_secret(is_owner)
+    }
+
+    /// Whether a request has come through a proxy, as far as its headers show: the proxy has marked it, or has passed on a
+    /// `Host` that is not this machine's.
+    fn is_proxied(&self, headers: &HeaderMap) -> bool {
+        let is_own = single_header(headers, &header::HOST).is_some_and(|host| is_own_host(self.bound, &[], host));
+        !is_own || ports::PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
     }
 
     /// Whether only a token opens the port.
@@ -221,7 +250,10 @@ impl Onward {
 }
 
 async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next) -> Response {
-    let has_pass = guests::has_pass(&mut request).await;
+    let needs_no_secret = guard.needs_no_secret(&request);
+    // Without a password any node with seats can make a pass, so one opens the port to nobody new.
+    let trusts_passes = needs_no_secret || guard.password.is_some();
+    let has_pass = guests::has_pass(&mut request, trusts_passes).await;
     let shown = guard.tokens.as_ref().map_or(Shown::Nothing, |tokens| tokens.find(request.headers(), request.uri()));
     // Before a page of another site sends a header or a write, the browser asks without the token.
     let is_preflight = request.method() == Method::OPTIONS;
@@ -246,8 +278,10 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
             Ok(is_open) => {
                 let next = if is_open { Onward::Route(next) } else { Onward::Hidden };
                 match &guard.password {
-                    Some(password) if !has_pass => require_password(password, request, next).await,
-                    _ => next.run(request).await,
+                    _ if needs_no_secret || has_pass => next.run(request).await,
+                    Some(password) => require_password(password, request, next).await,
+                    None if MONITORING_PATHS.contains(&request.uri().path()) => next.run(request).await,
+                    None => require_invitation(request, next, false, owner_only().into_response()).await,
                 }
             }
             Err(error) => error.into_response(),
@@ -292,22 +326,30 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
             response
         }
         refused => {
-            let invited = guests::admit(&mut request).await;
-            // An invitation in vain must not make guessing the password any faster.
-            if refused == Credentials::Wrong && matches!(invited, Invited::InVain | Invited::No) {
-                tokio::time::sleep(WRONG_SECRET_DELAY).await;
-            }
-            match invited {
-                Invited::Url(cookie) => {
-                    return ([(header::SET_COOKIE, cookie)], next.run(request).await).into_response();
-                }
-                Invited::Cookie => return next.run(request).await,
-                Invited::InVain => return guests::refusal(request.headers()),
-                Invited::No => {}
-            }
             let wanted = HeaderValue::from_static("Basic realm=\"Banyan\", charset=\"UTF-8\"");
-            ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response()
+            let challenge = ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response();
+            require_invitation(request, next, refused == Credentials::Wrong, challenge).await
         }
+    }
+}
+
+/// Middleware that passes on only requests with the invitation to a lesson. A request without any gets `refusal`.
+async fn require_invitation(
+    mut request: Request<Body>,
+    next: Onward,
+    has_wrong_password: bool,
+    refusal: Response,
+) -> Response {
+    let invited = guests::admit(&mut request).await;
+    // An invitation in vain must not make guessing the password any faster.
+    if has_wrong_password && matches!(invited, Invited::InVain | Invited::No) {
+        tokio::time::sleep(WRONG_SECRET_DELAY).await;
+    }
+    match invited {
+        Invited::Url(cookie) => ([(header::SET_COOKIE, cookie)], next.run(request).await).into_response(),
+        Invited::Cookie => next.run(request).await,
+        Invited::InVain => guests::refusal(request.headers()),
+        Invited::No => refusal,
     }
 }
 
@@ -324,7 +366,7 @@ fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> R
         return Err(read_only());
     }
     let path = request.uri().path();
-    let is_open = access::is_open_on_http_port(path, guard.is_public());
+    let is_open = access::is_open_on_http_port(path, guard.clients == Clients::Anyone);
     if !is_open && path.starts_with("/v1/") {
         return Err(socket_only());
     }
@@ -370,6 +412,10 @@ fn password_required() -> ApiError {
     ApiError::new(StatusCode::UNAUTHORIZED, "password_wanted", message, hint)
 }
 
+fn owner_only() -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, "forbidden", ports::refusal("http"), &ports::remedy("http", "http-password"))
+}
+
 pub(super) fn foreign_host() -> ApiError {
     let message = "the request's Host header does not name this node";
     let hint = "use its address or its host name, or add the name: banyan run --http-host NAME";
@@ -407,6 +453,7 @@ mod tests {
         let password = password.map(|password| Password::new(password, 80));
         Guard {
             bound: bound.parse().expect("an address"),
+            clients: Clients::of(password.is_some(), false),
             hosts: Vec::new(),
             sites: Sites::default(),
             password,
@@ -479,8 +526,9 @@ mod tests {
             check_request(&guard, false, &request).map(|is_open| assert!(is_open)).map_err(|error| error.view.code)
         };
         for bound in ["0.0.0.0", "10.0.0.1"] {
-            assert_eq!(get("/v1/status/clients", guard(bound, None)), Err(socket_only().view.code), "{bound}");
-            assert_eq!(get("/v1/status/topics", guard(bound, None)), Ok(()), "{bound}");
+            let anonymous = || Guard { clients: Clients::Anyone, ..guard(bound, None) };
+            assert_eq!(get("/v1/status/clients", anonymous()), Err(socket_only().view.code), "{bound}");
+            assert_eq!(get("/v1/status/topics", anonymous()), Ok(()), "{bound}");
             assert_eq!(get("/v1/status/clients", guard(bound, Some("secret"))), Ok(()), "{bound}");
         }
         assert_eq!(get("/v1/status/clients", guard(LOOPBACK, None)), Ok(()));

@@ -51,7 +51,7 @@ use Body::Json;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum HttpPort {
     Closed,
-    /// Only if the port is bound to a loopback address, or has a password.
+    /// Unless the port is anonymous.
     Guarded,
     Open,
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use banyan_mqtt::{ConnectionId, unstable::Origin};
+use banyan_system::ports;
 use banyan_topics::Handle;
 use banyan_transport::tls::Certificate;
 use futures::FutureExt;
@@ -89,6 +90,7 @@ impl Client {
     /// Sets up TLS and WebSocket. The connection counts as one without CONNECT meanwhile, with the same limits of number and time.
     async fn handshake(&self, stream: TcpStream, listen: Listen, tls: Option<&Certificate>) -> Option<Stream> {
         let deadline = self.port.with(|server, _, _| server.deadline(self.id))?;
+        let is_own_connection = ports::is_owner(&stream);
         let opened = tokio::select! {
             opened = transport::open(stream, tls, listen.takes_websocket) => opened,
             () = sleep_until(deadline.into()) => Err(io::Error::other("it did not start its handshake in time")),
@@ -96,12 +98,12 @@ impl Client {
         };
         match opened {
             Ok(opened) => {
-                // Any page on the web can make a browser connect to a loopback address.
-                let is_local = self.address.ip().is_loopback() && !opened.is_foreign_page;
+                // The owner's browser connects for any page on the web, and the owner's proxy for any client.
+                let is_owner = is_own_connection && !opened.is_foreign;
                 let origin = Origin {
                     address: self.address,
                     transport: opened.transport,
-                    is_local,
+                    is_owner,
                     exemptions: listen.exemptions,
                 };
                 self.port.with(|server, _, _| server.set_origin(self.id, origin));

@@ -29,7 +29,7 @@ use banyan_mqtt::{
     unstable::{Access, Policy},
 };
 use banyan_runtime::{Node, service::Service};
-use banyan_system::{logging, repeats::Repeats};
+use banyan_system::{logging, ports::Clients, repeats::Repeats};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -80,8 +80,8 @@ pub struct Settings {
 }
 
 impl Mqtt {
-    /// Listens on `address`. All clients need `password`, with any user name. If `password` is `None` or empty, only programs
-    /// that connect from a loopback address are admitted.
+    /// Listens on `address`. All clients need `password`, with any user name. If `password` is `None` or empty, only this
+    /// process's user and root are admitted, on loopback.
     ///
     /// # Errors
     /// [`MqttListenError`].
@@ -96,14 +96,9 @@ impl Mqtt {
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for listen in [first].iter().chain(others) {
             for (listener, address) in listen.bind().await? {
-                let admits_others =
-                    settings.access.has_passwords() || settings.access.anonymous || listen.exemptions.admits_nameless();
-                if !(address.ip().is_loopback() || admits_others) {
-                    logging::info!(
-                        %address,
-                        "without --mqtt-password, --mqtt-password-file or --mqtt-anonymous only clients that connect to 127.0.0.1 or ::1 are admitted"
-                    );
-                }
+                let is_anonymous = settings.access.anonymous || listen.exemptions.admits_nameless();
+                let clients = Clients::of(settings.access.has_passwords(), is_anonymous);
+                clients.log_restriction("mqtt", address, "mqtt-password or mqtt-password-file");
                 if !addresses.is_empty() || listen.is_tls {
                     logging::info!(%address, "MQTT: listening{}", if listen.is_tls { " for TLS" } else { "" });
                 }

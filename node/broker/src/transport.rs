@@ -27,8 +27,8 @@ pub(super) type Stream = Box<dyn Duplex>;
 pub(super) struct Opened {
     pub(super) stream: Stream,
     pub(super) transport: &'static str,
-    /// Whether the client is a page in a browser that has not come from this machine.
-    pub(super) is_foreign_page: bool,
+    /// Whether the client is behind a proxy, or is a page in a browser that has not come from this machine.
+    pub(super) is_foreign: bool,
 }
 
 /// Does the handshakes of a new connection. The error says what is wrong with the client.
@@ -56,11 +56,11 @@ pub(super) async fn open(
     };
     let mut stream = BufReader::with_capacity(PEEK_BYTES, stream);
     if stream.fill_buf().await?.first() != Some(&b'G') {
-        return Ok(Opened { stream: Box::new(stream), transport: names[0], is_foreign_page: false });
+        return Ok(Opened { stream: Box::new(stream), transport: names[0], is_foreign: false });
     }
     if !takes_websocket {
         return Err(io::Error::other("it speaks HTTP, and this port of --mqtt-listen lacks the word websocket"));
     }
-    let (stream, is_foreign_page) = websocket::accept(stream).await?;
-    Ok(Opened { stream: Box::new(stream), transport: names[1], is_foreign_page })
+    let (stream, is_foreign) = websocket::accept(stream).await?;
+    Ok(Opened { stream: Box::new(stream), transport: names[1], is_foreign })
 }

@@ -10,6 +10,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use banyan_system::ports::PROXY_HEADERS;
 use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::{SinkExt, StreamExt};
@@ -50,13 +51,13 @@ pub(super) async fn accept<S: Duplex>(mut stream: S) -> io::Result<(WebSocket<S>
         "HTTP/1.1 426 Upgrade Required\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nContent-Length: 0\r\n\r\n";
     stream.write_all(answer.as_ref().map_or(refusal, |(text, _)| text).as_bytes()).await?;
     stream.flush().await?;
-    let (_, is_foreign_page) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
+    let (_, is_foreign) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
     let socket =
         ServerBuilder::new().limits(Limits::default().max_payload_len(Some(PIECE_BYTES))).serve(Pieces::new(stream));
-    Ok((WebSocket { socket, unread: Bytes::new(), owes_pong: false }, is_foreign_page))
+    Ok((WebSocket { socket, unread: Bytes::new(), owes_pong: false }, is_foreign))
 }
 
-/// The answer to an opening request, and whether a page from another machine has sent it; `None` for any other request.
+/// The answer to an opening request, and whether a proxy or a page from another machine has sent it. `None` for any other request.
 fn answer(head: &[u8]) -> Option<(String, bool)> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
@@ -75,7 +76,8 @@ fn answer(head: &[u8]) -> Option<(String, bool)> {
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {}\r\n{protocol}\r\n",
         BASE64.encode(proof.as_ref())
     );
-    Some((text, !values("origin").all(is_loopback)))
+    let is_proxied = PROXY_HEADERS.into_iter().any(|name| values(name).next().is_some());
+    Some((text, is_proxied || !values("origin").all(is_loopback)))
 }
 
 /// Whether the host of an `origin` such as `http://localhost:8080` is this machine.

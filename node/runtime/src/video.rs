@@ -1,9 +1,9 @@
-//! Who watches at this node, which ports let everybody watch, and what it records. Viewers and recorders write here; the status and the metrics read.
+//! Who watches at this node, and what it records. Viewers and recorders write here; the status and the metrics read.
 //! The node's stop finds the running [shows](Show) here.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    collections::BTreeMap,
+    net::IpAddr,
     path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -64,8 +64,6 @@ struct State {
     recorders: BTreeMap<String, RecorderState>,
     /// The number of subscriptions that the node holds for its viewers and recorders.
     readers: BTreeMap<String, usize>,
-    /// The ports that serve tracks to other machines without a password, as messages name them.
-    open_ports: BTreeSet<String>,
     /// The recordings on the disk by track, the oldest first.
     recordings: BTreeMap<String, Arc<[Recording]>>,
 }
@@ -112,10 +110,6 @@ pub struct RecorderStatus(VideoStatus, String);
 /// Counts a subscription of the node's own until it is dropped.
 #[derive(Debug)]
 pub struct Reading(VideoStatus, String);
-
-/// Lists a port as open until it is dropped.
-#[derive(Debug)]
-pub struct OpenPort(VideoStatus, String);
 
 /// A film or a shared screen that is being published. Unlike a camera or a log, it is not meant to outlast its node, so it
 /// ends in order when that stops. The stop waits until this is dropped.
@@ -187,18 +181,6 @@ impl VideoStatus {
             Report::new(folder.display(), text, remedy)
         });
         self.problems.replace(RECORDINGS_OVERDUE, reports);
-    }
-
-    /// Lists a port that serves tracks to other machines without a password, until the result is dropped.
-    pub fn add_open_port(&self, protocol: &str, address: SocketAddr) -> OpenPort {
-        let name = format!("the {protocol} port {address}");
-        lock(&self.state).open_ports.insert(name.clone());
-        OpenPort(self.clone(), name)
-    }
-
-    /// The open ports, as messages name them.
-    pub(crate) fn open_ports(&self) -> Vec<String> {
-        lock(&self.state).open_ports.iter().cloned().collect()
     }
 
     /// Notes a request for a playlist. HLS has no sessions, so each address counts as one viewer.
@@ -281,12 +263,6 @@ impl Drop for Watching {
             Some(all) if all.len() > 1 => all.retain(|waiting| !Arc::ptr_eq(waiting, &self.2)),
             _ => drop(streams.remove(&self.1)),
         }
-    }
-}
-
-impl Drop for OpenPort {
-    fn drop(&mut self) {
-        lock(&self.0.state).open_ports.remove(&self.1);
     }
 }
 

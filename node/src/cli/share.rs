@@ -29,5 +29,5 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan share --print                            print the address, for a browser of your choice
 
 The page shows the address and a QR code for viewers. They need a node that runs with --http 0.0.0.0:7070.
-Give that node an http-password: the code then opens this lesson alone. Without one, viewers can watch every track of the mesh.
+The address opens this lesson alone, unless that node has --anonymous http.
 The printed address is a secret, and works in one browser.";

@@ -9,6 +9,7 @@ pub mod guessing;
 pub mod logging;
 pub mod pace;
 pub mod platform;
+pub mod ports;
 pub mod problems;
 pub mod repeats;
 pub mod state_file;

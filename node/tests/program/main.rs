@@ -33,6 +33,7 @@ mod open;
 mod open_ports;
 mod page;
 mod permanent;
+mod ports;
 mod power_cut;
 mod recorders;
 mod replay;

@@ -1,4 +1,4 @@
-//! Who sees a camera: nobody without the password where the guides were followed, and a port without one names its tracks.
+//! Who sees a camera: nobody without the password, where the guides were followed.
 
 #![cfg(feature = "video")]
 
@@ -11,7 +11,6 @@ use std::{
 };
 
 use banyan_testkit::{LIMIT, Process, eventually, until};
-use serde_json::Value;
 
 use crate::{
     contract::manual,
@@ -74,14 +73,6 @@ impl Machine {
 
     fn await_track(&self, track: &str) {
         until("it knows the track", || self.node.json(&["tracks"]).is_some_and(|it| it.to_string().contains(track)));
-    }
-
-    /// What `banyan doctor` finds of open ports.
-    fn open_ports(&self) -> Vec<Value> {
-        let output = self.node.run(&["doctor", "--format", "json"]);
-        let checkup: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-        let findings = checkup["data"]["findings"].as_array().expect("it has findings");
-        findings.iter().filter(|finding| finding["check"] == "open_ports").cloned().collect()
     }
 }
 
@@ -150,35 +141,14 @@ fn pupil_sees_the_lesson_and_no_camera_where_both_guides_were_followed() {
 }
 
 #[test]
-fn port_without_a_password_names_its_tracks_and_raises_no_alarm() {
+fn port_for_other_machines_says_that_it_needs_a_password() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let start = |name: &str, flags: &[&str]| Machine::start(folder.path().join(name), name, flags);
-    let gate = start("gate", &["--http", "127.0.0.1:0", "--rtsp", "127.0.0.1:0"]);
-    let ports = ["--http", "0.0.0.0:0", "--rtsp", "0.0.0.0:0", "--bootstrap", &gate.node.address()];
-    let open = start("open", &[&ports[..], &["--rule", "cam/safe: subscribe=none"]].concat());
-    let closed = start("closed", &[&ports[..], &["--http-password", "secret"]].concat());
-    let _cameras = ["cam/front", "cam/safe"].map(|track| Source::start(&gate.node, track));
-    open.await_track("cam/front");
-    open.await_track("cam/safe");
-
-    let findings = open.open_ports();
-    assert_eq!(findings.len(), 2, "{findings:?}");
-    for (finding, (protocol, scheme)) in findings.iter().zip([("HTTP", "http"), ("RTSP", "rtsp")]) {
-        let port = format!("the {protocol} port {} has no password", open.address(scheme));
-        let seen = finding["seen"].as_str().expect("it is text");
-        assert!(finding["level"] == "ok" && seen.starts_with(&port) && seen.ends_with(": cam/front"), "{finding}");
-        until("the log names the track", || open.log().contains(&format!("{port}, and now serves cam/front\n")));
-    }
-    let disk = folder.path().join("disk").display().to_string();
-    let records = ["--record", "cam/front", "--record-quota", "9MiB", "--record-dir", &disk];
-    let recorder = start("recorder", &[&ports[..], &records].concat());
-    let port = format!("the HTTP port {} has no password", recorder.address("http"));
-    until("the log names the recordings", || {
-        recorder.log().contains(&format!("{port}, and now serves the recordings of cam/front\n"))
-    });
-    let names_them = |finding: &Value| finding.to_string().contains("the recordings of cam/front");
-    assert_eq!(recorder.open_ports().iter().map(names_them).collect::<Vec<_>>(), [true, false]);
-    for machine in [&gate, &closed] {
-        assert!(machine.open_ports().is_empty() && !machine.log().contains("password"), "{}", machine.log());
+    for (name, flags, hints) in [
+        ("local", "--http 127.0.0.1:0 --rtsp 127.0.0.1:0", 0),
+        ("wide", "--http 0.0.0.0:0 --rtsp 0.0.0.0:0", 2),
+        ("closed", "--http 0.0.0.0:0 --rtsp 0.0.0.0:0 --http-password secret", 0),
+    ] {
+        let machine = Machine::start(folder.path().join(name), name, &flags.split(' ').collect::<Vec<_>>());
+        until("the log has its hints", || machine.log().matches("set http-password").count() == hints);
     }
 }

@@ -39,8 +39,8 @@ fn recordings_outlive_a_kill_and_are_fetched_as_packages() {
     let origin = Process::start(folder.path(), "a", &["--library", fetched.to_str().expect("it is text")]);
     let _source = Source::start(&origin, "cam/1");
     let start = |more: &[&str]| {
-        let node =
-            Process::start(folder.path(), "b", &[&["--library", library.to_str().expect("it is text")], more].concat());
+        let shared = library.to_str().expect("it is text");
+        let node = Process::start(folder.path(), "b", &[&["--library", shared, "--record-dir", shared], more].concat());
         node.json(&["join", &origin.address()]).expect("it joins");
         node
     };
@@ -315,4 +315,20 @@ fn killed_recorder_doubts_each_track_until_that_goes_on_without_a_gap() {
     until("it has gone on for long enough to tell a gap", || has(1, 80));
     let text = status(&recorder);
     assert!(text.contains("cam/2: cam-2_") && !text.contains("cam/1: "), "{text}");
+}
+
+#[test]
+fn recordings_are_private_unless_their_folder_is_a_library() {
+    use banyan_system::platform::files::testing::{has_mode, is_private};
+
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (library, kept) = (folder.path().join("library"), folder.path().join("a/recordings"));
+    fs::create_dir(&library).expect("it is made");
+    let settings = ["--library", library.to_str().expect("it is text"), "--record", "cam/1", "--record-quota", "9MiB"];
+    let stage = Stage::start(folder.path(), "a", &settings);
+    let _source = Source::start(&stage.node, "cam/1");
+    until("it records", || recordings(&kept).first().is_some_and(|file| file.exists()));
+    let file = recordings(&kept).remove(0);
+    assert!(is_private(&file) && file.ancestors().skip(1).take(2).all(|folder| has_mode(folder, 0o700)));
+    assert!(recordings(&library).is_empty());
 }

@@ -51,7 +51,7 @@ async fn push(rtmp: &Rtmp, key: &str) -> TcpStream {
 }
 
 /// All that an encoder sends before its stream.
-fn greeting(key: &str) -> Vec<u8> {
+pub(crate) fn greeting(key: &str) -> Vec<u8> {
     let mut sent = vec![3; 1 + 2 * HANDSHAKE_BYTES];
     // Chunks of 1 MiB.
     sent.extend(message(2, 1, 0, &[0, 16, 0, 0]));

@@ -127,15 +127,16 @@ pub(in super::super) async fn admit(request: &mut Request) -> Invited {
     Invited::No
 }
 
-/// Whether `request` names a track below `/live/`, and has a pass for it. A guest's pass is the invitation.
-pub(in super::super) async fn has_pass(request: &mut Request) -> bool {
+/// Whether `request` names a track below `/live/`, and has a pass for it. A guest's pass is the invitation. Any
+/// other pass counts only if the port `trusts_passes`.
+pub(in super::super) async fn has_pass(request: &mut Request, trusts_passes: bool) -> bool {
     let (Ok((track, _)), Some(pass)) = (split_live_path(request.uri()), query_value(request.uri(), "pass")) else {
         return false;
     };
     let Some(audience) = request.extensions().get::<Audience>() else { return false };
     match Code::parse(&pass) {
         Some(code) if audience.has_seats() => Invitation { track, code }.admit(request).await,
-        _ => audience.admits(&track, &pass),
+        _ => trusts_passes && audience.admits(&track, &pass),
     }
 }
 

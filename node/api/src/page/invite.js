@@ -6,14 +6,14 @@ const COPY = 'Copy the address';
 const COPIED_MS = 2000;
 
 const isLocal = /^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
-/** Not `null` if an invitation has led to this one track. For a port with a password it is the invitation's code. */
+/** Not `null` if an invitation has led to this one track. Unless the port is anonymous, it is the invitation's code. */
 export const only = new URLSearchParams(location.search).get('only');
 
 /** Fills `place` for a page at `origin`. Without an origin no other device can watch. */
 export function showInvitation(place, track, origin, query) {
   if (!origin) {
     place.replaceChildren(element('p', {}, 'Other devices cannot watch yet. Start a node with ', element('code', {}, 'banyan run --http 0.0.0.0:7070'),
-      ' and set its ', element('code', {}, 'http-password'), ', or it shows every track to everybody.'));
+      ' and set its ', element('code', {}, 'http-password'), '.'));
     return;
   }
   const address = origin + watchPath(track) + query;

@@ -18,8 +18,8 @@ pub struct Origin {
     pub address: SocketAddr,
     /// The name of the transport, for people.
     pub transport: &'static str,
-    /// Whether the client is a program on this machine. While no password is set, only those are admitted.
-    pub is_local: bool,
+    /// Whether the client is a program of the node's user or of root, on loopback. While no password is set, only those are admitted.
+    pub is_owner: bool,
     /// What the port does not check.
     pub exemptions: Exemptions,
 }
@@ -56,7 +56,7 @@ pub struct LineError {
     pub reason: &'static str,
 }
 
-/// The settings of access. By default only clients on this machine are admitted, and may do everything.
+/// The settings of access. By default only the node's owner is admitted, and may do everything.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     /// The hash of a password that is valid with any user name that `users` does not have.
@@ -139,9 +139,9 @@ impl Access {
         let user = match own {
             Some(true) => name,
             Some(false) => return Err((Code::BadUserNameOrPassword, "its password is wrong or missing")),
-            None if !self.has_passwords() && (origin.is_local || anonymous) => name,
+            None if !self.has_passwords() && (origin.is_owner || anonymous) => name,
             None if !self.has_passwords() => {
-                let why = "it is on another machine or in a browser, and no password, password file or anonymous access is set";
+                let why = "it is not the node's own user on loopback, and no password, password file or anonymous access is set";
                 return Err((Code::NotAuthorized, why));
             }
             None if anonymous && name.is_none_or(str::is_empty) && given.is_none_or(<[u8]>::is_empty) => None,

@@ -121,9 +121,9 @@ impl Server {
         Self { access, policy, started: Some(now.at), ..Self::new(None, limits) }
     }
 
-    /// Registers a new connection, and returns its id. `is_local` says whether the client runs on this machine.
-    pub fn accept(&mut self, now: Now, is_local: bool) -> ConnectionId {
-        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_local, exemptions: Exemptions::NONE };
+    /// Registers a new connection, and returns its id. `is_owner` says whether the client is the node's owner.
+    pub fn accept(&mut self, now: Now, is_owner: bool) -> ConnectionId {
+        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_owner, exemptions: Exemptions::NONE };
         self.started.get_or_insert(now.at);
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()

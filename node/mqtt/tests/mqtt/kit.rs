@@ -19,13 +19,13 @@ use mqtt_proto::{
 pub(crate) const LOCAL: Origin = Origin {
     address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9),
     transport: "TCP",
-    is_local: true,
+    is_owner: true,
     exemptions: Exemptions::NONE,
 };
 pub(crate) const REMOTE: Origin = Origin {
     address: SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 9),
     transport: "TCP",
-    is_local: false,
+    is_owner: false,
     exemptions: Exemptions::NONE,
 };
 
@@ -48,7 +48,7 @@ impl Bench {
     }
 
     pub(crate) fn accept(&mut self, origin: Origin) -> ConnectionId {
-        let id = self.server.accept(self.now, origin.is_local);
+        let id = self.server.accept(self.now, origin.is_owner);
         self.server.set_origin(id, origin);
         id
     }

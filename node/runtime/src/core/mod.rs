@@ -128,8 +128,6 @@ pub(crate) enum Request {
     Peers(oneshot::Sender<Peers>),
     PeerList(oneshot::Sender<PeerList>),
     Tracks(oneshot::Sender<Tracks>),
-    /// The names of the tracks that a port of this node would serve.
-    ServableTracks(oneshot::Sender<Vec<String>>),
     /// Those of these tracks to which the rules let this node subscribe.
     Subscribable(Vec<String>, oneshot::Sender<Vec<String>>),
     /// Asks peers about a track that no row lists.
@@ -588,7 +586,6 @@ impl Core {
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::PeerList(reply) => drop(reply.send(self.peer_list())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
-            Request::ServableTracks(reply) => drop(reply.send(self.servable_tracks())),
             Request::Subscribable(tracks, reply) => drop(reply.send(self.subscribable(tracks))),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
             Request::Canvass(round) => self.canvass(round),

@@ -29,7 +29,7 @@ const EXAMPLES: &str = "EXAMPLES:
 
 CHECKS:
   of this machine, also without a node: multicast, udp_buffers, mtu, open_files
-  of the running node: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk, open_ports
+  of the running node: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk
 
 EXIT CODES:
   0 no errors were found; there may be warnings

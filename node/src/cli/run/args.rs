@@ -58,6 +58,10 @@ pub(crate) struct Run {
     /// the node's user]
     #[arg(long, value_name = "GROUP")]
     pub(crate) socket_group: Option<String>,
+    /// Let everyone use these ports without a password. Otherwise a port that has none serves only the node's user and
+    /// root, on loopback; may be repeated
+    #[arg(long, value_name = "PROTOCOL", value_delimiter = ',', ignore_case = true)]
+    pub(crate) anonymous: Vec<Protocol>,
     /// The directory for the node's identity and state [default: ~/.local/state/banyan/MESH]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) data_dir: Option<PathBuf>,
@@ -139,7 +143,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = banyan_api::sites::parse_origin, help_heading = HTTP)]
     pub(crate) http_origin: Vec<String>,
     /// The password for --http, given by HTTP Basic authentication with any user name, or as ?key=PASSWORD in the URL.
-    /// Set it in the environment or a file, since other users can read a command line [default: none]
+    /// Set it in the environment or a file [default: none, and only the node's user is served]
     #[arg(long, value_name = "PASSWORD", value_parser = secret, help_heading = HTTP)]
     pub(crate) http_password: Option<Secret>,
     /// A file of tokens that let programs use tracks, topics and requests through --http: one token per line,
@@ -153,8 +157,8 @@ pub(crate) struct Run {
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt, help_heading = MQTT)]
     pub(crate) mqtt: Option<SocketAddr>,
-    /// A password for all MQTT clients; any user name works. Set it in the environment or a file, since other
-    /// users can read a command line [default: none, and only programs on this machine are admitted]
+    /// A password for all MQTT clients; any user name works. Set it in the environment or a file [default: none,
+    /// and only the node's user is served]
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "PASSWORD", value_parser = secret, help_heading = MQTT)]
     pub(crate) mqtt_password: Option<Secret>,
@@ -179,6 +183,15 @@ pub(crate) struct Run {
     /// Leave the mesh when standard input ends
     #[arg(long, hide = true)]
     pub(crate) exit_with_stdin: bool,
+}
+
+/// The ports that `--anonymous` can name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Protocol {
+    Http,
+    Rtsp,
+    Rtmp,
+    Mqtt,
 }
 
 /// [`banyan_gossip::RelayPolicy`] as the command line knows it.
@@ -236,8 +249,8 @@ const RUN_EXAMPLES: &str = "EXAMPLES:
   banyan run --bootstrap machine-a:4001           join across subnets, without multicast
   banyan run --library ~/library                  share packages, and fetch others into that folder
   banyan run --rule 'cam/*: publish=tag:studio'   restrict publishers; set it on all nodes
-  banyan run --http 127.0.0.1:7070                serve the web UI to this machine
-  banyan run --mqtt 127.0.0.1:1883                act as the MQTT broker for this machine
+  banyan run --http 127.0.0.1:7070                serve the web UI to you, on this machine
+  banyan run --mqtt 127.0.0.1:1883                act as the MQTT broker for your programs
   banyan run --logs '/var/log/nginx/*.log'        publish log files, for `banyan subscribe logs/`
   banyan run --mesh lab                           a second mesh on this machine
   banyan run --log debug --log-format json 2>log

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::args::Run;
 use self::{
+    args::Protocol,
     greeting::greet,
     reload::{Reload, Secrets},
     services::Services,
@@ -80,6 +81,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         Some(address) => {
             let password = args.http_password.as_ref().map_or("", |password| &password.0);
             let http = Http::bind(address).await?.hosts(args.http_host.clone());
+            let http = http.anonymous(args.anonymous.contains(&Protocol::Http));
             Some(http.origins(args.http_origin.clone()).password(password).tokens(tokens.clone()))
         }
         None => None,
@@ -89,7 +91,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let metrics = monitoring.as_ref().map(Monitoring::address);
     let audience = video::audience(&args, page);
     let http = http.map(|http| http.audience(audience.clone()));
-    let rtmp = video::bind_rtmp(&args.video).await?;
+    let rtmp = video::bind_rtmp(&args).await?;
     #[cfg(feature = "mqtt")]
     let mqtt = topics::bind_mqtt(&args).await?;
     #[cfg(feature = "mqtt")]

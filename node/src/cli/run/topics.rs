@@ -19,7 +19,7 @@ use banyan_transport::tls::Certificate;
 use clap::Args;
 
 #[cfg(feature = "mqtt")]
-use super::args::{Run, parse_mqtt};
+use super::args::{Protocol, Run, parse_mqtt};
 #[cfg(feature = "mqtt")]
 use crate::cli::{
     args::path,
@@ -89,7 +89,7 @@ pub(crate) struct MqttArgs {
     /// [default: allow all]
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_acl_file: Option<PathBuf>,
-    /// Accept MQTT clients without a user name or password, from any machine and any web page
+    /// The same as --anonymous mqtt: accept clients without a user name or password, from any machine and any web page
     #[arg(long)]
     mqtt_anonymous: bool,
     /// The maximum size of a message from an MQTT client, up to 16MiB [default: 4MiB]
@@ -149,8 +149,8 @@ pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
     };
     let password = run.mqtt_password.as_ref().map(|password| password.0.as_str());
     let has_anonymous_port = args.mqtt_listen.iter().any(|port| port.exemptions.admits_nameless());
-    let access =
-        Access { users, anonymous: args.mqtt_anonymous, has_anonymous_port, acl, ..Access::with_password(password) };
+    let anonymous = args.mqtt_anonymous || run.anonymous.contains(&Protocol::Mqtt);
+    let access = Access { users, anonymous, has_anonymous_port, acl, ..Access::with_password(password) };
     Ok(Settings { access, files, limits, policy, is_alone: args.no_mqtt_failover })
 }
 

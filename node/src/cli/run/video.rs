@@ -15,7 +15,12 @@ use banyan_video::{
 };
 use clap::Args;
 
-use super::{Run, args::parse_http, services::Services, settings::data_dir};
+use super::{
+    Run,
+    args::{Protocol, parse_http},
+    services::Services,
+    settings::data_dir,
+};
 use crate::{
     Node,
     cli::{
@@ -32,8 +37,8 @@ pub(crate) struct VideoArgs {
     /// Accept RTMP streams from OBS, ffmpeg and cameras on this address: 127.0.0.1:1935
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
     rtmp: Option<SocketAddr>,
-    /// The secret that other machines must add to the stream key: cam/1?key=SECRET. Set it in the environment, since
-    /// other users can read a command line
+    /// The secret that encoders must add to the stream key: cam/1?key=SECRET. Set it in the environment [default: none,
+    /// and only the node's user may push]
     #[arg(long, value_name = "SECRET", value_parser = secret)]
     rtmp_key: Option<Secret>,
     /// Publish a camera or an MPEG-TS sender for as long as this node runs:
@@ -52,8 +57,7 @@ pub(crate) struct VideoArgs {
     /// 0.0.0.0:7443
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
     share: Option<SocketAddr>,
-    /// The secret that browsers need for --share. Set it in the environment or a file, since other users can read a
-    /// command line
+    /// The secret that browsers need for --share. Set it in the environment or a file
     #[arg(long, value_name = "SECRET", value_parser = secret)]
     pub(crate) share_key: Option<Secret>,
     /// A PEM file with the certificate chain for --share [default: a self-signed certificate, which browsers warn
@@ -76,7 +80,8 @@ pub(crate) struct VideoArgs {
     /// The maximum duration of one recording file: 30s, 10m, 1h [default: 3h]
     #[arg(long, value_name = "TIME", value_parser = parse_length)]
     record_length: Option<Duration>,
-    /// The folder for recordings; in a shared folder, each recording is a package [default: the first --library]
+    /// The folder for recordings. If it is a --library, each recording is a package that every node can download
+    /// [default: recordings, in the data directory]
     #[arg(long, value_name = "DIR", value_parser = path())]
     record_dir: Option<PathBuf>,
 }
@@ -102,7 +107,6 @@ pub(super) fn check(args: &Run) -> Outcome {
             "record needs a quota",
             "add --record-quota 20GiB; above it, the oldest recordings are deleted",
         ),
-        (records && record_dir(args).is_none(), "record needs a folder", "add --library DIR, or --record-dir DIR"),
         (video.record.len() > TRACKS_MAX, "a node records at most 64 tracks", "record the others at another node"),
     ];
     faults
@@ -115,13 +119,14 @@ pub(super) fn check(args: &Run) -> Outcome {
 pub(super) fn audience(args: &Run, page: Option<SocketAddr>) -> Audience {
     let Some(address) = page else { return Audience::default() };
     let password = args.http_password.as_ref().map_or("", |password| &password.0);
-    Audience::new(address, args.video.http_seats.unwrap_or(0), password)
+    Audience::new(address, args.video.http_seats.unwrap_or(0), password, args.anonymous.contains(&Protocol::Http))
 }
 
 /// Binds the port for RTMP, if the settings name one.
-pub(super) async fn bind_rtmp(video: &VideoArgs) -> Outcome<Option<Rtmp>> {
-    let Some(address) = video.rtmp else { return Ok(None) };
-    Ok(Some(Rtmp::bind(address, video.rtmp_key.as_ref().map(|key| key.0.as_str())).await?))
+pub(super) async fn bind_rtmp(args: &Run) -> Outcome<Option<Rtmp>> {
+    let Some(address) = args.video.rtmp else { return Ok(None) };
+    let port = Rtmp::bind(address, args.video.rtmp_key.as_ref().map(|key| key.0.as_str())).await?;
+    Ok(Some(port.anonymous(args.anonymous.contains(&Protocol::Rtmp))))
 }
 
 /// Starts what the settings ask for, among `services`. The node must hold its data directory.
@@ -132,8 +137,8 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
     tasks.spawn(stopping.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
     if let Some(address) = video.rtsp {
         let password = args.http_password.as_ref().map(|password| password.0.as_str());
-        let server = Server::bind(address, password).await.map_err(|error| cannot_listen("rtsp", address, &error))?;
-        services.start(node, server);
+        let bound = Server::bind(address, password, args.anonymous.contains(&Protocol::Rtsp)).await;
+        services.start(node, bound.map_err(|error| cannot_listen("rtsp", address, &error))?);
     }
     #[cfg(feature = "video")]
     start_sharing(args, node, audience, services).await?;
@@ -148,10 +153,9 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
 
 /// The node's recordings, if it makes any or has made any. Earlier ones are played and aged without `--record` too.
 fn open_shelf(args: &Run, data_dir: &Path) -> Outcome<Option<Shelf>> {
-    if let (Some(folder), Some(quota), false) =
-        (record_dir(args), args.video.record_quota, args.video.record.is_empty())
-    {
-        return Shelf::open(folder, data_dir, quota).map(Some).map_err(|error| {
+    let folder = args.video.record_dir.clone().unwrap_or_else(|| data_dir.join("recordings"));
+    if let (Some(quota), false) = (args.video.record_quota, args.video.record.is_empty()) {
+        return Shelf::open(&folder, data_dir, quota).map(Some).map_err(|error| {
             Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
         });
     }
@@ -159,7 +163,7 @@ fn open_shelf(args: &Run, data_dir: &Path) -> Outcome<Option<Shelf>> {
         return Ok(None);
     }
     // Nothing is written into the folder. It only says where to look for recordings that have moved.
-    let folder = record_dir(args).filter(|folder| folder.is_dir()).map_or(data_dir, PathBuf::as_path);
+    let folder = if folder.is_dir() { &folder } else { data_dir };
     let shelf = Shelf::open(folder, data_dir, u64::MAX);
     Ok(shelf.inspect_err(|error| tracing::warn!("earlier recordings are neither played nor deleted: {error}")).ok())
 }
@@ -186,10 +190,6 @@ async fn start_sharing(args: &Run, node: &Node, audience: &Audience, services: &
     let https = Https { listener, audience: audience.clone(), certificate, key: blake3::hash(key.0.as_bytes()) };
     services.start(node, https);
     Ok(())
-}
-
-fn record_dir(args: &Run) -> Option<&PathBuf> {
-    args.video.record_dir.as_ref().or(args.library.first())
 }
 
 fn cannot_listen(scheme: &str, address: SocketAddr, error: &std::io::Error) -> Failure {

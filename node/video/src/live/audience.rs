@@ -13,7 +13,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_runtime::{Node, video::Watching};
-use banyan_system::{lock, random};
+use banyan_system::{lock, ports::Clients, random};
 use serde::{Deserialize, Serialize};
 
 use super::{invitation::Invitations, reach, usher::Usher};
@@ -39,7 +39,7 @@ struct Inner {
     seats: u16,
     key: [u8; 32],
     nonce: String,
-    has_password: bool,
+    wants_invitation: bool,
     invitations: Invitations,
     /// One entry for each running response: the id that a page has given, or `None` for another player.
     viewers: Mutex<Vec<Option<u32>>>,
@@ -53,8 +53,7 @@ pub(super) struct Offer {
     pub(super) seats: u16,
     pub(super) viewers: Vec<Option<u32>>,
     pub(super) nonce: String,
-    /// Whether the port has a password, and admits invitations in its place. Version 0.3.0 admits none of other nodes.
-    #[serde(default)]
+    /// Whether guests need an invitation, because the port does not serve everyone.
     pub(super) wants_invitation: bool,
 }
 
@@ -68,12 +67,12 @@ pub struct Seated {
 
 impl Audience {
     /// The audience of the HTTP port at `address`, with `seats` for viewers whom other nodes send.
-    pub fn new(address: SocketAddr, seats: u16, password: &str) -> Self {
+    pub fn new(address: SocketAddr, seats: u16, password: &str, is_anonymous: bool) -> Self {
         // Without a secret nonce no pass can be trusted.
         let (seats, nonce) = random().map_or((0, String::new()), |nonce| (seats, bs58::encode(nonce).into_string()));
         let key = blake3::derive_key(PASS_CONTEXT, password.as_bytes());
-        let has_password = !password.is_empty();
-        Self(Arc::new(Inner { address: Some(address), seats, key, nonce, has_password, ..Inner::default() }))
+        let wants_invitation = Clients::of(!password.is_empty(), is_anonymous) != Clients::Anyone;
+        Self(Arc::new(Inner { address: Some(address), seats, key, nonce, wants_invitation, ..Inner::default() }))
     }
 
     /// Whether the node has an HTTP port.
@@ -132,7 +131,7 @@ impl Audience {
             seats: self.0.seats,
             viewers: lock(&self.0.viewers).clone(),
             nonce: self.0.nonce.clone(),
-            wants_invitation: self.0.has_password,
+            wants_invitation: self.0.wants_invitation,
         }
     }
 

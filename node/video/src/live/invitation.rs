@@ -84,7 +84,7 @@ pub(crate) async fn vouch(node: Node, track: TrackName, epoch: u64, code: Code) 
     let mut responder = match node.answer(&question(&track)) {
         Ok(responder) => responder,
         Err(error) => {
-            return logging::warn!(%track, %error, "the invitation to this lesson opens no port with a password");
+            return logging::warn!(%track, %error, "the invitation to this lesson opens no port");
         }
     };
     let voucher = serde_json::to_vec(&Voucher { epoch, hash: code.hash() }).expect("it has no maps");

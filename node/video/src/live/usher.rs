@@ -110,7 +110,7 @@ pub async fn seats(node: &Node, audience: &Audience, track: &TrackName, viewer: 
 pub struct Origins {
     /// The origins, the likeliest first.
     pub addresses: Vec<String>,
-    /// Whether any of them has a password.
+    /// Whether guests need an invitation at any of them.
     pub wants_invitation: bool,
     /// Whether this machine has a link to a network.
     pub has_network: bool,

@@ -13,7 +13,12 @@ use banyan_media::{
     rtmp::{Ask, Refusal, RtmpError, Session},
 };
 use banyan_runtime::{Node, NodeError, service::Service};
-use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, repeats::Repeats};
+use banyan_system::{
+    guessing::WRONG_SECRET_DELAY,
+    logging,
+    ports::{self, Clients},
+    repeats::Repeats,
+};
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -56,6 +61,7 @@ pub struct Rtmp {
     listener: TcpListener,
     address: SocketAddr,
     key: Option<blake3::Hash>,
+    is_anonymous: bool,
 }
 
 /// Why a session ended early.
@@ -86,7 +92,8 @@ impl From<NodeError> for SessionError {
 }
 
 impl Rtmp {
-    /// Listens on `address`. Encoders on other machines need `key`; without a key only this machine may push.
+    /// Listens on `address`. All encoders need `key`. If it is `None` or empty, only this process's user and root may
+    /// push, on loopback.
     ///
     /// # Errors
     /// [`RtmpListenError`].
@@ -94,10 +101,14 @@ impl Rtmp {
         let failed = |source| RtmpListenError { address, source };
         let listener = TcpListener::bind(address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        if !address.ip().is_loopback() && key.is_none() {
-            logging::info!(%address, "without --rtmp-key only this machine may push here");
-        }
-        Ok(Self { listener, address, key: key.map(|key| blake3::hash(key.as_bytes())) })
+        let key = key.filter(|key| !key.is_empty()).map(|key| blake3::hash(key.as_bytes()));
+        Ok(Self { listener, address, key, is_anonymous: false })
+    }
+
+    /// Lets everyone who can reach the port push, unless it has a key.
+    #[must_use]
+    pub fn anonymous(self, is_anonymous: bool) -> Self {
+        Self { is_anonymous, ..self }
     }
 
     /// The address that the server listens on.
@@ -113,6 +124,8 @@ impl Rtmp {
         let mut stop = std::pin::pin!(stop);
         let mut failures = Repeats::default();
         let claims = Claims::default();
+        let clients = Clients::of(self.key.is_some(), self.is_anonymous);
+        clients.log_restriction("rtmp", self.address, "rtmp-key");
         loop {
             let accepted = tokio::select! {
                 () = &mut stop => break,
@@ -122,7 +135,8 @@ impl Rtmp {
                 Ok((stream, from)) => {
                     // At the session limit, a new connection is closed at once.
                     let Ok(permit) = Arc::clone(&sessions).try_acquire_owned() else { continue };
-                    let encoder = Encoder::new(node.clone(), stream, from.ip(), self.key, claims.clone());
+                    let needs_key = !clients.need_no_secret(ports::is_owner(&stream));
+                    let encoder = Encoder::new(node.clone(), stream, from.ip(), self.key, needs_key, claims.clone());
                     let serving = async move {
                         encoder.serve().await;
                         drop(permit);
@@ -153,6 +167,8 @@ struct Encoder {
     stream: TcpStream,
     from: IpAddr,
     key: Option<blake3::Hash>,
+    /// Whether the encoder may push only with the key. If the port has none, it may not push at all.
+    needs_key: bool,
     session: Session,
     publication: Option<Publication>,
     claims: Claims,
@@ -164,12 +180,20 @@ struct Encoder {
 }
 
 impl Encoder {
-    fn new(node: Node, stream: TcpStream, from: IpAddr, key: Option<blake3::Hash>, claims: Claims) -> Self {
+    fn new(
+        node: Node,
+        stream: TcpStream,
+        from: IpAddr,
+        key: Option<blake3::Hash>,
+        needs_key: bool,
+        claims: Claims,
+    ) -> Self {
         Self {
             node,
             stream,
             from: from.to_canonical(),
             key,
+            needs_key,
             session: Session::default(),
             publication: None,
             claims,
@@ -278,9 +302,8 @@ impl Encoder {
             ));
         }
         let (track, key) = split_path(path);
-        if !may_push(self.from, self.key, key) {
-            let why = "from another machine the stream key needs ?key= and the key of --rtmp-key";
-            return Err(SessionError::Refused(Refusal::Denied, why.to_owned()));
+        if self.needs_key {
+            check_key(self.key, key).map_err(|why| SessionError::Refused(Refusal::Denied, why))?;
         }
         let track = TrackName::new(track).map_err(|error| {
             SessionError::Refused(
@@ -304,9 +327,13 @@ fn split_path(path: &str) -> (&str, Option<&str>) {
     (track.trim_matches('/'), query.split('&').find_map(|pair| pair.strip_prefix("key=")))
 }
 
-/// Whether an encoder at `from` may push with `key`. Keys are compared by hash, in constant time.
-fn may_push(from: IpAddr, known: Option<blake3::Hash>, key: Option<&str>) -> bool {
-    from.is_loopback() || known.zip(key).is_some_and(|(known, key)| blake3::hash(key.as_bytes()) == known)
+/// Checks that `given` is the `known` key. Keys are compared by hash, in constant time. The error is a message for the user.
+fn check_key(known: Option<blake3::Hash>, given: Option<&str>) -> Result<(), String> {
+    match known {
+        None => Err(format!("{}; {}", ports::refusal("rtmp"), ports::remedy("rtmp", "rtmp-key"))),
+        Some(known) if given.is_some_and(|given| blake3::hash(given.as_bytes()) == known) => Ok(()),
+        Some(_) => Err("the stream key needs ?key= and the key of --rtmp-key".to_owned()),
+    }
 }
 
 #[cfg(test)]
@@ -323,11 +350,11 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_need_the_key() {
-        let (here, there) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 7]));
+    fn only_the_known_key_is_accepted() {
         let known = Some(blake3::hash(b"secret"));
-        assert!(may_push(here, None, None) && may_push(here, known, None));
-        assert!(may_push(there, known, Some("secret")));
-        assert!(!may_push(there, known, None) && !may_push(there, known, Some("")) && !may_push(there, None, Some("")));
+        assert_eq!(check_key(known, Some("secret")), Ok(()));
+        for (known, given) in [(known, None), (known, Some("")), (None, Some("")), (None, None)] {
+            assert!(check_key(known, given).is_err(), "{given:?}");
+        }
     }
 }

@@ -15,7 +15,14 @@ use banyan_media::unstable::{
     rtsp::{Message, Messages, Request, Sender, parameter},
 };
 use banyan_runtime::{Node, NodeError, Start, service::Service, video::Watching};
-use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, random, repeats::Repeats, text::percent_decode};
+use banyan_system::{
+    guessing::WRONG_SECRET_DELAY,
+    logging,
+    ports::{self, Clients},
+    random,
+    repeats::Repeats,
+    text::percent_decode,
+};
 use futures::future::BoxFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -44,28 +51,24 @@ const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, SE
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
-    address: SocketAddr,
     password: Option<Arc<str>>,
+    clients: Clients,
 }
 
 impl Server {
-    /// Listens on `address`. With a `password`, clients must log in by Digest, with any user name.
-    pub async fn bind(address: SocketAddr, password: Option<&str>) -> io::Result<Self> {
+    /// Listens on `address`. With a `password`, clients must log in by Digest, with any user name. Without one, the
+    /// port serves only the node's owner, unless it `is_anonymous`.
+    pub async fn bind(address: SocketAddr, password: Option<&str>, is_anonymous: bool) -> io::Result<Self> {
         let (listener, password) = (TcpListener::bind(address).await?, password.filter(|text| !text.is_empty()));
         let address = listener.local_addr()?;
         logging::info!("players can fetch tracks from rtsp://{address}");
-        Ok(Self { listener, address, password: password.map(Arc::from) })
+        let clients = Clients::of(password.is_some(), is_anonymous);
+        clients.log_restriction("rtsp", address, "http-password");
+        Ok(Self { listener, password: password.map(Arc::from), clients })
     }
 
     /// Serves clients until `stop` is cancelled.
     async fn serve(self, node: Node, stop: CancellationToken) {
-        let address = self.address;
-        let _listed = if !address.ip().is_loopback() && self.password.is_none() {
-            logging::info!(%address, "without http-password, everyone who reaches this address can play all tracks of the mesh");
-            Some(node.video().add_open_port("RTSP", address))
-        } else {
-            None
-        };
         let clients = Arc::new(Semaphore::new(CLIENTS_MAX));
         let mut failures = Repeats::default();
         while let Some(accepted) = stop.run_until_cancelled(self.listener.accept()).await {
@@ -76,8 +79,9 @@ impl Server {
             // At the limit, a new connection is closed at once.
             let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else { continue };
             let (node, password) = (node.clone(), self.password.clone());
+            let needs_login = !self.clients.need_no_secret(ports::is_owner(&stream));
             banyan_system::spawn(stop.clone().run_until_cancelled_owned(async move {
-                if let Err(error) = serve_client(stream, node, password).await {
+                if let Err(error) = serve_client(stream, node, password, needs_login).await {
                     logging::debug!(%from, "an RTSP session ended: {error}");
                 }
                 drop(permit);
@@ -96,6 +100,8 @@ impl Service for Server {
 struct Client {
     node: Node,
     password: Option<Arc<str>>,
+    /// Whether the client is served only with the password. If the port has none, it is not served at all.
+    needs_login: bool,
     /// A random text: the nonce of the challenge, and the id of the session.
     nonce: String,
     track: Option<Track>,
@@ -116,12 +122,18 @@ struct Track {
 /// The headers and body of a response with status 200, or another status with its headers.
 type Reply = Result<(String, String), (&'static str, String)>;
 
-async fn serve_client(mut stream: TcpStream, node: Node, password: Option<Arc<str>>) -> io::Result<()> {
+async fn serve_client(
+    mut stream: TcpStream,
+    node: Node,
+    password: Option<Arc<str>>,
+    needs_login: bool,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     // While a track pauses, only this detects a dead client.
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(CLIENT_TIMEOUT))?;
     let nonce = data_encoding::HEXLOWER.encode(&random()?[..12]);
-    let mut client = Client { node, password, nonce, track: None, began: None, watching: None, has_left: false };
+    let mut client =
+        Client { node, password, needs_login, nonce, track: None, began: None, watching: None, has_left: false };
     let mut reports = interval(REPORT_INTERVAL);
     reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut messages, mut buffer, deadline) = (Messages::default(), [0; 4096], Instant::now() + CLIENT_TIMEOUT);
@@ -264,7 +276,13 @@ impl Client {
 
     /// Checks the login. The nonce belongs to this connection, so an answer that was overheard is of no use on another.
     async fn check_login(&mut self, request: &Request) -> Result<(), (&'static str, String)> {
-        let Some(password) = &self.password else { return Ok(()) };
+        if !self.needs_login {
+            return Ok(());
+        }
+        let Some(password) = &self.password else {
+            // Players show only the status line.
+            return Err(("403 Forbidden: the node needs http-password or --anonymous rtsp", String::new()));
+        };
         let challenge = format!("Digest realm=\"Banyan\", nonce=\"{}\"", self.nonce);
         if let Some(given) =
             request.header("authorization").and_then(|header| Challenge::read(header).into_iter().next())

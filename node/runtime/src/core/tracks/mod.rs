@@ -490,12 +490,6 @@ impl Core {
         views
     }
 
-    /// The known tracks that have an origin, and to which this node's rules let it subscribe.
-    pub(super) fn servable_tracks(&self) -> Vec<String> {
-        let published = inspect::tracks(&self.mesh).tracks.into_iter().filter(|view| view.origin.is_some());
-        self.subscribable(published.map(|view| view.track).collect())
-    }
-
     /// Those of `tracks` to which the rules let this node subscribe.
     pub(super) fn subscribable(&self, mut tracks: Vec<String>) -> Vec<String> {
         let (me, config) = (self.mesh.me(), self.mesh.config());

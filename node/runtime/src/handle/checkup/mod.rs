@@ -5,10 +5,8 @@
 //! | [`core::review`](crate::core::review) | the mesh and the tracks | every 2 s |
 //! | [`machine`] | disks and files | every 5 s |
 //! | [`probes`] | what peers must be asked | at a checkup, and then for as long as it has a problem |
-//! | [`open_ports`] | the tracks that are served without a password | every 2 s |
 
 mod machine;
-mod open_ports;
 mod probes;
 mod reachable;
 
@@ -94,7 +92,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn checkup(&self) -> Result<Checkup, NodeError> {
-        let (mut passed, open_ports) = tokio::try_join!(self.review_by_probes(), self.open_port_findings())?;
+        let mut passed = self.review_by_probes().await?;
         let of_machine = self.review_machine().await;
         self.review_mesh().await?;
         let facts = self.facts().await?;
@@ -106,7 +104,6 @@ impl Node {
         findings.extend(self.problems().unlisted().into_iter().map(unlisted));
         passed.retain(|passed| findings.iter().all(|finding| finding.check != passed.check));
         findings.extend(passed);
-        findings.extend(open_ports);
         // These two checks have a line for each subject, and the problem of one says nothing of the others.
         findings.extend(of_machine);
         for recorder in self.video.recorders().into_iter().filter(|recorder| recorder.trouble.is_none()) {
@@ -123,9 +120,7 @@ impl Node {
     pub(super) fn start_watch(&self) {
         let node = self.downgrade();
         // Side by side, so that a disk which hangs does not hide a cut.
-        let watch = async move {
-            tokio::join!(watch_mesh(&node), watch_machine(&node), watch_probes(&node), open_ports::watch(&node))
-        };
+        let watch = async move { tokio::join!(watch_mesh(&node), watch_machine(&node), watch_probes(&node)) };
         banyan_system::spawn(self.topics.stopped.clone().run_until_cancelled_owned(watch));
     }
 

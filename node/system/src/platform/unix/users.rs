@@ -1,15 +1,28 @@
 //! The users of this machine, and the owner of a local TCP connection.
 
 use std::{
-    fs::File,
     io::Read,
-    net::{SocketAddr, SocketAddrV4},
+    net::{IpAddr, SocketAddr},
 };
 
-/// The kernel's tables of TCP connections. Both are needed, since an IPv6 socket can connect to an IPv4 address.
-const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
-/// Maximum number of bytes read from a table: about 400,000 connections.
-const TABLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+use socket2::{Domain, Protocol, Socket, Type};
+
+/// Whether [`of_connection`] works on this system.
+pub const IDENTIFIES_CONNECTIONS: bool = cfg!(target_os = "linux");
+
+// From Linux's `netlink.h`, `sock_diag.h` and `inet_diag.h`.
+const AF_NETLINK: i32 = 16;
+const NETLINK_SOCK_DIAG: i32 = 4;
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const NLM_F_REQUEST: u16 = 1;
+/// The size of an `nlmsghdr` with an `inet_diag_req_v2`.
+const REQUEST_BYTES: u32 = 72;
+/// The size of an `nlmsghdr` with an `inet_diag_msg`, and the offsets of the fields that are read.
+const REPLY_BYTES: usize = 88;
+const TYPE_AT: usize = 4;
+const REMOTE_PORT_AT: usize = 22;
+const UID_AT: usize = 80;
+const INODE_AT: usize = 84;
 
 /// The effective uid of this process.
 pub fn own() -> u32 {
@@ -27,60 +40,84 @@ pub fn group(name: &str) -> Option<u32> {
     line.split(':').nth(2)?.parse().ok()
 }
 
-/// The uid of the process that connected from `client` to `server`. `None` if the connection is gone or the system has
-/// no such tables.
+/// The uid of the process that connected from `client` to `server`. `None` if that process has closed its socket, or the
+/// system cannot tell.
+///
+/// This is one lookup in the kernel's hash table of connections (`sock_diag(7)`), however many sockets the machine has.
 pub fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
-    let (SocketAddr::V4(client), SocketAddr::V4(server)) = (client, server) else { return None };
-    TABLES.iter().find_map(|path| {
-        let mut table = String::new();
-        File::open(path).ok()?.take(TABLE_BYTES_MAX).read_to_string(&mut table).ok()?;
-        find(&table, client, server)
-    })
+    if !IDENTIFIES_CONNECTIONS {
+        return None;
+    }
+    let mut kernel = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(NETLINK_SOCK_DIAG.into())).ok()?;
+    // The kernel has queued its reply when `send` returns.
+    kernel.set_nonblocking(true).ok()?;
+    kernel.send(&request(client, server)).ok()?;
+    let mut reply = [0; REPLY_BYTES];
+    kernel.read_exact(&mut reply).ok()?;
+
+    let is_found = reply[TYPE_AT..].starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    // If the connection is gone, the kernel describes a listener on the client's port instead.
+    let is_connected = reply[REMOTE_PORT_AT..].starts_with(&server.port().to_be_bytes());
+    // A socket that its process has closed has no inode, and is reported with the uid of root.
+    let is_open = reply[INODE_AT..] != [0; 4];
+    if !(is_found && is_connected && is_open) {
+        return None;
+    }
+    reply[UID_AT..].first_chunk().copied().map(u32::from_ne_bytes)
 }
 
-/// Finds the uid of the client's socket. Columns: number, local and remote address, state, queues, timer, retransmits, uid.
-fn find(table: &str, client: SocketAddrV4, server: SocketAddrV4) -> Option<u32> {
-    let [client, server] = [client, server].map(written);
-    table.lines().skip(1).find_map(|line| {
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let (local, remote) = (words.next()?, words.next()?);
-        if !(local.ends_with(&client) && remote.ends_with(&server)) {
-            return None;
+/// The netlink request for the TCP socket that is connected from `local` to `remote`.
+fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
+    let ips = [local, remote].map(|address| address.ip().to_canonical());
+    let family = if ips[0].is_ipv4() { Domain::IPV4 } else { Domain::IPV6 };
+    let mut bytes = Vec::new();
+    bytes.extend(REQUEST_BYTES.to_ne_bytes());
+    bytes.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    bytes.extend(NLM_F_REQUEST.to_ne_bytes());
+    bytes.extend([0; 8]); // No sequence number or sender.
+    bytes.extend([i32::from(family) as u8, i32::from(Protocol::TCP) as u8, 0, 0]);
+    bytes.extend([0xFF; 4]); // Any state.
+    bytes.extend(local.port().to_be_bytes());
+    bytes.extend(remote.port().to_be_bytes());
+    for ip in ips {
+        match ip {
+            IpAddr::V4(ip) => bytes.extend(ip.octets().into_iter().chain([0; 12])),
+            IpAddr::V6(ip) => bytes.extend(ip.octets()),
         }
-        words.nth(4)?.parse().ok()
-    })
+    }
+    bytes.extend([0; 4]); // No interface.
+    bytes.extend([0xFF; 8]); // No cookie.
+    bytes
 }
 
-/// Formats `address` as in the kernel's TCP tables: the IP address as a native-endian number, and the port, in hex.
-fn written(address: SocketAddrV4) -> String {
-    format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
-}
-
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::net::{TcpListener, TcpStream};
+
     use super::*;
 
     #[test]
-    fn user_is_found_at_the_end_of_the_client() {
-        let [client, server]: [SocketAddrV4; 2] =
-            ["127.0.0.1:40000", "127.0.0.1:7070"].map(|address| address.parse().expect("an address"));
-        let [from, to] = [client, server].map(written);
-        let row = |local: &str, remote: &str, uid: u32| {
-            format!(
-                "   1: {local} {remote} 01 00000000:00000000 00:00000000 00000000  {uid}        0 77 1 0 20 4 30 10 -1\n"
-            )
-        };
-        let head = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n";
-        let table = head.to_owned() + &row(&to, &from, 7) + &row(&from, "0100007F:0001", 8) + &row(&from, &to, 1000);
-        assert_eq!(find(&table, client, server), Some(1000));
-        assert_eq!(find(&table, server, client), Some(7));
-        let mapped = "0000000000000000FFFF0000";
-        let table = head.to_owned() + &row(&format!("{mapped}{from}"), &format!("{mapped}{to}"), 1001);
-        assert_eq!(find(&table, client, server), Some(1001));
-        for broken in
-            ["", "\n\n", "x\ny", &format!("{head}1: {from} {to} 01"), &format!("{head}1: {from} {to} 0 0 0 0 x")]
-        {
-            assert_eq!(find(broken, client, server), None, "{broken:?}");
+    fn user_is_known_while_the_client_has_its_socket() {
+        for (bound, dialled) in [
+            ("127.0.0.1:0", "127.0.0.1"),
+            ("127.0.0.1:0", "::ffff:127.0.0.1"),
+            ("[::1]:0", "::1"),
+            ("[::ffff:127.0.0.1]:0", "127.0.0.1"),
+        ] {
+            let connected = TcpListener::bind(bound).and_then(|listener| {
+                let client = TcpStream::connect((dialled, listener.local_addr()?.port()))?;
+                Ok((client, listener.accept()?, listener))
+            });
+            let Ok((client, (stream, from), _listener)) = connected else {
+                assert!(bound.contains("::") || dialled.contains("::"), "only IPv6 may be missing");
+                continue;
+            };
+            let to = stream.local_addr().expect("it is bound");
+            assert_eq!(of_connection(from, to), Some(own()), "{dialled} to {bound}");
+            assert_eq!(of_connection(to, SocketAddr::new(to.ip(), 1)), None, "a listener is no client");
+            drop(client);
+            assert_eq!((&stream).read(&mut [0]).expect("it is closed in order"), 0);
+            assert_eq!(of_connection(from, to), None, "a closed socket is not root's");
         }
     }
 }

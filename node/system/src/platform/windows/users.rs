@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+/// Whether [`of_connection`] works on this system.
+pub const IDENTIFIES_CONNECTIONS: bool = false;
+
 /// The uid of this process. Always 0 on Windows.
 pub const fn own() -> u32 {
     0

@@ -22,7 +22,7 @@ use banyan_gossip::TrackName;
 use banyan_runtime::video::VideoStatus;
 use banyan_system::{
     logging,
-    platform::files::{canonical, free_bytes, identity},
+    platform::files::{canonical, free_bytes, identity, make_private_dir, private},
     state_file::{Loss, StateFile},
 };
 
@@ -115,7 +115,7 @@ impl Shelf {
     /// its recordings stay for good.
     pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
         let was_missing = !folder.exists();
-        fs::create_dir_all(folder)?;
+        make_private_dir(folder)?;
         let ledger = StateFile::new(data_dir.join(LEDGER), LEDGER_BYTES_MAX);
         let (entries, warning) = match ledger.read(|bytes| serde_json::from_slice(bytes)) {
             Ok(entries) => (entries, None),
@@ -228,8 +228,8 @@ impl Shelf {
         let folder = names.map(|name| self.folder.join(name)).find(is_free).ok_or(io::ErrorKind::AlreadyExists)?;
         let entry = Entry::new(folder.clone(), self.mount.clone(), track, epoch, title);
         let file = self.with_disk_space(track, |_| {
-            fs::create_dir(&folder)?;
-            File::create_new(entry.file()).inspect_err(|_| drop(fs::remove_dir(&folder)))
+            make_private_dir(&folder)?;
+            private().create_new(true).open(entry.file()).inspect_err(|_| drop(fs::remove_dir(&folder)))
         })?;
         let name = entry.name();
         self.entries.push_back(entry);
