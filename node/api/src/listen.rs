@@ -129,7 +129,8 @@ fn parse_filter(text: &str) -> Result<Filter, ApiError> {
 async fn lost_writers(shared: &Shared, filters: &[Filter], time: Duration) -> Response {
     let lost = shared.node.hub().with(|topics, now| topics.lost_writers(now, filters, time));
     let mut line = Vec::new();
-    write_json_line(Heard::Synced { unreached: Labels::default().names(&shared.node, &lost).await }, &mut line);
+    let unreached = Labels::default().names(&shared.node, &lost).await;
+    write_json_line(Heard::Synced { unreached, missing: Vec::new() }, &mut line);
     json_lines_response(shared, &HeaderMap::new(), stream::iter([line]))
 }
 
@@ -202,7 +203,7 @@ impl Listening {
                 self.note_if_recent(&value);
                 self.write_message(&value, true);
             }
-            Some(Item::Synced { unreached }) => {
+            Some(Item::Synced { unreached, missing }) => {
                 for writer in self.resumption.take().unwrap_or_default().expired {
                     self.write_gap(writer, None, GapReason::Expired, false).await;
                 }
@@ -217,7 +218,15 @@ impl Listening {
                 self.advance_at = self.has_events.then(Instant::now);
                 self.has_ended = self.once;
                 let unreached = self.labels.names(&self.node, &unreached).await;
-                self.write("synced", Heard::Synced { unreached });
+                let missing = self.labels.names(&self.node, &missing).await;
+                if self.once {
+                    // A listener that stays gets these messages when their writers return.
+                    for writer in missing.iter().cloned() {
+                        let reason = "unreachable".to_owned();
+                        self.write("gap", Heard::Gap { writer, count: None, reason, doubt: false });
+                    }
+                }
+                self.write("synced", Heard::Synced { unreached, missing });
             }
             Some(Item::Gap(gap)) => match &mut self.resumption {
                 Some(resumption) if gap.reason == GapReason::Expired && self.bookmark.knows(&gap.writer) => {

@@ -70,7 +70,10 @@ fn a_listener_gets_last_values_then_messages_and_the_writer_its_receipt() {
         conforms(&line.to_string(), "banyan.heard/v1");
         line["data"].clone()
     };
-    assert_eq!((&heard()["last_value"], heard()), (&json!(true), json!({ "kind": "synced", "unreached": [] })));
+    assert_eq!(
+        (&heard()["last_value"], heard()),
+        (&json!(true), json!({ "kind": "synced", "unreached": [], "missing": [] }))
+    );
     assert_eq!(said(&a, &["put", "new/ü ?%", "\u{1b}[2J", "--wait", "1"]), (0, "b has it\n".to_owned(), String::new()));
     let message = heard();
     assert_eq!((&message["topic"], &message["payload"]), (&json!("new/ü ?%"), &json!("\u{1b}[2J")));
@@ -200,9 +203,9 @@ fn messages_outlive_orderly_restarts_unless_their_file_is_damaged_or_the_identit
         } else {
             fs::remove_file(folder.path().join("a/identity")).expect("it is there");
         }
-        // Only a writer itself knows that it has written, and under a new identity it is another.
+        // Under a new identity the node is another, and its former self is an absent writer.
         let (code, messages, error) = history(&Process::start(folder.path(), "a", &[]));
-        assert_eq!((code, &*messages), (if fault == "damage" { 9 } else { 0 }, ""), "{fault}");
+        assert_eq!((code, &*messages), (9, ""), "{fault}");
         assert!(error.contains("missing"), "{error}");
     }
 }
@@ -225,11 +228,45 @@ fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
     let [a, c] = mesh(folder.path(), [("a", &[]), ("c", &[])]);
     for (node, told) in [(&a, "are offline"), (&c, "may have lost theirs: b\n")] {
         let (code, values, error) = said(node, &["listen", "mode", "--once"]);
-        assert!(code == 0 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
+        assert!(code == 9 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
         assert_eq!(said(node, &["listen", "mode", "--once", "--strict"]).0, 9);
         let (code, _, error) = said(node, &["listen", "log", "--since", "10m", "--once"]);
         assert!(code == 9 && error.contains("missing from a"), "{code} {error}");
         assert_eq!(said(node, &["listen", "other", "--once", "--strict"]).0, 0);
+    }
+}
+
+#[test]
+fn a_read_that_ends_by_itself_fails_only_for_values_that_no_node_was_receiving() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [mut a, b] = mesh(folder.path(), [("a", &[]), ("b", &[])]);
+    let (listener, mut lines) = b.follow(&["listen", "heard/#", "--format", "jsonl"]);
+    let _listener = Running(listener);
+    assert_eq!(said(&a, &["put", "cached", "old", "--retain"]).0, 0);
+    until("the value is known", || said(&b, &["listen", "cached", "--once"]).1 == "cached old\n");
+    for topic in ["cached", "unread", "heard/x"] {
+        assert_eq!(said(&a, &["put", topic, "new", "--retain"]).0, 0);
+    }
+    next(&mut lines, |line| line["data"]["topic"] == "heard/x");
+    until("all levels are known", || said(&b, &["listen", "heard/x", "--once"]).1 == "heard/x new\n");
+    a.signal("KILL");
+    a.ended();
+    for (words, code, out) in [
+        ("heard/# --once", 0, "new\n"),
+        ("heard/x --count 1", 0, "new\n"),
+        ("heard/# --once --strict", 9, "new\n"),
+        ("unread --once", 9, ""),
+        ("cached --once", 9, "old\n"),
+        ("cached --count 1", 9, "old\n"),
+        ("unread --once --since 1m", 9, ""),
+        ("other --once", 0, ""),
+    ] {
+        let read = said(&b, &["listen", "--raw"].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
+        assert_eq!((read.0, &*read.1), (code, out), "{words}: {}", read.2);
+    }
+    for (filter, has_gap) in [("unread", true), ("heard/x", false)] {
+        let lines = http(&b.socket, &format!("GET /v1/topics?filter={filter}&once"), b"").expect("it answers").1;
+        assert_eq!(lines.contains(r#""reason":"unreachable","doubt":false"#), has_gap, "{lines}");
     }
 }
 

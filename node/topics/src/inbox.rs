@@ -30,6 +30,9 @@ pub enum Item {
     Synced {
         /// Nodes that may have more values or messages, but could not be reached, or have lost values by a damaged file.
         unreached: Vec<PeerId>,
+        /// Those of `unreached` for which no other node could answer. Unless this is empty, what was delivered is incomplete, and
+        /// a program that reads only up to here should fail.
+        missing: Vec<PeerId>,
     },
     /// Messages are lost, or may be.
     Gap(Gap),

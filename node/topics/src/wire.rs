@@ -171,6 +171,8 @@ pub(crate) struct Absence {
     pub(crate) quiet: Micros,
     /// Whether the node has all the writer's last values for the subscription, as they were when the writer stopped.
     pub(crate) has_stand_in: bool,
+    /// Whether the node was receiving these values until it lost the writer, which has not stopped in good order.
+    pub(crate) was_followed: bool,
 }
 
 /// Where a subscription begins in a log.
@@ -369,6 +371,7 @@ impl Field for Absence {
         (now - self.seen).put(out, now);
         (now - self.quiet).put(out, now);
         self.has_stand_in.put(out, now);
+        self.was_followed.put(out, now);
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
@@ -380,6 +383,7 @@ impl Field for Absence {
             seen: now - Micros::take(input, now)?,
             quiet: now - Micros::take(input, now)?,
             has_stand_in: Field::take(input, now)?,
+            was_followed: Field::take(input, now)?,
         })
     }
 }

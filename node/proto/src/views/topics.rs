@@ -93,6 +93,8 @@ pub enum Heard {
     Synced {
         /// Unreachable nodes, which may have further messages, and nodes that have lost values by a damaged file.
         unreached: Vec<PeerName>,
+        /// Those of `unreached` for which no other node could answer. Unless this is empty, what was delivered is incomplete.
+        missing: Vec<PeerName>,
     },
     /// Messages or retained messages of a writer are lost, or may be.
     Gap {
@@ -100,7 +102,7 @@ pub enum Heard {
         writer: PeerName,
         /// The number of lost messages. Null if the number is unknown; in that case it is possible that none was lost.
         count: Option<u64>,
-        /// `expired`, `slow`, `writer_lost`, `full` or `damaged`.
+        /// `expired`, `slow`, `writer_lost`, `full` or `damaged`; with `once` also `unreachable`.
         reason: String,
         /// Whether the gap is only possible: nothing is known to be lost.
         #[serde(default)]

@@ -228,7 +228,8 @@ class Node:
         """Subscribes to topics: first their retained messages, then the messages of the last `since`, then new ones.
 
         In a filter `+` stands for one level between slashes, and a last `#` for all the rest.
-        With `once` it ends before the new ones. Positions and `timeout` are as for `follow`; a position holds for the same filters.
+        With `once` it ends before the new ones, with a `Gap` for each unreachable writer whose messages it lacks.
+        Positions and `timeout` are as for `follow`; a position holds for the same filters.
         """
         return self._stream(lambda to: Listener(to, filters, since, once, position, position_file), on_gap, timeout)
 

@@ -39,6 +39,8 @@ class Listener(Reader[Message]):
         late_s = 0 if self._promised_at is None else time.monotonic() - self._promised_at
         query: list[tuple[str, object]] = [("filter", each) for each in self._filters]
         query += [("since", for_node(self._since_s + late_s)), ("position", self._position)]
+        if self._once:
+            query.append(("once", "true"))
         return await self._connection.open_stream("GET", "/v1/topics", query, headers={"Accept": "text/event-stream"})
 
     async def _explain_silence(self) -> None:

@@ -40,6 +40,7 @@ REASONS = {
     "expired": "no node has these messages any more",
     "writer_lost": "that node has stopped, and no other is known to have its last messages",
     "full": "the node has no room for more retained messages",
+    "unreachable": "that node is offline, and no other is known to have its current messages",
     "damaged": "that node's file of retained messages was damaged",
 }
 

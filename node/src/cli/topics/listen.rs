@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// Print only the payloads, unchanged, each followed by a newline
     #[arg(long, conflicts_with = "format")]
     raw: bool,
-    /// Also exit with code 9 if messages might be missing, for example because a writer is unreachable
+    /// Also exit with code 9 if messages only might be missing, for example because a writer has crashed
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -56,7 +56,8 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan listen '#' --format jsonl | jq -r .data.payload
 
 Gaps and unreachable writers are reported on standard error, or as lines of JSON.
-The exit code is 9 if messages were lost, and with --strict also if they might have been.";
+The exit code is 9 if messages were lost, or if --once or --count ends without the messages of an unreachable writer.
+With --strict it is also 9 if messages might have been lost.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -64,6 +65,9 @@ const BATCH_BYTES: usize = 64 * 1024;
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The hint for output that its reader has not taken.
 const UNREAD: &str = "the reader of the output did not read all of them, and its last line may be truncated";
+
+/// The hint for messages that only an unreachable writer has.
+const UNREACHED: &str = "see `banyan peers`; if a writer is gone permanently, run `banyan forget PEER`";
 
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
@@ -125,11 +129,9 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     }
     match hearing.loss_hint {
         Some(hint) => Err(Failure::new(Exit::Partial, "messages or retained messages are missing", hint)),
-        None if hearing.has_doubt && args.strict => Err(Failure::new(
-            Exit::Partial,
-            "messages or retained messages may be missing",
-            "see `banyan peers`; if a writer is gone permanently, run `banyan forget PEER`",
-        )),
+        None if hearing.has_doubt && args.strict => {
+            Err(Failure::new(Exit::Partial, "messages or retained messages may be missing", UNREACHED))
+        }
         None if is_quiet => Err(no_message()),
         None => Ok(()),
     }
@@ -199,6 +201,7 @@ impl ListenState<'_> {
         }
         let is_synced = matches!(heard, Heard::Synced { .. });
         self.is_synced |= is_synced;
+        let is_last = is_synced && (self.args.once || is_counted);
         let warning = match heard {
             Heard::Message { .. } if is_counted => None,
             Heard::Message { topic, content, last_value, .. } => {
@@ -211,12 +214,17 @@ impl ListenState<'_> {
                 self.needs_sync |= last_value;
                 return Ok(Some(self.messages) != self.args.count || (self.needs_sync && !self.is_synced));
             }
-            Heard::Synced { unreached } => self.note_doubt(&unreached).map(|names| {
-                format!(
-                    "retained messages may be missing or stale, because these writers are offline or may have lost \
-                     theirs: {names}"
-                )
-            }),
+            Heard::Synced { unreached, missing } => {
+                if is_last && !missing.is_empty() {
+                    self.loss_hint = Some(UNREACHED);
+                }
+                self.note_doubt(&unreached).map(|names| {
+                    format!(
+                        "retained messages may be missing or stale, because these writers are offline or may have lost \
+                         theirs: {names}"
+                    )
+                })
+            }
             Heard::Gap { writer, reason, doubt: true, .. } => self
                 .note_doubt(&[writer])
                 .map(|name| format!("messages may be missing from {name}: {}", explain(&reason).0)),
@@ -247,7 +255,7 @@ impl ListenState<'_> {
         {
             warn(&warning);
         }
-        Ok(!(is_synced && (self.args.once || is_counted)))
+        Ok(!is_last)
     }
 
     /// Notes a doubt about `writers`. Returns the names of those that have not been named yet, if there are any.
@@ -269,13 +277,13 @@ impl ListenState<'_> {
         let path = path(&self.args.filters, time) + "&lost";
         let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
         match timeout(END_TIMEOUT, answer).await {
-            Ok(Ok(Heard::Synced { unreached })) => {
+            Ok(Ok(Heard::Synced { unreached, .. })) => {
                 if let Some(names) = self.note_doubt(&unreached) {
                     self.doubt(&format!("these writers are unreachable: {names}"));
                 }
             }
             Err(_) => self.doubt("the node does not answer"),
-            // A node that is older or stopping cannot tell.
+            // A node that is stopping cannot tell.
             Ok(_) => {}
         }
     }

@@ -4,7 +4,9 @@
 //! [`Topics::missed_writers`] judges them. A writer that has stopped in good order is not missed if a node *stands in* for it: one
 //! that has read it to its end.
 //!
-//! A missed writer is a *doubt*. A loss is certain only if the writer itself says so, after its restart.
+//! A missed writer is a *doubt* for a listener that keeps running: a loss is certain only if the writer itself says so, after its
+//! restart. For one that ends at [`Item::Synced`](crate::Item::Synced), it is a failure unless some node was receiving the
+//! writer's values until it was lost.
 
 use std::time::Duration;
 
@@ -26,6 +28,32 @@ use crate::{
     wire::Absence,
 };
 
+/// The values that a stream from a writer has kept up to date.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Followed {
+    epoch: u64,
+    /// All values below these first levels.
+    levels: Levels,
+    /// The values of these subscriptions.
+    interests: Vec<u64>,
+}
+
+/// The writers that a subscription has not reached. The fields are those of [`Item::Synced`](crate::Item::Synced).
+#[derive(Debug, Default)]
+pub(super) struct Missed {
+    pub(super) unreached: Vec<PeerId>,
+    pub(super) missing: Vec<PeerId>,
+}
+
+impl Missed {
+    fn add(&mut self, writer: PeerId, is_missing: bool) {
+        self.unreached.push(writer);
+        if is_missing {
+            self.missing.push(writer);
+        }
+    }
+}
+
 impl Topics {
     /// This node's reports on the absent writers that `filters` may concern.
     pub(super) fn absences(&self, filters: &[Filter]) -> Vec<Absence> {
@@ -46,6 +74,7 @@ impl Topics {
                 seen: gone - note.unwatched,
                 quiet: self.quiet_since(source, filters).unwrap_or(ended),
                 has_stand_in: note.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
+                was_followed: !note.has_left && self.has_followed(source, note.keeps, filters),
             });
         }
         absences
@@ -65,11 +94,35 @@ impl Topics {
         self.covering_interests(filter).any(|interest| interest.stands_in.get(&source.writer) == Some(&source.epoch))
     }
 
+    /// What the open stream from `writer` keeps up to date; `None` without one, or before its first answer.
+    pub(super) fn following(&self, writer: &PeerId) -> Option<Followed> {
+        let client = self.clients.get(writer)?;
+        let mut interests = Vec::new();
+        for (id, awaited) in &client.wants {
+            if awaited.is_none() && self.interests.get(id).is_some_and(|interest| interest.asked.values) {
+                interests.push(*id);
+            }
+        }
+        Some(Followed { epoch: client.epoch?, levels: client.keep, interests })
+    }
+
+    /// Whether this node was receiving the values of `source` for `filters` for as long as it could. They lie below `keeps`.
+    fn has_followed(&self, source: Source, keeps: Levels, filters: &[Filter]) -> bool {
+        let followed = self.following(&source.writer).or_else(|| self.peers.get(&source.writer)?.followed.clone());
+        let followed = followed.filter(|it| it.epoch == source.epoch && !self.writers.has_dropped).unwrap_or_default();
+        filters.iter().all(|filter| {
+            let mut covering =
+                [&self.trie, &self.retired_trie].into_iter().flat_map(|trie| trie.covering(filter.as_str()));
+            !keeps.without(followed.levels).overlaps(Levels::matching(filter))
+                || covering.any(|id| followed.interests.contains(&id))
+        })
+    }
+
     /// Handles what `sender` says of an absent writer. Its values for subscription `id` have come before.
     pub(super) fn on_absence(&mut self, sender: PeerId, id: u64, mut absence: Absence) {
         let is_credible = self.may_speak_for(&sender, &absence.source.writer, id);
         if !is_credible {
-            (absence.quiet, absence.has_stand_in) = (TIME_MAX, false);
+            (absence.quiet, absence.has_stand_in, absence.was_followed) = (TIME_MAX, false, false);
         }
         let Some(mut interest) = self.interests.remove(&id) else { return };
         let is_own = sender == absence.source.writer;
@@ -121,13 +174,21 @@ impl Topics {
         }
     }
 
-    /// The writers whose values or past messages `interest` may lack. Ends its collecting of absences.
-    pub(super) fn missed_writers(&self, interest: &mut Interest) -> Vec<PeerId> {
+    /// The writers whose values or past messages `interest` may lack, including the `silent` ones, which are not known to be
+    /// absent. Ends its collecting of absences.
+    pub(super) fn missed_writers(&mut self, interest: &mut Interest, silent: Vec<PeerId>) -> Missed {
+        let mut missed = Missed::default();
+        for writer in silent {
+            let is_followed = self.peers.get(&writer).is_some_and(|peer| {
+                let source = Source { writer, epoch: peer.advert.epoch };
+                self.has_followed(source, peer.advert.keeps, &interest.asked.filters)
+            });
+            missed.add(writer, interest.has_history() || !is_followed);
+        }
         for absence in self.absences(&interest.asked.filters) {
             interest.add_absence(absence);
         }
         let absences = std::mem::take(&mut interest.absences);
-        let mut missed = Vec::new();
         for (source, absence) in &absences {
             // Only the last epoch has the writer's present values.
             let is_last = absences.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| last == source);
@@ -141,14 +202,25 @@ impl Topics {
             // A dead writer may be writing behind a cut, or may have written in an epoch that nobody has seen.
             let is_dead = self.is_dead(&source.writer);
             let lacks_past = interest.has_history() && interest.may_lack(absence);
-            if is_dead || lacks_past || (lacks_values && !self.has_newer_values(interest, absence)) {
-                missed.push(source.writer);
+            let lacks_values = lacks_values && !self.has_newer_values(interest, absence);
+            if is_dead || lacks_past || lacks_values {
+                missed.add(source.writer, interest.has_history() || (lacks_values && !absence.was_followed));
             }
         }
         // A node that is alone does not know who has become a writer meanwhile.
         let unheard = self.unheard_peers();
         if !unheard.is_empty() && !self.has_only_new_values(interest) {
-            missed.extend(unheard);
+            let is_missing = interest.has_history() || !self.has_value_for_each_filter(interest);
+            for peer in unheard {
+                missed.add(peer, is_missing);
+            }
+        }
+        self.drop_forgotten(&mut missed.unreached);
+        missed.missing.retain(|writer| missed.unreached.contains(writer));
+        missed.unreached.extend(self.damaged_writers(interest));
+        for writers in [&mut missed.unreached, &mut missed.missing] {
+            sort::ascending(writers);
+            writers.dedup();
         }
         missed
     }
@@ -187,7 +259,7 @@ impl Topics {
     }
 
     /// The running writers that may have lost values which `interest` lacks. A certain loss is told as a gap too.
-    pub(super) fn damaged_writers(&mut self, interest: &mut Interest) -> Vec<PeerId> {
+    fn damaged_writers(&mut self, interest: &mut Interest) -> Vec<PeerId> {
         let mut writers = Vec::new();
         for ((writer, is_certain), damage) in std::mem::take(&mut interest.damages) {
             if self.has_newer_values(interest, &damage) {
@@ -242,6 +314,11 @@ impl Topics {
         interest.asked.filters.iter().filter(is_concerned).all(is_replaced)
     }
 
+    fn has_value_for_each_filter(&self, interest: &Interest) -> bool {
+        let has_value = |filter: &Filter| self.values_below(filter.prefix()).any(|value| filter.matches(value.topic()));
+        interest.asked.filters.iter().all(has_value)
+    }
+
     /// Whether each filter of `interest` has a value, and all of them were written since this node's start.
     fn has_only_new_values(&self, interest: &Interest) -> bool {
         interest.asked.filters.iter().all(|filter| {
@@ -283,6 +360,7 @@ impl Interest {
             known.gone = known.gone.max(absence.gone);
             known.quiet = known.quiet.min(absence.quiet);
             known.has_stand_in |= absence.has_stand_in;
+            known.was_followed |= absence.was_followed;
         } else if self.absences.len() < NOTES_MAX {
             self.absences.insert(absence.source, absence);
         }

@@ -88,6 +88,7 @@ impl Topics {
             seen: gone,
             quiet: TIME_MAX,
             has_stand_in: false,
+            was_followed: false,
         })
     }
 }

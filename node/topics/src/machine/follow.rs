@@ -4,10 +4,11 @@
 //! the other. Each position has one *provider* at a time: the writer, or a node with copies. So each message is delivered
 //! once and in order.
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::PeerId;
 
 use super::{
     Topics,
+    absences::Missed,
     listeners::{Interest, Phase},
     peers::{MEETING_WAIT, Peer},
 };
@@ -210,13 +211,7 @@ impl Topics {
         let reported = std::mem::replace(&mut interest.refused, review.refused.clone());
         let (reached, tells_synced) = (interest.phase, interest.asked.synced);
         let is_synced_now = reached == Phase::Synced && phase != reached && tells_synced;
-        if is_synced_now {
-            review.unreached.extend(self.missed_writers(&mut interest));
-            self.drop_forgotten(&mut review.unreached);
-            review.unreached.extend(self.damaged_writers(&mut interest));
-            sort::ascending(&mut review.unreached);
-            review.unreached.dedup();
-        }
+        let missed = if is_synced_now { Some(self.missed_writers(&mut interest, review.unreached)) } else { None };
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
             self.note(listener, Item::Refused(writer));
@@ -226,10 +221,10 @@ impl Topics {
             self.inbox.queues.entry(listener).and_modify(|queue| queue.holding -= 1);
             self.woken.insert(listener);
         }
-        if is_synced_now {
+        if let Some(Missed { unreached, missing }) = missed {
             self.due.streams = true;
             self.send_owed_values(listener, TIME_MAX);
-            self.note(listener, Item::Synced { unreached: review.unreached });
+            self.note(listener, Item::Synced { unreached, missing });
         }
         if review.timed || reached != Phase::Synced {
             self.due.timed.insert(id);

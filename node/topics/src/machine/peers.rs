@@ -6,6 +6,7 @@ use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{
     Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
+    absences::Followed,
     listeners::Interest,
     mqtt::{Contact, Listing},
     writers::ADVERTISERS,
@@ -60,6 +61,8 @@ pub(super) struct Peer {
     /// This node's latest acknowledgements to the peer, as (epoch, message number). They are resent on a new stream.
     pub(super) acks: VecDeque<(u64, u64)>,
     pub(super) contact: Contact,
+    /// What the last stream from the peer has kept up to date, unless the peer has been back since.
+    pub(super) followed: Option<Followed>,
 }
 
 /// A stream that this node has opened.
@@ -488,6 +491,11 @@ impl Topics {
     }
 
     pub(super) fn on_client_closed(&mut self, id: PeerId) {
+        if let Some(followed) = self.following(&id)
+            && let Some(peer) = self.peers.get_mut(&id)
+        {
+            peer.followed = Some(followed);
+        }
         let Some(client) = self.clients.remove(&id) else { return };
         for interest in self.interests.values_mut() {
             interest.detach(id, client.cursor);

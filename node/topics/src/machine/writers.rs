@@ -164,6 +164,12 @@ impl Topics {
             }
         }
         for (source, note) in changed {
+            // A writer that is back may write values of which no stream tells.
+            if note.gone.is_none()
+                && let Some(peer) = self.peers.get_mut(&source.writer)
+            {
+                peer.followed = None;
+            }
             self.writers.set(source, note);
         }
         let mut lower = self.rows.range(..self.me.writer).filter(|(_, presence)| **presence == Presence::Live);

@@ -21,7 +21,7 @@ fn once(world: &mut World, node: usize, asked: Subscription) -> (usize, Vec<Peer
     for item in &world.listeners[listener].items {
         match item {
             Item::Gap(gap) => told.push(gap.writer),
-            Item::Synced { unreached } => {
+            Item::Synced { unreached, .. } => {
                 told.extend(unreached);
                 told.dedup();
                 return (listener, told);
@@ -34,6 +34,20 @@ fn once(world: &mut World, node: usize, asked: Subscription) -> (usize, Vec<Peer
 
 fn told(world: &mut World, node: usize, filter: &str) -> Vec<PeerId> {
     once(world, node, filters(&[filter])).1
+}
+
+/// Whether a listener that ends at `Synced` succeeds with these `items`.
+fn is_complete(items: &[Item]) -> bool {
+    items.iter().all(|item| match item {
+        Item::Gap(gap) => !gap.is_certain,
+        Item::Synced { missing, .. } => missing.is_empty(),
+        _ => true,
+    })
+}
+
+fn reads_all(world: &mut World, node: usize, filter: &str) -> bool {
+    let (listener, _) = once(world, node, filters(&[filter]));
+    is_complete(&world.listeners[listener].items)
 }
 
 fn retain(world: &mut World, node: usize, topic: &str, payload: &str) {
@@ -85,7 +99,7 @@ fn stir(seed: u64) -> World {
 }
 
 #[test]
-fn a_listener_that_is_told_of_no_writer_has_the_current_values() {
+fn a_listener_that_misses_no_writer_has_the_current_values() {
     let mut untold = 0;
     for seed in seeds(0..150) {
         let mut world = stir(seed);
@@ -99,7 +113,7 @@ fn a_listener_that_is_told_of_no_writer_has_the_current_values() {
             let values = drafts.filter(|draft| draft.retain && listener.asked.filters[0].matches(&draft.topic));
             let current: BTreeMap<String, String> =
                 values.map(|draft| (draft.topic.to_string(), String::from_utf8_lossy(&draft.payload).into())).collect();
-            if told.is_empty() {
+            if told.is_empty() || is_complete(&listener.items) {
                 assert_eq!(listener.dashboard(), current, "seed {seed}, node {node}, {filter}");
                 untold += current.len();
             }
@@ -195,6 +209,24 @@ fn a_listener_stands_in_for_a_stopped_writer_only_with_its_own_filters() {
         world.run(S);
         let told = ["a/1/x", "a/1/+", "a/#"].map(|filter| told(&mut world, 2, filter));
         assert_eq!(told, [vec![], vec![], vec![peer(0)]], "{has_restarted}");
+    }
+}
+
+#[test]
+fn a_crashed_writer_is_missing_only_for_the_values_that_no_node_was_receiving() {
+    let mut world = World::new(1, 3, Config::default());
+    world.listen(1, filters(&["heard/1"]));
+    retain(&mut world, 1, "kept/own", "x");
+    for topic in ["heard/1", "heard/2", "kept/1", "cached"] {
+        retain(&mut world, 0, topic, "x");
+    }
+    assert!(reads_all(&mut world, 2, "cached"));
+    retain(&mut world, 0, "cached", "newer");
+    world.kill(0);
+    world.run(S);
+    for node in [1, 2] {
+        let read = ["heard/1", "kept/#", "other", "heard/#", "cached"].map(|it| reads_all(&mut world, node, it));
+        assert_eq!(read, [true, true, true, false, false], "node {node}");
     }
 }
 

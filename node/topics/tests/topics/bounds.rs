@@ -101,7 +101,7 @@ fn too_many_readers_or_writers_are_refused_with_a_word_on_tracks() {
     world.run(10 * S);
     assert_eq!(
         world.listeners[listeners[2]].items,
-        [Item::Refused(peer(0)), Item::Synced { unreached: vec![peer(0)] }]
+        [Item::Refused(peer(0)), Item::Synced { unreached: vec![peer(0)], missing: vec![] }]
     );
     world.kill(1);
     world.run(10 * S);

@@ -250,7 +250,7 @@ fn the_history_of_a_writer_that_has_crashed_and_restarted_comes_whole_before_syn
         let late = world.listen(node, Subscription { since: Duration::from_secs(60), ..filters(&["a/x"]) });
         world.run(10 * S);
         let listener = &world.listeners[late];
-        let synced = Item::Synced { unreached: Vec::new() };
+        let synced = Item::Synced { unreached: Vec::new(), missing: Vec::new() };
         assert_eq!((listener.messages().len(), listener.items.last()), (10, Some(&synced)), "seed {seed}");
     }
 }

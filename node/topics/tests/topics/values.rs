@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use banyan_gossip::PeerId;
 use banyan_testkit::seeds;
 use banyan_topics::{Config, Item, PeerRow, Presence, Tags, TopicError};
 use banyan_tree::Rules;
@@ -48,7 +49,12 @@ fn a_reader_serves_the_values_of_a_dead_writer_which_is_named() {
     world.kill(0);
     world.run(3600 * S);
     assert_eq!(fresh(&mut world, 2).len(), 1);
-    assert_eq!(world.listeners[1].items.last(), Some(&Item::Synced { unreached: vec![peer(0)] }));
+    assert_eq!(world.listeners[1].items.last(), Some(&lacking(vec![peer(0)])));
+}
+
+/// The end of a backlog that lacks the values of `writers`.
+fn lacking(writers: Vec<PeerId>) -> Item {
+    Item::Synced { unreached: writers.clone(), missing: writers }
 }
 
 /// Removals are old after 100 s.
@@ -198,7 +204,10 @@ fn a_restarted_node_names_the_peers_that_it_has_not_met_if_they_may_have_replace
         let last = listeners.map(|listener| world.listeners[listener].items.last().cloned());
         // A dead writer may be writing behind a cut.
         let of_new = if is_alone { vec![] } else { vec![peer(0)] };
-        assert_eq!(last, [vec![peer(0)], of_new].map(|unreached| Some(Item::Synced { unreached })), "{is_alone}");
+        let of_new = Item::Synced { unreached: of_new, missing: vec![] };
+        // A node that is alone does not know whether its former peer has ever written.
+        let of_mode = Item::Synced { unreached: vec![peer(0)], missing: if is_alone { vec![] } else { vec![peer(0)] } };
+        assert_eq!(last, [Some(of_mode), Some(of_new)], "{is_alone}");
     }
 }
 
@@ -222,10 +231,7 @@ fn a_value_that_an_ended_listener_has_left_is_doubtful_once_its_writer_stops() {
             let is_known = has_holder || is_back;
             let own = &world.listeners[listener];
             assert_eq!(own.dashboard()["mode"], if is_known { "current" } else { "stale" });
-            assert_eq!(
-                own.items.last(),
-                Some(&Item::Synced { unreached: if is_known { vec![] } else { vec![peer(0)] } })
-            );
+            assert_eq!(own.items.last(), Some(&lacking(if is_known { vec![] } else { vec![peer(0)] })));
             world.unlisten(listener);
             if !is_back {
                 world.start(0);
@@ -250,7 +256,7 @@ fn a_writer_that_has_left_is_named_unless_another_node_has_its_values() {
         world.run(5 * S);
         let last = listeners.map(|listener| world.listeners[listener].items.last().cloned());
         let missed = if has_holder { vec![] } else { vec![peer(0)] };
-        assert_eq!(last, [missed, vec![]].map(|unreached| Some(Item::Synced { unreached })), "{has_holder}");
+        assert_eq!(last, [missed, vec![]].map(|writers| Some(lacking(writers))), "{has_holder}");
     }
 }
 
@@ -277,7 +283,7 @@ fn a_node_that_was_off_does_not_stand_in_for_a_writer_that_has_left() {
             let listener = world.listen(node, filters(&["mode"]));
             world.run(5 * S);
             let unreached = if was_off { vec![peer(1)] } else { vec![] };
-            assert_eq!(world.listeners[listener].items.last(), Some(&Item::Synced { unreached }), "{was_off} {node}");
+            assert_eq!(world.listeners[listener].items.last(), Some(&lacking(unreached)), "{was_off} {node}");
         }
     }
 }
@@ -297,7 +303,7 @@ fn a_new_node_names_a_dead_writer_whose_last_row_it_gets() {
     world.with(1, |topics, now| topics.set_peers(now, &tags, [row].into_iter()));
     let listener = world.listen(1, filters(&["mode"]));
     world.run(5 * S);
-    assert_eq!(world.listeners[listener].items, [Item::Synced { unreached: vec![peer(0)] }]);
+    assert_eq!(world.listeners[listener].items, [lacking(vec![peer(0)])]);
 }
 
 #[test]
