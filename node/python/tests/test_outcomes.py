@@ -57,9 +57,52 @@ del publisher
         print(file=program.stdin, flush=True)
     for number, (program, code) in enumerate(zip(programs, ENDINGS.values(), strict=True)):
         said = program.communicate(timeout=PATIENCE_S)[0]
-        assert (
-            program.returncode == code and "2 messages to orders were not sent" in said and f"of t{number}" in said
-        ), said
+        assert "2 messages to orders were not sent" in said and f"of t{number}" in said, said
+        # Python does not tell a library the argument of `sys.exit`.
+        assert program.returncode == (120 if code in (0, 3) else code), said
+
+
+@pytest.mark.parametrize("place", ["main", "fork", "spawn"])
+def test_a_loss_at_exit_fails_the_process_after_all_its_cleanup(mesh: Mesh, place: str) -> None:
+    a = mesh.add("a")
+    script = f"""import atexit, multiprocessing, sys
+def work(ready, go):
+    import banyan
+    node = banyan.Node(patience=1)
+    node.put("t", "first")
+    ready(); go()
+    node.put("t", "lost")
+if __name__ == "__main__":
+    atexit.register(print, "an earlier handler", file=sys.stderr, flush=True)
+    file = open("unflushed", "w"); file.write("kept")
+    if {place!r} == "main":
+        work(lambda: print("ready"), input)
+    else:
+        context = multiprocessing.get_context({place!r})
+        ready, go = context.Event(), context.Event()
+        worker = context.Process(target=work, args=(ready.set, go.wait))
+        worker.start(); ready.wait(); print("ready"); input(); go.set(); worker.join()
+        sys.exit(worker.exitcode)
+"""
+    program = mesh.python(script, a)
+    assert program.stdout and program.stdout.readline() == "ready\n"
+    a.halt(signal.SIGKILL)
+    said = program.communicate("\n", PATIENCE_S)[0]
+    assert program.returncode == 120 and "1 message to t was not sent" in said, said
+    assert "an earlier handler" in said and "Traceback" not in said and "Exception" not in said, said
+    assert (mesh.folder / "unflushed").read_text() == "kept"
+
+
+def test_a_single_read_raises_if_the_only_holder_of_a_value_is_down(mesh: Mesh) -> None:
+    a, b = mesh.add("a"), mesh.add("b")
+    with banyan.Node(a.socket) as writer, banyan.Node(b.socket) as reader:
+        writer.put("config/known", "1", retain=True)
+        until("the writer is known", lambda: bool(list(reader.listen("config/known", once=True))))
+        writer.put("config/freeze", "yes", retain=True)
+        a.halt(signal.SIGKILL)
+        with pytest.raises(banyan.Gap) as gap:
+            list(reader.listen("config/freeze", once=True))
+    assert (gap.value.source, gap.value.reason, gap.value.doubt) == ("a", "unreachable", False)
 
 
 def test_a_refusal_reaches_only_the_call_that_caused_it(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:

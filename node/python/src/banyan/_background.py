@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from typing import Any, TypeVar
 
-from . import _logs
+from . import _exit, _logs
 from ._address import Address
 from ._client import Client
 from ._logs import log
@@ -126,6 +126,7 @@ class Background:
 
         async def close() -> None:
             if (loss := await self.close(None, is_abort=False)) and not self.client.prints_losses:
+                _exit.note_loss()
                 log.error("%s", loss)
 
         with contextlib.suppress(ValueError):

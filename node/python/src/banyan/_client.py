@@ -7,6 +7,7 @@ import weakref
 from collections.abc import Awaitable
 from typing import Any, TypeVar
 
+from . import _exit
 from ._address import Address
 from ._connection import ABORT_TIMEOUT_S, Connection
 from ._logs import log, tell
@@ -146,7 +147,10 @@ class Client:
             tell("the queued messages were sent after all")
         if self.prints_losses and (news := joined([refusals, None if self._is_told() else unsent, *failures])):
             tell(news)
-        return joined([refusals, unsent, *failures])
+        loss = joined([refusals, unsent, *failures])
+        if loss and self.prints_losses:
+            _exit.note_loss()
+        return loss
 
     def disown(self) -> None:
         for source in self._open_sources():

@@ -13,7 +13,7 @@ class PositionFile:
 
     def __init__(self, path: File, name: str) -> None:
         self._name = name
-        self._file = open(os.open(path, os.O_RDWR | os.O_CREAT, 0o666), "r+b", buffering=0)
+        self._file = open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b", buffering=0)
         try:
             self.position = self._read(os.fspath(path))
         except BaseException:

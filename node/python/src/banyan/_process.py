@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import NoReturn
 
-from . import _logs
+from . import _exit, _logs
 from ._address import Address
 from ._background import Background, Work
 from ._connection import ABORT_TIMEOUT_S
@@ -151,6 +151,8 @@ def _run_all(work: Callable[[Background], Work[None]], timeout_s: float | None) 
     for background, call in calls.items():
         if not call.done():
             cause = Error("timeout", "the client's thread has not finished in time")
+            if background.client.prints_losses:
+                _exit.note_loss()
             _logs.tell(background.client.writer.unsent(cause) or f"objects may not have been sent: {cause}")
     if interruption:
         raise interruption
@@ -198,6 +200,9 @@ def _at_exit() -> None:
             _logs.wait(THREAD_TIMEOUT_S)
         finally:
             _close_all(timeout_s, _is_failure(exception), _exit_patience_s())
+    # An exception that has ended the program gives its own code.
+    if _exit.take_loss() and not _is_failure(exception):
+        _exit.fail()
     _logs.flush(THREAD_TIMEOUT_S)
 
 
@@ -282,6 +287,7 @@ def _after_fork_in_child() -> None:
     global _starting, _is_ending, _was_interrupted
     _starting, _is_ending, _was_interrupted = threading.RLock(), False, False
     _logs.after_fork()
+    _exit.take_loss()
     for background in _running:
         background.disown()
     _inherited.extend(_running)
