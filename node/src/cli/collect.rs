@@ -15,7 +15,10 @@ use std::{
 use banyan_api::framing::Framing;
 use banyan_gossip::{TrackName, unstable::sort};
 use banyan_runtime::logfile::track_of_position;
-use banyan_system::platform::{files::open_plain, process};
+use banyan_system::platform::{
+    files::{make_private_dir, open_plain},
+    process,
+};
 use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
@@ -53,7 +56,7 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
     check(args)?;
     process::raise_open_files_max();
     for folder in args.output.iter().chain(&args.position) {
-        fs::create_dir_all(folder).map_err(|error| cannot_use(folder, "a folder", &error))?;
+        make_private_dir(folder).map_err(|error| cannot_use(folder, "a folder", &error))?;
     }
     let end = CancellationToken::new();
     let stops = Stops::new(args, &end)?;

@@ -7,7 +7,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use banyan_system::platform::files::{identity, open_plain};
+use banyan_system::platform::files::{identity, open_plain, private};
 use flate2::read::MultiGzDecoder;
 
 use super::{About, File, FileId, Folder, hash, names};
@@ -44,7 +44,7 @@ impl DiskFolder {
         Ok(names)
     }
 
-    /// Opens a regular file, and makes sure that its name outlasts a power cut.
+    /// Opens or creates a regular file, and makes sure that its name outlasts a power cut.
     fn open_lasting(&self, name: &str, options: &mut OpenOptions) -> io::Result<DiskFile> {
         let path = self.0.join(name);
         let file = regular(options.read(true).create(true).open(&path)?)?;
@@ -69,7 +69,7 @@ impl Folder for DiskFolder {
 
     fn create(&self, name: &str) -> io::Result<DiskFile> {
         // Windows cannot shorten a file that is open only for appending, so there every write names its offset.
-        self.open_lasting(name, OpenOptions::new().write(true).append(cfg!(unix)))
+        self.open_lasting(name, private().append(cfg!(unix)))
     }
 
     fn about(&self, name: &str) -> io::Result<Option<About>> {
@@ -109,7 +109,7 @@ impl DiskFile {
     /// Opens or creates a position file, and locks it. Fails with [`io::ErrorKind::WouldBlock`] if another process has it.
     pub fn lock(path: &Path) -> io::Result<Self> {
         let (folder, name) = DiskFolder::of(path)?;
-        let opened = folder.open_lasting(&name, OpenOptions::new().write(true).truncate(false))?;
+        let opened = folder.open_lasting(&name, private().truncate(false))?;
         // A file system without locks is no reason to refuse.
         if let Err(fs::TryLockError::WouldBlock) = opened.file.try_lock() {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -178,7 +178,7 @@ pub fn keep_damaged(path: &Path, bytes: &[u8]) -> io::Result<PathBuf> {
     if Path::new(&copy).symlink_metadata().is_ok() && (read.is_err() || held != bytes) {
         copy.push(format!("-{:016x}", hash(bytes)));
     }
-    fs::write(&copy, bytes)?;
+    private().create(true).truncate(true).open(&copy)?.write_all(bytes)?;
     Ok(copy.into())
 }
 
