@@ -257,7 +257,7 @@ pub(crate) const ROUTES: &[Route] = &[
         Answer::Bytes,
     )
     .query(&[
-        ("kind", "feed_stuck, log_missing, or feed_mishap, which is answered at once and stays"),
+        ("kind", "feed_stuck or log_missing; or feed_mishap or lines_missing, which are answered at once and stay"),
         ("text", "what is wrong"),
         ("remedy", "what to do"),
     ])

@@ -21,11 +21,17 @@ pub const FEED_STUCK: Kind = Kind::harm("feed_stuck").after(Duration::from_secs(
 pub const LOG_MISSING: Kind = Kind::doubt("log_missing").after(RESTART);
 /// Lines may be missing, or may have come twice.
 pub const FEED_MISHAP: Kind = Kind::doubt("feed_mishap").past();
+/// The remedy of [`FEED_MISHAP`].
+pub const MISHAP_REMEDY: &str = "compare the collected lines with the log";
+/// Lines of a log were lost before they were read.
+pub const LINES_MISSING: Kind = Kind::loss("lines_missing");
+/// The remedy of [`LINES_MISSING`].
+pub const LINES_REMEDY: &str = "keep more rotated files, and compress them with gzip or not at all";
 
 /// The interval at which the client of a lasting problem gets a space. Only a write shows for sure that it has gone.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Lists a problem of `track` while the client reads the response. A mishap stays without that.
+/// Lists a problem of `track` while the client reads the response. A mishap or a loss stays without that.
 pub(super) fn raise(
     node: &Node,
     track: &TrackName,
@@ -33,15 +39,16 @@ pub(super) fn raise(
     stopping: CancellationToken,
 ) -> Result<Response, ApiError> {
     let [kind, text, remedy] = query::all_of(uri, ["kind", "text", "remedy"])?;
-    let Some(kind) = [FEED_STUCK, LOG_MISSING, FEED_MISHAP].into_iter().find(|known| known.name() == kind) else {
+    let kinds = [FEED_STUCK, LOG_MISSING, FEED_MISHAP, LINES_MISSING];
+    let Some(kind) = kinds.into_iter().find(|known| known.name() == kind) else {
         return Err(ApiError::bad_argument(
             "a program cannot raise that kind",
-            "write feed_stuck, log_missing or feed_mishap",
+            "write feed_stuck, log_missing, feed_mishap or lines_missing",
         ));
     };
     let alarm = node.problems().alarm(kind, track);
     alarm.raise(&text, &remedy);
-    if kind == FEED_MISHAP {
+    if [FEED_MISHAP, LINES_MISSING].contains(&kind) {
         return Ok(Body::empty().into_response());
     }
     let beats = stream::unfold((alarm, text, remedy), async |(alarm, text, remedy)| {

@@ -92,6 +92,7 @@ fn print_news(args: &Publish, path: &Path, troubles: &Troubles) -> Tell {
                 *is_missing = false;
                 troubles.stuck(&track, text, "check the permissions and the disks of both files");
             }
+            News::Loss(text) => troubles.loss(&track, text),
             News::Mishap(text) => troubles.mishap(&track, text),
         }
     })

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LOG_MISSING};
+use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LINES_MISSING, LINES_REMEDY, LOG_MISSING, MISHAP_REMEDY};
 use banyan_gossip::TrackName;
 use banyan_system::problems::Kind;
 use bytes::Bytes;
@@ -30,6 +30,9 @@ pub(super) struct Troubles {
     /// The mishaps that no node has heard of yet.
     mishaps: watch::Sender<Requests>,
     had_mishap: watch::Sender<bool>,
+    /// The same for losses, so that a later mishap of the track does not replace one.
+    losses: watch::Sender<Requests>,
+    had_loss: watch::Sender<bool>,
 }
 
 impl Troubles {
@@ -39,9 +42,12 @@ impl Troubles {
             lasting: watch::Sender::default(),
             mishaps: watch::Sender::default(),
             had_mishap: watch::Sender::default(),
+            losses: watch::Sender::default(),
+            had_loss: watch::Sender::default(),
         };
         banyan_system::spawn(tell_lasting(client.clone(), troubles.lasting.clone()));
-        banyan_system::spawn(tell_mishaps(client.clone(), troubles.mishaps.clone()));
+        banyan_system::spawn(tell_once(client.clone(), troubles.mishaps.clone()));
+        banyan_system::spawn(tell_once(client.clone(), troubles.losses.clone()));
         troubles
     }
 
@@ -66,8 +72,15 @@ impl Troubles {
     /// Says that lines of `track` may be missing, or may come twice.
     pub(super) fn mishap(&self, track: &TrackName, text: &str) {
         eprintln!("warning: {}", one_line(text));
-        enter(&self.mishaps, track, request(track, FEED_MISHAP, text, "compare the collected lines with the log"));
+        enter(&self.mishaps, track, request(track, FEED_MISHAP, text, MISHAP_REMEDY));
         self.had_mishap.send_replace(true);
+    }
+
+    /// Says that lines of `track` are missing for good.
+    pub(super) fn loss(&self, track: &TrackName, text: &str) {
+        eprintln!("warning: {}", one_line(text));
+        enter(&self.losses, track, request(track, LINES_MISSING, text, LINES_REMEDY));
+        self.had_loss.send_replace(true);
     }
 
     /// Enters a mishap into the list of the node, for a command that is about to end.
@@ -76,8 +89,11 @@ impl Troubles {
         let _ = tokio::time::timeout(RETRY_PAUSE, client.post_for_stream(&request, Bytes::new())).await;
     }
 
-    /// A mishap is doubt, and so a failure only if the command `is_strict`.
+    /// A loss is a failure. A mishap is doubt, and so a failure only if the command `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
+        if *self.had_loss.borrow() {
+            return Err(Failure::new(Exit::Partial, "lines are missing", "the warnings above say where"));
+        }
         if is_strict && *self.had_mishap.borrow() {
             return Err(Failure::new(
                 Exit::Partial,
@@ -132,7 +148,8 @@ async fn hold(client: &Client, request: &str) {
     sleep(RETRY_PAUSE).await;
 }
 
-async fn tell_mishaps(client: Client, requests: watch::Sender<Requests>) {
+/// Makes each request until a node has answered it.
+async fn tell_once(client: Client, requests: watch::Sender<Requests>) {
     loop {
         let (_, request) = first(&requests).await;
         let answer = client.post_for_stream(&request, Bytes::new()).await;

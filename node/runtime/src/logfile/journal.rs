@@ -33,6 +33,9 @@ pub(super) struct Journal {
     pub(super) repeats: Option<(u64, u64)>,
     /// The id of the next line.
     pub(super) next: u64,
+    /// Whether lines were lost unread, and no id has been [skipped](Journal::skip_id) for them yet.
+    #[serde(default)]
+    pub(super) has_gap: bool,
     /// The file that last had the log's own name.
     pub(super) current: Option<FileId>,
     /// Until the folder was first surveyed: the files that were last written by this time precede the publication.
@@ -151,6 +154,12 @@ impl Journal {
             self.stretches.drain(..self.stretches.len().saturating_sub(STRETCHES_MAX / 4));
             self.stretches.extend(recent);
         }
+    }
+
+    /// Gives the next id to no line, so that every subscriber gets a gap there. How many lines it stands for is unknown.
+    pub(super) fn skip_id(&mut self) {
+        self.push(Stretch { file: 0, lines: 1, start: 0, end: Print::new(0, &[]), joins: false }, u64::MAX);
+        self.has_gap = false;
     }
 
     /// Records that the entry `key` lives on in `file`, which ends at `length`. The lines beyond that get a stretch without a file.

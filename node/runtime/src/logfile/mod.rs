@@ -37,7 +37,7 @@ pub use self::{
     output::OutputFile,
     overlap::Overlap,
     survey::Start,
-    tail::Tail,
+    tail::{Tail, Warning},
 };
 
 /// The folder of a log. Each name is a path from there on.
@@ -47,7 +47,7 @@ pub trait Folder {
 
     /// Opens a file for reading; `None` if it is missing. One whose name ends with `.gz` reads as its unpacked content.
     fn open(&self, name: &str) -> io::Result<Option<Self::File>>;
-    /// Opens a file for reading and appending, and creates it if it is missing.
+    /// Opens a file for reading and appending, and creates it if it is missing. Only its owner may read a new file.
     fn create(&self, name: &str) -> io::Result<Self::File>;
     /// The facts about a regular file; `None` if there is none.
     fn about(&self, name: &str) -> io::Result<Option<About>>;

@@ -58,6 +58,15 @@ struct Reading {
     is_unsynced: bool,
 }
 
+/// What the user of a [`Tail`] should know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Warning {
+    /// Lines, or a part of one, will never be published.
+    Loss(String),
+    /// Lines may be missing, or may come twice.
+    Mishap(String),
+}
+
 /// Follows a log file.
 #[derive(Debug)]
 pub struct Tail<D: Folder> {
@@ -84,7 +93,7 @@ pub struct Tail<D: Folder> {
     unsettled_since: Option<Instant>,
     /// The files of which the user knows that they cannot be read.
     unreadable: Vec<FileId>,
-    warnings: Vec<String>,
+    warnings: Vec<Warning>,
 }
 
 impl<D: Folder> Tail<D> {
@@ -100,10 +109,10 @@ impl<D: Folder> Tail<D> {
         let (position, found) = JournalFile::open(position, track)?;
         let mut warnings = Vec::new();
         if let Found::Damage(copy) = &found {
-            warnings.push(format!(
+            warnings.push(Warning::Mishap(format!(
                 "the position file is damaged and was saved as {copy}; {name} is published from its first line, so \
                  lines may be duplicated"
-            ));
+            )));
         }
         let (journal, start) = match found {
             Found::Note(journal) => (journal, None),
@@ -164,6 +173,11 @@ impl<D: Folder> Tail<D> {
         !has_name && self.surveyed.is_some_and(|(current, _)| current.is_none())
     }
 
+    /// Whether lines were lost unread. The subscribers learn of that through the next [`Tail::resume`].
+    pub const fn has_gap(&self) -> bool {
+        self.journal.has_gap
+    }
+
     /// Notes the publication that a node has begun. Call it before [`Tail::read`].
     pub fn begin(&mut self, publication: Publication) -> io::Result<()> {
         self.journal.publication = Some(publication);
@@ -201,14 +215,16 @@ impl<D: Folder> Tail<D> {
     }
 
     /// What the user should know, once.
-    pub fn take_warnings(&mut self) -> Vec<String> {
+    pub fn take_warnings(&mut self) -> Vec<Warning> {
         std::mem::take(&mut self.warnings)
     }
 
     /// The next whole lines, each with its newline; `None` if there are none yet. After an error the call may be repeated.
     pub fn read(&mut self, now: Instant) -> io::Result<Option<Vec<u8>>> {
         self.gather(now)?;
-        let is_due = self.synced_until.is_none_or(|until| until <= now + SYNC_INTERVAL * (SYNC_BURST - 1));
+        // No line may be held back at a gap, since the replay begins after that.
+        let is_due =
+            self.has_gap() || self.synced_until.is_none_or(|until| until <= now + SYNC_INTERVAL * (SYNC_BURST - 1));
         if !self.is_unsaved || !is_due && self.unsent.len() < SYNC_BYTES {
             return Ok(None);
         }
@@ -343,7 +359,8 @@ impl<D: Folder> Tail<D> {
         let reading = Reading { has_more: true, scanned: 0, active_at: Some(now), is_unsynced: true };
         self.readings.insert(known.key, reading);
         if lines.is_cut {
-            self.warnings.push(format!("a line of {} is longer than 16 MiB, and is truncated", self.name));
+            self.warnings
+                .push(Warning::Loss(format!("a line of {} is longer than 16 MiB, and is truncated", self.name)));
         }
         Ok(())
     }
@@ -390,8 +407,8 @@ impl<D: Folder> Tail<D> {
         let entry = &mut self.journal.files[index];
         entry.is_done = true;
         if is_idle && is_torn && !known.is_cut && !std::mem::replace(&mut entry.is_torn, true) {
-            self.warnings
-                .push(format!("a rotated file of {} ends with an incomplete line, which is skipped", self.name));
+            let text = format!("a rotated file of {} ends with an incomplete line, which is skipped", self.name);
+            self.warnings.push(Warning::Mishap(text));
         }
         self.is_unsaved |= *entry != known;
         if is_idle || open_count > LINGERING_MAX {
@@ -432,9 +449,10 @@ impl<D: Folder> Tail<D> {
         let survey =
             Survey::new((&self.folder, &self.name), &self.journal, &mut self.sightings, is_watched, &self.start);
         let Some(findings) = survey.run()? else { return Ok(false) };
-        self.report_losses(&findings);
+        let has_lost = self.report_losses(&findings, current.is_some());
         self.report_skips(&findings);
         let Findings { mut journal, mut named, stale, gone, .. } = findings;
+        journal.has_gap |= has_lost;
         for key in &stale {
             self.close(*key)?;
         }
@@ -464,20 +482,21 @@ impl<D: Folder> Tail<D> {
     /// Warns once of each file that cannot be read, and of a log that is read again.
     fn report_skips(&mut self, findings: &Findings) {
         for (path, _) in findings.unreadable.iter().filter(|(_, id)| !self.unreadable.contains(id)) {
-            self.warnings
-                .push(format!("{path} may not be read; its lines are missing until it may, and then come late"));
+            let text = format!("{path} may not be read; its lines are missing until it may, and then come late");
+            self.warnings.push(Warning::Mishap(text));
         }
         self.unreadable = findings.unreadable.iter().map(|(_, id)| *id).collect();
         if findings.is_replaced {
-            self.warnings
-                .push(format!("{} was replaced by an edited version, whose lines are published again", self.name));
+            let text = format!("{} was replaced by an edited version, whose lines are published again", self.name);
+            self.warnings.push(Warning::Mishap(text));
         }
     }
 
-    /// Warns if a file is gone that may have had unread lines, or that unseen files may have followed.
-    fn report_losses(&mut self, Findings { gone, named, stale, has_old_file, .. }: &Findings) {
+    /// Warns if a file is gone that may have had unread lines, or that unseen files may have followed. Returns whether
+    /// that counts as a loss. `exists` says whether a file has the log's name.
+    fn report_losses(&mut self, Findings { gone, named, stale, has_old_file, .. }: &Findings, exists: bool) -> bool {
         let was_unread = |known: &Known| match self.readings.get(&known.key) {
-            Some(reading) => reading.has_more || stale.contains(&known.key) && !known.is_done,
+            Some(reading) => reading.has_more,
             None => known.role == Role::Part && !known.is_done,
         };
         // Rotation deletes the oldest files first. So while the newest known file exists, no later one is gone. A file that is
@@ -499,12 +518,33 @@ impl<D: Folder> Tail<D> {
         });
         let had_trail = had_name || self.journal.rotated_ns > 0;
         let is_trail_lost = self.watched_at.is_none() && had_trail && !is_newest_found && !has_old_file;
-        if is_trail_lost || gone.iter().any(was_unread) {
-            let name = &self.name;
-            self.warnings.push(format!(
-                "{name} was rotated or replaced, and the former file is gone or cannot be read; lines may be missing or duplicated"
-            ));
+        let has_missed = is_trail_lost || gone.iter().any(was_unread);
+        // Nothing can show what a deleted file had, so it counts as a loss if the log has gone on. A log without any file has
+        // probably ended, as that of a container does.
+        let is_loss = has_missed && (exists || !named.is_empty());
+        let was_truncated = gone.iter().any(|known| stale.contains(&known.key) && !known.is_done);
+        let name = &self.name;
+        if is_loss {
+            self.warnings.push(Warning::Loss(format!(
+                "{name} was rotated or replaced before it was read to its end, and the former file is gone or cannot be \
+                 read; whatever was written to it since the last read is missing"
+            )));
+        } else if has_missed || was_truncated {
+            self.warnings
+                .push(Warning::Mishap(format!("{name} was truncated or deleted; its last lines may be missing")));
         }
+        is_loss
+    }
+
+    /// The [history](Tail::history) with which a request resumes the publication. If lines were lost, it skips an id first.
+    pub fn resume(&mut self, now: Instant) -> io::Result<History<D::File>> {
+        let history = self.history(now)?;
+        if !self.has_gap() {
+            return Ok(history);
+        }
+        self.journal.skip_id();
+        self.is_unsaved = true;
+        self.history(now)
     }
 
     /// The recent lines that can be read again, up to the last one. Lines that [`Tail::read`] has held back are among them,

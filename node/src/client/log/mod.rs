@@ -28,6 +28,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::reader::POLL_INTERVAL;
+use self::reader::Sent;
 use super::{BodySender, Client, Exit, Failure, Outcome, cannot_use, end_trailer};
 use crate::{
     Keep,
@@ -76,6 +77,8 @@ pub(crate) enum News<'a> {
     Missing,
     /// The log or its position cannot be used.
     Stuck(&'a str),
+    /// Lines are missing for good.
+    Loss(&'a str),
     /// Lines may be missing, or may come twice.
     Mishap(&'a str),
 }
@@ -218,7 +221,7 @@ impl Log {
         Ok(())
     }
 
-    /// Begins or resumes the publication, and sends lines until a stop is asked for or the node fails.
+    /// Begins or resumes the publication, and sends lines until a stop is asked for, a gap comes, or the node fails.
     async fn publish_on_node(&self, resume: &mut Resume, has_stood_by: &mut bool, failed_replays: &mut u32) -> Outcome {
         // Reading the history is not worth it without a node.
         self.client.expect_running().await?;
@@ -227,7 +230,7 @@ impl Log {
         let mut target = self.plan.target.clone();
         let mut history = None;
         if let Some(Publication { epoch, began_ms }) = publication {
-            let found = self.with_tail(|tail| tail.history(Instant::now())).await?;
+            let found = self.with_tail(|tail| tail.resume(Instant::now())).await?;
             // A year is the greatest age that a node takes.
             let age_ms = now_ms().saturating_sub(began_ms).clamp(1, 365 * 86_400_000);
             write!(target, "&resume={epoch}&replay={}:{}&age={age_ms}ms", found.first, found.count)
@@ -267,8 +270,10 @@ impl Log {
         let is_over = self.stop.over.child_token();
         let _guard = is_over.clone().drop_guard();
         let sending = async {
-            self.send_lines(&body, &is_over).await;
-            self.stop.over.cancelled().await;
+            // A body cannot skip an id, so a gap ends this request at once, and the next one resumes after it.
+            if self.send_lines(&body, &is_over).await != Sent::UpToGap {
+                self.stop.over.cancelled().await;
+            }
             let _ = body.send(Ok(end_trailer(PAUSED))).await;
         };
         let working = async {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use banyan_runtime::logfile::Warning;
 use hyper::body::Frame;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -18,9 +19,18 @@ const BUSY_BYTES: usize = 64 * 1024;
 /// The pause after the log or the position has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 
+/// How far one request has got the log's lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sent {
+    /// The log is drained after a stop was asked for, or the request is over.
+    UpToEnd,
+    /// Lines were lost unread.
+    UpToGap,
+}
+
 impl Log {
-    /// Sends the log's new lines until it is drained after a stop was asked for, or the request `is_over`.
-    pub(super) async fn send_lines(&self, body: &BodySender, is_over: &CancellationToken) {
+    /// Sends the log's new lines, at most until the request `is_over`.
+    pub(super) async fn send_lines(&self, body: &BodySender, is_over: &CancellationToken) -> Sent {
         // What the user was last told: whether the log is missing; `None` after a failure.
         let mut told = None;
         let mut grown = (0, Instant::now());
@@ -32,11 +42,11 @@ impl Log {
                     return Ok(None);
                 }
                 let read = if is_last { tail.read_at_once(Instant::now()) } else { tail.read(Instant::now()) };
-                Ok(Some((read?, tail.take_warnings(), tail.is_missing(), tail.next_id())))
+                Ok(Some((read?, tail.take_warnings(), tail.is_missing(), tail.next_id(), tail.has_gap())))
             });
-            let (lines, warnings, is_missing, next_id) = match looked.await {
+            let (lines, warnings, is_missing, next_id, has_gap) = match looked.await {
                 Ok(Some(looked)) => looked,
-                Ok(None) => return,
+                Ok(None) => return Sent::UpToEnd,
                 Err(error) => {
                     let path = self.plan.path.display();
                     self.tell(News::Stuck(&format!("cannot read {path}, or save its position: {error}; trying again")));
@@ -45,17 +55,26 @@ impl Log {
                     continue;
                 }
             };
-            warnings.iter().for_each(|warning| self.tell(News::Mishap(warning)));
+            for warning in &warnings {
+                self.tell(match warning {
+                    Warning::Loss(text) => News::Loss(text),
+                    Warning::Mishap(text) => News::Mishap(text),
+                });
+            }
             if told.replace(is_missing) != Some(is_missing) {
                 self.tell(if is_missing { News::Missing } else { News::Reading });
             }
             let lines = lines.unwrap_or_default();
             let length = lines.len();
             if length > 0 && body.send(Ok(Frame::data(lines.into()))).await.is_err() {
-                return;
+                return Sent::UpToEnd;
             }
             if is_last && length == 0 {
-                return self.stop.drained.cancel();
+                self.stop.drained.cancel();
+                return Sent::UpToEnd;
+            }
+            if has_gap && !is_last {
+                return Sent::UpToGap;
             }
             if grown.0 != next_id {
                 grown = (next_id, Instant::now());

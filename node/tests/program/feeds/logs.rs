@@ -1,5 +1,6 @@
 //! Log files: `publish --follow`, `subscribe --output`, and many tracks into one folder.
 
+use banyan_system::platform::files::testing::{has_mode, set_mode};
 use banyan_testkit::{Process, banyan, fresh_seeds, signal, until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
@@ -354,9 +355,98 @@ fn a_killed_publisher_and_a_log_that_is_gone_are_problems_of_their_own_node() {
     fs::remove_file(&log.path).expect("it is there");
     log.append("new\n");
     let _publisher = Running::named(&node, "publisher", PUBLISH);
-    until("only doubt is left", || {
-        problem(&node, "publisher_lost").is_none() && problem(&node, "feed_mishap").is_some()
+    until("only the loss is left", || {
+        problem(&node, "publisher_lost").is_none() && problem(&node, "lines_missing").is_some()
     });
+}
+
+#[test]
+fn lines_that_rotation_has_deleted_unread_are_an_error_at_both_ends() {
+    for absent in ["node", "command", "frozen command"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (log, output) = (Log::new(folder.path().join("app.log")), folder.path().join("out.log"));
+        log.append("1\n");
+        let store = Process::start(folder.path(), "store", &[]);
+        let (address, path) = (store.address(), log.path.to_string_lossy());
+        let flags = ["--bootstrap", &address, "--logs", &path];
+        let start = || Process::start(folder.path(), "web", if absent == "node" { &flags } else { &flags[..2] });
+        let mut web = start();
+        let publish =
+            |web: &Process| Running::named(web, "publisher", &format!("publish logs/web{path} --follow app.log"));
+        let mut publisher = if absent == "node" { None } else { Some(publish(&web)) };
+        let mut collector = Running::named(&store, "collector", &format!("subscribe logs/web{path} --output out.log"));
+        until_it_has(&output, "1\n");
+        let rotate = || {
+            for line in ["2\n", "3\n", "4\n"] {
+                fs::rename(&log.path, log.rotated(1)).expect("it is renamed");
+                log.append(line);
+            }
+        };
+        match &mut publisher {
+            None => {
+                web.signal("TERM");
+                assert_eq!(web.ended(), Some(0));
+                rotate();
+                web = start();
+            }
+            Some(publisher) if absent == "command" => {
+                assert_eq!(publisher.stop(), Some(0));
+                rotate();
+                *publisher = publish(&web);
+            }
+            Some(publisher) => {
+                publisher.signal("STOP");
+                #[expect(clippy::disallowed_methods, reason = "after a shorter pause it assumes one rotation")]
+                std::thread::sleep(std::time::Duration::from_secs(6));
+                rotate();
+                publisher.signal("CONT");
+            }
+        }
+        until_it_has(&output, "1\n3\n4\n");
+        until(&format!("both nodes list the loss of the {absent}"), || {
+            problem(&web, "lines_missing").is_some() && problem(&store, "objects_missing").is_some()
+        });
+        log.append("5\n");
+        until_it_has(&output, "1\n3\n4\n5\n");
+        assert_eq!(web.run(&["doctor"]).status.code(), Some(10), "{absent}");
+        if let Some(publisher) = &mut publisher {
+            assert_eq!(publisher.stop(), Some(9), "{absent}: {}", publisher.said());
+        }
+        assert_eq!(collector.stop(), Some(9), "{absent}: {}", collector.said());
+    }
+}
+
+#[test]
+fn what_a_collector_creates_is_private_and_what_exists_keeps_its_mode() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| folder.path().join(name);
+    let node = Process::start(folder.path(), "node", &[]);
+    Log::new(at("app.log")).append("1\n");
+    fs::write(at("shared.log"), "").expect("it is written");
+    set_mode(&at("shared.log"), 0o644);
+    fs::write(at("plain"), "damaged").expect("it is written");
+    let _publisher = Running::named(&node, "publisher", PUBLISH);
+    let _collectors = [
+        ("all", "subscribe logs/ --output new/hosts --name all"),
+        ("one", "subscribe logs/web/app --output shared.log --name one"),
+        ("piped", "subscribe logs/ --position positions"),
+        ("plain", "subscribe logs/web/app --position plain --framing lines"),
+    ]
+    .map(|(name, words)| Running::named(&node, name, words));
+    for output in ["new/hosts/web+app.log", "shared.log", "plain.out"] {
+        until_it_has(&at(output), "1\n");
+    }
+    until_it_has(&at("piped.out"), "logs/web/app 1\n");
+    for (mode, names) in [
+        (0o700, &["new", "new/hosts", "positions"][..]),
+        (0o600, &["new/hosts/web+app.log", "new/hosts/.web+app.log.position", ".shared.log.position"]),
+        (0o600, &["positions/web+app.position", "plain.damaged"]),
+        (0o644, &["shared.log"]),
+    ] {
+        for name in names {
+            assert!(has_mode(&at(name), mode), "{name}");
+        }
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use banyan_testkit::{fresh_seeds, has_tool, seeds};
 use fastrand::Rng;
 
 use super::{drain, read_history, split, track};
-use crate::logfile::{DiskFile, DiskFolder, Start, Tail};
+use crate::logfile::{DiskFile, DiskFolder, Start, Tail, Warning};
 
 const HEADER: &str = "time,text\n";
 
@@ -233,7 +233,8 @@ fn rotate_and_check(seed: u64, is_quiet: bool) {
     if program.has("rotate 2") && unread_most + u32::from(has_late) > 2 {
         // Nothing shows that a file had a late line if it is deleted before anybody looks.
         let is_whole = (earlier..program.written).all(|line| distinct.contains(&line) || program.late.contains(&line));
-        assert!(is_whole || !warnings.is_empty(), "lines are lost in silence: {story}");
+        let is_told = warnings.iter().any(|warning| matches!(warning, Warning::Loss(_)));
+        assert!(is_whole || is_told, "lines are lost in silence: {story}");
     } else {
         assert_eq!((missing, warnings), (0, Vec::new()), "{story}");
         // After a truncation, a copy that has only the header cannot be told from a copy of the log's beginning.

@@ -268,7 +268,7 @@ fn every_line_of_a_log_has_one_id_and_the_recent_ones_can_be_read_again() {
                 6 => published.extend(drain(&mut tail, &mut now)),
                 _ => published.extend(split(&tail.read(now).expect("it is read").unwrap_or_default())),
             }
-            assert_eq!(tail.take_warnings(), [""; 0]);
+            assert_eq!(tail.take_warnings(), []);
         }
         disk.append("log", b"end\n");
         published.extend(drain(&mut tail, &mut now));
@@ -396,6 +396,26 @@ fn a_file_that_is_deleted_is_told_only_if_the_log_was_not_watched() {
         }
         got.extend(drain(&mut tail, &mut now));
         assert_eq!((got.len(), tail.take_warnings().len()), if is_watched { (3, 0) } else { (2, 1) });
+    }
+}
+
+#[test]
+fn a_loss_takes_one_id_also_after_a_kill_and_a_log_that_has_ended_takes_none() {
+    for goes_on in [true, false] {
+        let (disk, mut now) = (Disk::default(), Instant::now());
+        disk.append("log", b"1\n2\n");
+        drain(&mut open_tail(&disk, 1 << 20), &mut now);
+        disk.files.borrow_mut().remove("log");
+        if goes_on {
+            disk.append("log", b"later\n");
+        }
+        let mut tail = open_tail(&disk, 1 << 20);
+        tail.history(now).expect("it is found");
+        assert_eq!(matches!(tail.take_warnings()[..], [Warning::Loss(_)]), goes_on);
+        for _ in 0..2 {
+            let history = open_tail(&disk, 1 << 20).resume(now).expect("it is found");
+            assert_eq!((history.first, history.count), (2 + u64::from(goes_on), 0));
+        }
     }
 }
 

@@ -24,7 +24,7 @@ fn publish(root: &Path, log: &str) -> [String; 2] {
     let start = Start { with_rotated: true, ..Start::default() };
     let mut tail = Tail::open(Instant::now(), (folder, &name), position, &track(), 1 << 30, start).expect("it opens");
     let lines = [drain(&mut tail, &mut Instant::now()), read_history(&mut tail).1];
-    assert_eq!(tail.take_warnings(), [""; 0]);
+    assert_eq!(tail.take_warnings(), []);
     lines.map(|lines| String::from_utf8(lines.concat()).expect("it is text"))
 }
 

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LOG_MISSING};
+use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LINES_MISSING, LINES_REMEDY, LOG_MISSING, MISHAP_REMEDY};
 use banyan_gossip::{TrackName, unstable::sort};
 use banyan_runtime::logfile::{DiskFile, Start};
 use banyan_system::{
@@ -271,14 +271,14 @@ impl Shipper {
 
     fn tell(&self, track: &TrackName, path: &Path, stuck: Arc<Alarm>) -> Tell {
         let (problems, track) = (self.problems.clone(), track.clone());
-        let mishap = move |text: &str| {
-            let remedy = "compare the collected lines with the log";
-            problems.raise(FEED_MISHAP, Report::new(&track, format!("{track}: {text}"), remedy));
+        let raise = move |kind, text: &str, remedy: &str| {
+            problems.raise(kind, Report::new(&track, format!("{track}: {text}"), remedy));
         };
         let (path, was_refused) = (path.to_owned(), AtomicBool::new(false));
         Arc::new(move |news| match news {
             News::Stuck(text) => stuck.raise(text, "check the log's permissions, and the data directory's disk"),
-            News::Mishap(text) => mishap(text),
+            News::Loss(text) => raise(LINES_MISSING, text, LINES_REMEDY),
+            News::Mishap(text) => raise(FEED_MISHAP, text, MISHAP_REMEDY),
             // A log that is gone is a problem only if its pattern matches no other.
             News::Reading | News::Missing => stuck.clear(),
             News::NodeAway(failure) => stuck.raise(not_published(&path, failure), "see the node's log"),
@@ -287,9 +287,9 @@ impl Shipper {
                 stuck.raise(not_published(&path, failure), LABEL_REMEDY);
             }
             News::Accepted { is_new: true } if was_refused.swap(false, Ordering::Relaxed) => {
-                mishap(
-                    "this node has taken the track over from another publisher, so collectors have the lines of both in one file",
-                );
+                let text = "this node has taken the track over from another publisher, so collectors have the lines of \
+                            both in one file";
+                raise(FEED_MISHAP, text, MISHAP_REMEDY);
             }
             News::Accepted { .. } => was_refused.store(false, Ordering::Relaxed),
             News::StandingBy(_) => {}
