@@ -164,10 +164,11 @@ async fn make_folder(path: &Path) -> Result<(), LibraryError> {
 }
 
 async fn start(library: &Library, kind: Kind, request: StartRequest) -> Result<JobView, ApiError> {
-    let StartRequest { package, install, to, activate_when } = request;
+    let StartRequest { package, install, purge, to, activate_when } = request;
     let of_get = install.is_some() && kind != Kind::Get;
-    if of_get || ((to.is_some() || activate_when.is_some()) && kind != Kind::Push) {
-        let message = "install is for get; to and activate_when are for push";
+    let of_removal = purge.is_some() && !matches!(kind, Kind::Uninstall | Kind::Remove);
+    if of_get || of_removal || ((to.is_some() || activate_when.is_some()) && kind != Kind::Push) {
+        let message = "install is for get; purge is for uninstall and remove; to and activate_when are for push";
         return Err(ApiError::bad_argument(message, r#"send {"package":"NAME"}"#));
     }
     let package = selector(&package)?;
@@ -175,6 +176,9 @@ async fn start(library: &Library, kind: Kind, request: StartRequest) -> Result<J
         Kind::Get => library.get(&package, install.unwrap_or_default()).await?,
         Kind::Install => library.install(&package).await?,
         Kind::Update => library.update(package.as_str()).await?,
+        Kind::Uninstall | Kind::Remove if purge == Some(true) => {
+            library.purge(&package, kind == Kind::Uninstall).await?
+        }
         Kind::Uninstall => library.uninstall(&package).await?,
         Kind::Remove => library.remove(&package).await?,
         Kind::Verify => library.verify(&package).await?,
@@ -218,7 +222,7 @@ impl From<LibraryError> for ApiError {
     fn from(error: LibraryError) -> Self {
         let status = match error.code() {
             "not_found" => StatusCode::NOT_FOUND,
-            "ambiguous" | "bad_root" => StatusCode::BAD_REQUEST,
+            "ambiguous" | "bad_root" | "invalid_argument" => StatusCode::BAD_REQUEST,
             "busy" | "not_installed" | "not_owned" | "cancelled" | "push_failed" => StatusCode::CONFLICT,
             "bad_package" => StatusCode::UNPROCESSABLE_ENTITY,
             "no_source" | "changed" | "pusher_gone" | "unavailable" => StatusCode::SERVICE_UNAVAILABLE,

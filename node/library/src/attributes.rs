@@ -1,8 +1,8 @@
 //! File attributes that a copy of a package preserves: modification times, and modes that deny other users access.
 //!
 //! Attributes are not part of a manifest, so they do not change a package's id. They are sent separately and are not
-//! verified. Wrong attributes can only give files a wrong date or make them private. Only the node that pushes a sending
-//! can give it exact modes, or allow it removals that a receiver would refuse.
+//! verified. Those of a package can only give files a wrong date or make them private. Only the node that pushes a sending
+//! can give it exact modes.
 
 use std::collections::BTreeSet;
 
@@ -233,13 +233,9 @@ impl Attributes {
         Self { pushed: true, changes: None, wishes: None, ..self }
     }
 
-    /// These attributes for, or from, a node that only passes the package on. A sender allows removals only to those whom it
-    /// sends to.
+    /// These attributes for, or from, a node that only passes the package on.
     #[must_use]
-    pub fn into_second_hand(mut self) -> Self {
-        if let Some(Terms { removal: removal @ Removal::Allowed, .. }) = &mut self.terms {
-            *removal = Removal::Guarded;
-        }
+    pub fn into_second_hand(self) -> Self {
         Self { pushed: false, changes: None, has_wishes: false, wishes: None, ..self }
     }
 
@@ -406,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_fit_beside_the_largest_attributes_and_only_the_sender_allows_removals() {
+    fn terms_fit_beside_the_largest_attributes_and_are_passed_on() {
         for count in [1, 30, 300] {
             let file = |number| FileEntry::empty_folder(&format!("{number}")).expect("short enough");
             let manifest = Manifest::new((0..=count).map(file).collect()).expect("valid");
@@ -420,7 +416,7 @@ mod tests {
                 .with_terms(Terms { removal: Removal::Allowed, source: u64::MAX, serial: u32::MAX });
             assert!(attributes.encode_for_any(&manifest).len() <= Attributes::bytes_max(&manifest), "{count}");
             let passed_on = attributes.into_pushed().into_second_hand();
-            assert_eq!((passed_on.removal(), passed_on.was_pushed()), (Removal::Guarded, false));
+            assert_eq!((passed_on.removal(), passed_on.was_pushed()), (Removal::Allowed, false));
         }
     }
 

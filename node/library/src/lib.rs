@@ -51,7 +51,7 @@ mod wishes;
 /// Items for the other crates of this workspace only. They may change in any release.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::changes::{Change, Changes, Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Terms};
+    pub use crate::changes::{Change, Changes, Removal, Terms};
     pub use crate::download::ring::FOLLOWED;
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};

@@ -41,8 +41,12 @@ def test_send_has_progress_and_a_result_for_each_node(mesh: Mesh) -> None:
         assert "--" not in str(unknown.value)
 
         (folder / "weights").unlink()
-        assert node.send(folder, to="b", delete=False).receivers[0].ok
+        assert node.send(folder, to="b").receivers[0].ok
+        with pytest.raises(banyan.Error, match="has no files"):
+            node.send(folder, to="b", exclude="*.tmp", delete=True)
         assert (mesh.folder / "b.library/model/weights").exists()
+        node.send(folder, to="b", delete=True)
+        assert not (mesh.folder / "b.library/model/weights").exists()
 
         b.halt()
         with pytest.raises(banyan.Timeout) as late:

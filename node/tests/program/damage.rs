@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::topics::mesh;
 
 /// The files that the node of [`used_data_dir`] can do without, each with a length above its bound.
-const FILES: [(&str, u64); 12] = [
+const FILES: [(&str, u64); 11] = [
     ("incarnation", 1 << 20),
     ("peers", 1 << 20),
     ("events", 1 << 20),
@@ -21,7 +21,6 @@ const FILES: [(&str, u64); 12] = [
     ("libraries", 5 << 20),
     ("receivers", 17 << 20),
     ("transfers", 17 << 20),
-    ("sent-to-older", 5 << 20),
     ("topics-writers", 17 << 20),
     ("topics-log", 513 << 20),
 ];
@@ -77,7 +76,6 @@ fn used_data_dir(folder: &Path) -> PathBuf {
     fs::write(data.join("uplinks"), "1000000 10.0.0.0/16 wired\n").expect("it is written");
     fs::write(data.join("publications"), "logs 1 2\nlogs 1 2 complete 3\n").expect("it is written");
     fs::write(data.join("receivers"), "{}").expect("it is written");
-    fs::write(data.join("sent-to-older"), [0x9f, 0xff]).expect("it is written");
     data
 }
 

@@ -120,7 +120,10 @@ async fn package_is_fetched_installed_updated_and_removed() {
     assert!(text.starts_with("updated to Big Tools 1.1 in "), "{text}");
     assert_eq!(fs::read_to_string(format!("{path}/local/read me")).expect("reads"), "1.1");
 
-    pair.prints(&["uninstall", "Big Tools"]).await;
+    fs::write(format!("{path}/local/save"), "mine").expect("writes");
+    assert!(pair.prints(&["uninstall", "Big Tools"]).await.contains("kept your local/save"));
+    pair.prints(&["install", "Big Tools"]).await;
+    assert!(pair.prints(&["uninstall", "Big Tools", "--purge"]).await.contains("with your local/save"));
     assert!(!Path::new(&format!("{path}/local")).exists());
     pair.prints(&["remove", "Big Tools"]).await;
     assert!(!Path::new(&path).exists());

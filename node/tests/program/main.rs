@@ -52,6 +52,7 @@ mod send_route;
 mod send_rsync;
 mod send_standing;
 mod send_team;
+mod send_to_self;
 mod sending;
 mod settings;
 mod share;

@@ -241,11 +241,13 @@ fn package_is_got_installed_and_removed_by_clicks() {
     click(&mut browser, "install");
     shows(&mut browser, ".title .state", "Installed");
     assert!(place.join("local/film.mkv").is_file());
+    fs::write(place.join("local/save"), "mine").expect("it is written");
     click(&mut browser, "uninstall");
     shows(&mut browser, "#ask", "Files saved");
     browser.run("document.getElementById('ask-yes').click()");
     shows(&mut browser, ".title .state", "Here");
-    assert!(!place.join("local").exists());
+    assert!(!place.join("local/film.mkv").exists() && place.join("local/save").is_file());
+    fs::remove_file(place.join("local/save")).expect("it is there");
     click(&mut browser, "remove");
     browser.run("document.getElementById('ask-no').click()");
     click(&mut browser, "remove");

@@ -40,7 +40,7 @@ fn targets_are_understood_before_anything_is_sent() {
     lab.write("exam", "questions");
     lab.write("hosts", "[head]\ndesk\n[room]\npc1 slots=8\n;pc2\n");
     lab.expect(&["exam", "--to", "all,!pc2"], 2, "`!pc2` is not understood");
-    lab.expect(&["exam", "--to", "@hosts"], 0, "has it");
+    lab.expect(&["exam", "--to", "@hosts"], 9, "desk  has no library");
     assert!(lab.holds("pc1.lib", &["exam"]) && !lab.holds("pc2.lib", &["exam"]));
     lab.expect(&["exam", "--to", "desk", "--keep-offering", "1s"], 9, "desk");
     lab.expect(&["exam", "--to", "pc[1,2]"], 0, "has it");

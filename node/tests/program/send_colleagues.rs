@@ -1,4 +1,4 @@
-//! Several senders in one folder: without `--delete`, each removes only what it has sent itself.
+//! Several senders in one folder: only `--delete` removes files, whoever has sent them.
 
 use std::fs;
 
@@ -24,7 +24,7 @@ fn await_receiver(lab: &Lab, sender: &Process) {
 }
 
 #[test]
-fn parts_of_colleagues_stay_until_their_senders_remove_them_or_delete_is_given() {
+fn parts_of_colleagues_stay_until_delete_is_given() {
     let lab = Lab::new();
     let pc = lab.taker("pc");
     let (ann, bob) = (&lab.desk, lab.colleague("pc"));
@@ -47,18 +47,18 @@ fn parts_of_colleagues_stay_until_their_senders_remove_them_or_delete_is_given()
         await_receiver(&lab, sender);
     }
     fs::remove_dir_all(lab.at("ann/hub/code")).expect("removes");
-    let text = send(&lab, ann, &["ann/hub"], "0 added, 0 changed, 1 removed");
+    let text = send(&lab, ann, &["ann/hub"], "0 added, 0 changed, 0 removed, 1 kept");
     assert!(!text.contains("last sent by"), "nothing of a colleague has changed: {text}");
     fs::remove_file(lab.at("bob/hub/speech/c")).expect("removes");
-    send(&lab, &bob, &["bob/hub/speech", "--into", "hub"], "0 added, 0 changed, 1 removed");
+    send(&lab, &bob, &["bob/hub/speech", "--into", "hub"], "0 added, 0 changed, 0 removed, 1 kept");
     assert!(lab.holds("pc.lib/hub", &["speech/a", "speech/b", "speech/voices/x", "code/extra", "notes"]));
 
-    send(&lab, ann, &["ann/hub", "--delete"], "5 removed");
+    send(&lab, ann, &["ann/hub", "--delete"], "7 removed");
     assert_eq!(lab.names("pc.lib/hub"), ["chat"]);
 }
 
 #[test]
-fn file_that_a_colleague_adds_to_a_part_of_the_whole_stays_theirs() {
+fn file_that_a_colleague_adds_to_a_part_of_the_whole_stays() {
     let lab = Lab::new();
     let _pc = lab.taker("pc");
     let (ann, bob) = (&lab.desk, lab.colleague("pc"));
@@ -66,13 +66,13 @@ fn file_that_a_colleague_adds_to_a_part_of_the_whole_stays_theirs() {
     lab.fill("bob/week", &["x", "y", "z"]);
     send(&lab, ann, &["ann/course"], "4 added");
     send(&lab, &bob, &["bob/week", "--into", "course"], "2 added");
-    send(&lab, ann, &["ann/course"], "only other senders have sent: week/y, week/z");
+    send(&lab, ann, &["ann/course"], "0 removed, 2 kept");
     send(&lab, ann, &["ann/course/week", "--into", "course"], "0 removed, 2 kept");
     fs::remove_dir_all(lab.at("ann/course/week")).expect("removes");
-    send(&lab, ann, &["ann/course"], "1 removed, 2 kept");
-    assert_eq!(lab.names("pc.lib/course/week"), ["y", "z"]);
+    send(&lab, ann, &["ann/course"], "0 removed, 3 kept");
+    assert_eq!(lab.names("pc.lib/course/week"), ["x", "y", "z"]);
     fs::remove_file(lab.at("bob/week/z")).expect("removes");
-    send(&lab, &bob, &["bob/week", "--into", "course"], "1 added, 0 changed, 1 removed");
+    send(&lab, &bob, &["bob/week", "--into", "course", "--delete"], "0 added, 1 changed, 1 removed");
     assert_eq!(lab.names("pc.lib/course/week"), ["x", "y"]);
 }
 
@@ -86,28 +86,23 @@ fn two_sources_of_one_name_share_a_folder_once_it_is_adopted() {
     send(&lab, ann, &["ann/hub"], "1 added");
     send(&lab, &bob, &["bob/hub", "--adopt"], "3 added, 0 changed, 0 removed, 1 kept");
     send(&lab, ann, &["ann/hub"], "0 removed, 3 kept");
-    send(&lab, ann, &["ann/hub", "--no-delete"], "0 removed, 3 kept");
     fs::remove_file(lab.at("bob/hub/speech/c")).expect("removes");
-    send(&lab, &bob, &["bob/hub"], "1 removed, 1 kept");
-    assert!(lab.holds("pc.lib/hub", &["chat/a", "speech/a", "speech/b"]));
+    send(&lab, &bob, &["bob/hub"], "0 removed, 2 kept");
+    assert!(lab.holds("pc.lib/hub", &["chat/a", "speech/a", "speech/b", "speech/c"]));
 }
 
 #[test]
-fn administrators_who_take_turns_each_remove_what_they_have_sent() {
+fn administrators_take_turns_however_many_files_have_stayed() {
     let lab = Lab::new();
     let _pc = lab.taker("pc");
     let (ann, bob) = (&lab.desk, lab.colleague("pc"));
-    lab.fill("course", &["a", "b", "c", "d"]);
+    lab.fill("course", &["a", "old/b", "old/c", "old/d"]);
     send(&lab, ann, &["course"], "4 added");
-    send(&lab, &bob, &["course"], "0 added");
-    for (sender, lost) in [(&bob, "course/d"), (ann, "course/c")] {
-        fs::remove_file(lab.at(lost)).expect("removes");
-        send(&lab, sender, &["course"], "0 added, 0 changed, 1 removed");
+    fs::remove_dir_all(lab.at("course/old")).expect("removes");
+    for (sender, text) in [(&bob, "a"), (ann, "second"), (&bob, "third")] {
+        lab.write("course/a", text);
+        send(&lab, sender, &["course"], "0 removed, 3 kept");
     }
-    lab.write("course/draft", "draft");
-    send(&lab, ann, &["course"], "1 added");
-    fs::remove_file(lab.at("course/draft")).expect("removes");
-    send(&lab, &bob, &["course"], "0 removed, 1 kept");
-    send(&lab, ann, &["course"], "1 removed");
-    assert_eq!(lab.names("pc.lib/course"), ["a", "b"]);
+    send(&lab, &bob, &["course", "--delete"], "3 removed");
+    assert_eq!(lab.names("pc.lib/course"), ["a"]);
 }

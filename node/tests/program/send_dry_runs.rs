@@ -95,7 +95,7 @@ fn dry_run_names_old_copies_and_folders_that_stay() {
     }
     lab.fill("run", &["kind", "z/z"]);
     lab.fill("pc.lib/run", &["z"]);
-    let dry = lab.foretell(&["run"], 0, "is now z.old, kind.old");
+    let dry = lab.foretell(&["run", "--delete"], 0, "is now z.old, kind.old");
     assert!(dry.contains("remove  used/x\n") && !dry.contains("remove  used/\n"), "{dry}");
 
     lab.fill("pc.lib/run", &["a.old"]);
@@ -118,7 +118,7 @@ fn steps_that_the_node_may_not_take_are_foretold_and_not_counted() {
     }
     let _pc = lab.ordinary_taker();
     lab.fill("run", &["a", "b", "tool", "theirs/changed", "theirs/lost"]);
-    lab.foretell(&["run"], 0, "5 added");
+    lab.foretell(&["run", "--delete"], 0, "5 added");
     for path in ["home/lib/run/theirs", "home/lib/run/tool"] {
         chown(lab.at(path), Some(0), None).expect("takes it");
     }
@@ -128,15 +128,15 @@ fn steps_that_the_node_may_not_take_are_foretold_and_not_counted() {
     }
     // The node may not set the mode of this one, and replaces it.
     lab.set_mode("run/tool", 0o755);
-    lab.foretell(&["run"], 9, "0 added, 2 changed, 0 removed");
+    lab.foretell(&["run", "--delete"], 9, "0 added, 2 changed, 0 removed");
     // A file that has moved to where it cannot arrive stays where it was.
     fs::rename(lab.at("run/b"), lab.at("run/theirs/b")).expect("renames");
-    lab.foretell(&["run"], 9, "0 added, 0 changed, 0 removed, 2 kept");
+    lab.foretell(&["run", "--delete"], 9, "0 added, 0 changed, 0 removed, 2 kept");
     assert!(lab.holds("home/lib/run", &["b"]));
     for path in ["home/lib/run/theirs", "home/lib/run/tool"] {
         chown(lab.at(path), Some(NOBODY), None).expect("gives it back");
     }
-    lab.foretell(&["run"], 0, "1 added, 1 changed, 2 removed");
+    lab.foretell(&["run", "--delete"], 0, "1 added, 1 changed, 2 removed");
 
     // The node need not be able to list the folders above.
     lab.foretell(&["run", "--into", "drop/box"], 0, "4 added");
@@ -150,19 +150,19 @@ fn files_in_a_folder_that_cannot_be_searched_stay_on_record() {
     let lab = Lab::new();
     let _pc = lab.ordinary_taker();
     lab.fill("course", &["a", "week/same", "week/changed", "week/answers"]);
-    lab.expect(&["course"], 0, "4 added");
+    lab.expect(&["course", "--delete"], 0, "4 added");
     lab.set_mode("home/lib/course/week", 0o600);
     fs::remove_file(lab.at("course/week/answers")).expect("removes");
     lab.write("course/week/changed", "new");
-    lab.foretell(&["course"], 0, "0 added, 1 changed, 1 removed");
+    lab.foretell(&["course", "--delete"], 0, "0 added, 1 changed, 1 removed");
     assert_eq!(lab.names("home/lib/course/week"), ["changed", "same"]);
 
     // The record also outlasts a sending that leaves the closed folder out.
     lab.set_mode("home/lib/course/week", 0o600);
-    lab.expect(&["course", "--exclude", "week"], 0, "0 removed");
+    lab.expect(&["course", "--delete", "--exclude", "week"], 0, "0 removed");
     lab.set_mode("home/lib/course/week", 0o755);
     fs::remove_file(lab.at("course/week/same")).expect("removes");
-    lab.expect(&["course"], 0, "0 added, 0 changed, 1 removed");
+    lab.expect(&["course", "--delete"], 0, "0 added, 0 changed, 1 removed");
 }
 
 #[test]
@@ -173,18 +173,18 @@ fn nothing_is_removed_while_a_changed_file_or_the_successor_of_another_kind_fail
     }
     let _pc = lab.ordinary_taker();
     lab.fill("run", &["a", "b", "c", "next", "file", "folder/x", "theirs/model"]);
-    lab.foretell(&["run"], 0, "7 added");
+    lab.foretell(&["run", "--delete"], 0, "7 added");
     chown(lab.at("home/lib/run/theirs"), Some(0), None).expect("takes it");
     fs::rename(lab.at("run/next"), lab.at("run/theirs/model")).expect("renames");
-    lab.foretell(&["run"], 9, "0 removed, 1 kept");
+    lab.foretell(&["run", "--delete"], 9, "0 removed, 1 kept");
     assert!(lab.holds("home/lib/run", &["next"]));
 
     fs::remove_file(lab.at("run/file")).and_then(|()| fs::remove_dir_all(lab.at("run/folder"))).expect("removes");
     lab.fill("run", &["file/x", "folder"]);
-    lab.foretell(&["run"], 9, "is now file.old, folder.old");
+    lab.foretell(&["run", "--delete"], 9, "is now file.old, folder.old");
     assert_eq!([lab.read("home/lib/run/file.old"), lab.read("home/lib/run/folder.old/x")], ["file", "folder/x"]);
     chown(lab.at("home/lib/run/theirs"), Some(NOBODY), None).expect("gives it back");
-    lab.foretell(&["run"], 0, "0 added, 1 changed, 1 removed");
+    lab.foretell(&["run", "--delete"], 0, "0 added, 1 changed, 1 removed");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn removals_that_the_node_cannot_judge_stay_owed_and_untouched_files_get_no_old_
     let _pc = lab.ordinary_taker();
     lab.fill("run", &["a", "b", "c", "closed/x", "open/y", "stays/z"]);
     lab.set_mode("run/stays", 0o700);
-    lab.foretell(&["run"], 0, "6 added");
+    lab.foretell(&["run", "--delete"], 0, "6 added");
     let give = |path: &str, owner, mode| {
         let path = format!("home/lib/run/{path}");
         chown(lab.at(&path), Some(owner), None).expect("gives it");
@@ -206,17 +206,17 @@ fn removals_that_the_node_cannot_judge_stay_owed_and_untouched_files_get_no_old_
         give(closed, 0, 0o700);
         fs::remove_dir_all(lab.at(&format!("run/{lost}"))).expect("removes");
         for _ in 0..2 {
-            lab.foretell(&["run"], 9, closed);
+            lab.foretell(&["run", "--delete"], 9, closed);
         }
         give(closed, NOBODY, 0o755);
-        lab.foretell(&["run"], 0, "0 added, 0 changed, 1 removed");
+        lab.foretell(&["run", "--delete"], 0, "0 added, 0 changed, 1 removed");
     }
     for (closed, file) in [("stays", "run/stays/z"), ("a", "run/a")] {
         give(closed, 0, 0o700);
-        lab.foretell(&["run"], 9, closed);
+        lab.foretell(&["run", "--delete"], 9, closed);
         give(closed, NOBODY, 0o755);
         lab.write(file, "new");
-        lab.foretell(&["run"], 0, "0 added, 1 changed");
+        lab.foretell(&["run", "--delete"], 0, "0 added, 1 changed");
     }
     assert_eq!(lab.names("home/lib/run"), ["a", "b", "c", "stays"]);
     assert_eq!(lab.names("home/lib/run/stays"), ["z"]);
@@ -234,7 +234,7 @@ fn nothing_is_removed_while_the_sender_cannot_read_a_file_that_was_sent_before()
     lab.fill("run", &["a", "b", "c", "model", "next"]);
     let send = || {
         let mut command = Command::new(lab.at("banyan"));
-        command.args(["send", "--to", "far", "--socket"]).arg(&pc.socket).arg(lab.at("run"));
+        command.args(["send", "--to", "far", "--delete", "--socket"]).arg(&pc.socket).arg(lab.at("run"));
         command.env_clear().env("HOME", lab.at("home")).uid(NOBODY).gid(NOBODY).output().expect("runs").status.code()
     };
     until("it has arrived", || send() == Some(0));

@@ -126,7 +126,7 @@ fn what_cannot_be_sent_is_named_and_the_rest_arrives() {
     let _socket = UnixListener::bind(lab.at("run/socket")).expect("binds");
     lab.write("run/z.log", "more");
     lab.write("skip", "# derived\r\n/build/\r\n");
-    let child = lab.command(&["run", "--exclude-from", "skip", "--rate", "4M"]).spawn().expect("it starts");
+    let child = lab.command(&["run", "--delete", "--exclude-from", "skip", "--rate", "4M"]).spawn().expect("it starts");
     until("it is on its way", || newest_job(&pc)["state"] == "running");
     // The log may have arrived by now.
     lab.write("run/z.log", "still more");
@@ -138,7 +138,7 @@ fn what_cannot_be_sent_is_named_and_the_rest_arrives() {
     let mut other = image.clone();
     other.reverse();
     lab.write("run/image", other);
-    let child = lab.command(&["run", "--exclude", "socket", "--rate", "2M"]).spawn().expect("it starts");
+    let child = lab.command(&["run", "--exclude", "socket", "--delete", "--rate", "2M"]).spawn().expect("it starts");
     until("it is on its way", || newest_job(&pc)["state"] == "running");
     fs::remove_file(lab.at("run/image")).expect("removes");
     let (code, text) = ended(child);
@@ -268,7 +268,7 @@ fn own_links_modes_and_dates_make_the_receiver_read_no_file_again() {
     lab.expect(&["model"], 0, "1 added");
     repeat("model");
     fs::remove_file(lab.at("model/x")).expect("removes");
-    lab.expect(&["model"], 0, "1 removed");
+    lab.expect(&["model", "--delete"], 0, "1 removed");
     repeat("model");
     fs::set_permissions(lab.at("model/weights"), fs::Permissions::from_mode(0o640)).expect("sets it");
     lab.expect(&["model"], 0, "1 changed");
@@ -316,7 +316,7 @@ fn program_is_owed_until_it_has_succeeded() {
     let runs = || fs::read_to_string(lab.at("log")).unwrap_or_default().lines().count();
     let mut pc = lab.start_with("pc", &flags);
     lab.write("note", "first");
-    until("it takes something", || lab.send(&["note"]).0 == Some(0));
+    until("it takes something", || lab.send(&["note"]).1.contains("the files have arrived"));
     assert_eq!(lab.report(&["note"])["receivers"][0]["program_failure"], "has ended with exit status: 1");
     assert_eq!(runs(), 2);
 
@@ -373,7 +373,7 @@ fn folders_that_version_0_2_0_has_delivered_are_listed_removed_and_updated_in_pl
         || ["course", "course/week1", "course/aux.c", "site/site"].map(|it| lab.inode(&format!("pc.lib/{it}")));
     let before = inodes();
     fs::remove_file(lab.at("course/draft")).expect("removes");
-    lab.expect(&["course"], 0, "0 added, 1 changed, 1 removed");
+    lab.expect(&["course", "--delete"], 0, "0 added, 1 changed, 1 removed");
     lab.expect(&["site", ".config"], 0, "pc.lib/site/site");
     assert_eq!(lab.names("pc.lib/course"), ["aux.c", "latest", "main.py", "main.py.old", "mine", "week1"]);
     assert_eq!([lab.names("pc.lib/site"), lab.names("pc.lib/config")], [["site"], ["rc"]]);

@@ -44,7 +44,8 @@ impl Lab {
 fn model_arrives_with_its_weights_or_the_transfer_fails_and_the_old_revision_stays() {
     let lab = Lab::new();
     let _pc = lab.taker("pc");
-    let (plain, copying) = (["hub/model", "--into", "hub"], ["hub/model", "--into", "hub", "--copy-unsafe-links"]);
+    let (plain, copying) =
+        (["hub/model", "--into", "hub", "--delete"], ["hub/model", "--into", "hub", "--delete", "--copy-unsafe-links"]);
     lab.model("r1");
     for _ in 0..2 {
         lab.foretell(&plain, 9, "lead nowhere there (--copy-unsafe-links sends their targets): blobs/r1, snapshots/");
@@ -108,25 +109,25 @@ fn link_switches_only_if_everything_has_arrived() {
     let _pc = lab.ordinary_taker();
     lab.fill("app", &["r1/run", "shared/a"]);
     lab.link("app/current", "r1");
-    lab.expect(&["app"], 0, "3 added");
+    lab.expect(&["app", "--delete"], 0, "3 added");
     fs::remove_dir_all(lab.at("app/r1")).expect("removes");
     lab.write("app/r2/run", "two");
     lab.link("app/current", "r2");
     // The sender skips a link that it cannot copy.
     lab.link("app/r2/data", "../../unmounted");
-    lab.foretell(&["app", "--copy-unsafe-links"], 9, "switch only once everything is there: current");
+    lab.foretell(&["app", "--delete", "--copy-unsafe-links"], 9, "switch only once everything is there: current");
     assert_eq!(lab.read("home/lib/app/current/run"), "r1/run");
     fs::remove_file(lab.at("app/r2/data")).expect("removes");
     if is_root() {
         let give = |user| chown(lab.at("home/lib/app/shared"), Some(user), None).expect("gives it");
         give(0);
         lab.write("app/shared/b", "new");
-        lab.expect(&["app"], 9, "switch only once everything is there: current");
+        lab.expect(&["app", "--delete"], 9, "switch only once everything is there: current");
         assert_eq!(lab.read("home/lib/app/current/run"), "r1/run");
         give(NOBODY);
     }
     lab.link("home/lib/app/current", "mine");
-    lab.foretell(&["app"], 0, "1 changed, 1 removed");
+    lab.foretell(&["app", "--delete"], 0, "1 changed, 1 removed");
     assert_eq!(lab.read("home/lib/app/current/run"), "two");
     assert_eq!(lab.link_text("home/lib/app/current.old").as_deref(), Some("mine"));
 }
@@ -150,7 +151,7 @@ fn current_release_is_not_removed_to_make_room() {
     release("r2", 3 * MIB);
     lab.link("app/current", "r1");
     lab.write("app/main", "r2\n");
-    lab.expect(&["app"], 0, "9 added");
+    lab.expect(&["app", "--delete"], 0, "9 added");
 
     // The link pins one old release, and the pointer file the other.
     remove("r1");
@@ -158,13 +159,13 @@ fn current_release_is_not_removed_to_make_room() {
     release("r3", 6 * MIB);
     lab.link("app/current", "r3");
     lab.write("app/main", "r3\n");
-    lab.foretell(&["app"], 9, "MB of room");
+    lab.foretell(&["app", "--delete"], 9, "MB of room");
     assert!(["current/data", "r2/data"].iter().all(|path| lab.at("pc.lib/app").join(path).exists()));
 
     // This fits only in batches.
     shards();
     release("r3", MIB);
-    lab.foretell(&["app"], 0, "2 added, 5 changed, 4 removed");
+    lab.foretell(&["app", "--delete"], 0, "2 added, 5 changed, 4 removed");
     assert_eq!([lab.read("pc.lib/app/main"), lab.names("pc.lib/app/blobs").concat()], ["r3\n", "r3"]);
     let changed = |path: &str| {
         let found = lab.at("pc.lib/app").join(path).symlink_metadata().expect("looks");

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::sending::Lab;
 
-const INNER: [&str; 3] = ["week", "--into", "course"];
+const INNER: [&str; 4] = ["week", "--into", "course", "--delete"];
 
 #[test]
 fn part_and_whole_take_turns_without_old_copies() {
@@ -16,12 +16,12 @@ fn part_and_whole_take_turns_without_old_copies() {
     lab.fill("week", &["y", "z", "new"]);
     lab.write("week/y", "inner");
     lab.foretell(&INNER, 0, "1 added, 1 changed, 1 removed");
-    lab.foretell(&["course"], 0, "1 added, 1 changed, 1 removed");
+    lab.foretell(&["course", "--delete"], 0, "1 added, 1 changed, 1 removed");
     assert_eq!(lab.names("pc.lib/course/week"), ["x", "y", "z"]);
 
     lab.expect(&INNER, 0, "1 added, 1 changed, 1 removed");
     fs::remove_dir_all(lab.at("course/week")).expect("removes");
-    lab.foretell(&["course"], 0, "0 added, 0 changed, 3 removed");
+    lab.foretell(&["course", "--delete"], 0, "0 added, 0 changed, 3 removed");
     lab.write("a", "corrected");
     lab.expect(&["a", "--into", "course"], 0, "0 added, 1 changed");
     lab.expect(&["course"], 0, "0 added, 1 changed");
@@ -39,7 +39,7 @@ fn corrected_part_is_no_damage_and_is_verified_with_its_whole() {
     assert!(pc.run(&["library", "get", "course"]).status.success(), "a new part is no reason to fail");
     lab.write("course/week/x", "corrected");
     fs::remove_file(lab.at("course/week/z")).expect("removes");
-    lab.expect(&["course/week", "--into", "course"], 0, "1 changed, 1 removed");
+    lab.expect(&["course/week", "--into", "course", "--delete"], 0, "1 changed, 1 removed");
     lab.write("course/a", "corrected");
     lab.expect(&["course/a", "--into", "course"], 0, "1 changed");
     for command in ["verify", "get", "update"] {
@@ -101,6 +101,6 @@ fn part_that_came_from_the_whole_goes_when_the_whole_lacks_it() {
     lab.expect(&["course/week9", "course/c", "--into", "course"], 0, "1 added");
     lab.expect(&["course/week9/", "--into", "course/week9"], 0, "so this makes: course/week9/week9");
     fs::rename(lab.at("course/week9"), lab.at("course/week09")).expect("renames");
-    lab.foretell(&["course"], 0, "1 added, 0 changed, 2 removed");
+    lab.foretell(&["course", "--delete"], 0, "1 added, 0 changed, 2 removed");
     assert_eq!(lab.names("pc.lib/course"), ["a", "b", "c", "week09"]);
 }

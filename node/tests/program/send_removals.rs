@@ -12,7 +12,7 @@ use std::{
 use banyan_testkit::{LIMIT, Process, until};
 use serde_json::{Value, json};
 
-use crate::sending::{Lab, ended, has_line, newest_job};
+use crate::sending::{Lab, ended, newest_job};
 
 impl Lab {
     /// Writes files that hold their own names into `dir`.
@@ -38,7 +38,7 @@ impl Lab {
 }
 
 #[test]
-fn doubtful_source_removes_nothing_until_it_is_confirmed() {
+fn only_delete_removes_files_and_never_for_an_empty_source() {
     let lab = Lab::new();
     let (_pc, names) = (lab.taker("pc"), ["a", "part/b", "part/c", "part/d"]);
     lab.fill("data", &names);
@@ -47,32 +47,32 @@ fn doubtful_source_removes_nothing_until_it_is_confirmed() {
 
     fs::rename(lab.at("data"), lab.at("share")).expect("renames");
     fs::create_dir_all(lab.at("data/lost+found")).expect("makes");
-    for _ in 0..2 {
-        lab.expect(&["data"], 9, "refuses: it would remove 4 files, and the source is empty");
+    for flags in [&["--delete"][..], &["--exact"], &["--delete-excluded"], &["--delete", "--standing"]] {
+        lab.expect(&[&["data"], flags].concat(), 2, "has no files");
     }
+    assert!(!lab.at("pc.lib/data/lost+found").exists());
+    lab.expect(&["data"], 0, "0 removed, 4 kept");
     lab.fill("data", &["a"]);
-    lab.expect(&["data"], 9, "3 files of 4: the source has lost most");
-    lab.fill("other/data", &names[1..]);
-    let refused = lab.report(&["data"]);
-    assert_eq!(refused["verdict"]["result"], "partial");
-    assert_eq!([&refused["changed"], &refused["receivers"][0]["needs_delete"]], [false, true]);
-    assert!(lab.holds("pc.lib/data", &names) && !lab.at("pc.lib/data/lost+found").exists());
+    lab.expect(&["data", "--exclude", "a", "--delete-excluded"], 2, "has no files");
+    lab.expect(&["data"], 0, "0 removed, 3 kept");
+    lab.fill("other/data", &["w", "x", "y", "z"]);
+    lab.expect(&["other/data"], 0, "4 added, 0 changed, 0 removed, 4 kept");
+    assert!(lab.holds("pc.lib/data", &names));
 
-    // Files that have moved are not lost.
     fs::rename(lab.at("share/part"), lab.at("data/renamed")).expect("renames");
     lab.write("data/a", "new");
-    let moved = lab.report(&["data"]);
-    assert_eq!(moved["receivers"][0]["files"], json!({"added": 3, "changed": 1, "removed": 3, "kept": 0}));
+    let moved = lab.report(&["data", "--delete"]);
+    assert_eq!(moved["receivers"][0]["files"], json!({"added": 3, "changed": 1, "removed": 7, "kept": 0}));
     assert_eq!([&moved["changed"], &lab.report(&["data"])["changed"]], [true, false]);
     fs::set_permissions(lab.at("data/a"), fs::Permissions::from_mode(0o666)).expect("sets it");
     lab.expect(&["data"], 0, "0 added, 1 changed, 0 removed");
-    lab.expect(&["other/data", "--delete"], 0, "3 added, 0 changed, 4 removed");
+    lab.expect(&["other/data", "--delete"], 0, "4 added, 0 changed, 4 removed");
     assert!(lab.holds("pc.lib/data", &["part/mine"]) && !lab.holds("pc.lib/data", &["renamed"]));
     lab.expect(&["data", "--delete", "--no-delete"], 2, "cannot be used with");
 }
 
 #[test]
-fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
+fn files_links_and_private_folders_stay_until_delete_is_given() {
     let lab = Lab::new();
     let (_pc, old) = (lab.taker("pc"), ["secret/key", "aux.c", "link", "empty"]);
     lab.fill("data", &["secret/key", "aux.c", "turns"]);
@@ -82,10 +82,9 @@ fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
     lab.expect(&["data"], 0, "4 added");
     fs::remove_dir_all(lab.at("data")).expect("removes");
     lab.fill("data", &["turns/folder"]);
-    lab.expect(&["data"], 9, "4 files of 4");
     symlink("turns", lab.at("data/latest")).expect("links");
-    lab.expect(&["data", "--no-delete"], 0, "2 added, 0 changed, 0 removed, 3 kept");
-    lab.expect(&["data"], 0, "0 added, 0 changed, 0 removed, 3 kept");
+    lab.expect(&["data"], 0, "2 added, 0 changed, 0 removed, 3 kept");
+    lab.expect(&["data", "--no-delete"], 0, "0 added, 0 changed, 0 removed, 3 kept");
     lab.fill("data", &["more"]);
     lab.expect(&["data"], 0, "1 added, 0 changed, 0 removed, 3 kept");
     assert!(lab.holds("pc.lib/data", &old) && lab.holds("pc.lib/data", &["turns.old", "turns/folder"]));
@@ -95,29 +94,36 @@ fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
 }
 
 #[test]
-fn each_receiver_judges_by_its_own_files_also_late_in_a_resumed_sending() {
+fn late_receiver_deletes_if_the_sender_has_asked_for_that_also_in_a_resumed_sending() {
     let mut lab = Lab::new();
     let (early, mut late) = (lab.taker("pc1"), lab.taker("pc2"));
-    lab.fill("data", &["a", "b", "c", "d"]);
-    lab.expect(&["data"], 0, "files at pc1, pc2: 4 added");
+    let cases = [("missed", &[][..]), ("offered", &["--keep-offering", "1h", "--detach"])];
+    let names = |case: &str| [format!("{case}-keeps"), format!("{case}-deletes")];
+    let all: Vec<String> = cases.iter().flat_map(|(case, _)| names(case)).collect();
+    for name in &all {
+        lab.fill(name, &["a", "b", "c", "d"]);
+        lab.expect(&[name], 0, "files at pc1, pc2: 4 added");
+    }
     late.signal("TERM");
     late.ended();
-    ["c", "d"].iter().for_each(|name| fs::remove_file(lab.at("data").join(name)).expect("removes"));
-    lab.expect(&["data", "--to", "pc1"], 0, "2 removed");
-    fs::remove_file(lab.at("data/b")).expect("removes");
-    lab.expect(&["data", "--to", "pc1,pc2", "--keep-offering", "1h", "--detach"], 0, "has begun");
-    until("it waits for the other", || newest_job(&lab.desk)["state"] == "waiting");
+    for (case, flags) in cases {
+        for (name, delete) in names(case).iter().zip([&[][..], &["--delete"]]) {
+            fs::remove_dir_all(lab.at(name)).expect("removes");
+            lab.fill(name, &["new"]);
+            lab.send(&[&[name, "--to", "pc1,pc2"], flags, delete].concat());
+            until("the first has it", || newest_job(&lab.desk)["state"] != "running");
+        }
+    }
     lab.desk.signal("KILL");
     lab.desk.ended();
     lab.desk = Process::start(lab.folder.path(), "desk", &["--bootstrap", &early.address()]);
     let _late = lab.start("pc2");
-    until("the other refuses", || {
-        let report = lab.desk.json(&["library", "jobs", "1"]).unwrap_or_default();
-        report["receivers"].as_array().is_some_and(|all| all.iter().any(|it| it["needs_delete"] == true))
-    });
-    assert!(lab.holds("pc2.lib/data", &["b", "c", "d"]) && !lab.holds("pc1.lib/data", &["b"]));
-    let (code, text) = lab.send(&["data", "--to", "pc1,pc2", "--delete"]);
-    assert!(code == Some(0) && has_line(&text, "files at pc2", "3 removed"), "{code:?} {text}");
+    for name in &all {
+        let expected = if name.ends_with("keeps") { &["a", "b", "c", "d", "new"][..] } else { &["new"] };
+        for pc in ["pc1.lib", "pc2.lib"] {
+            until(&format!("{pc} has {name}"), || lab.names(&format!("{pc}/{name}")) == expected);
+        }
+    }
 }
 
 #[test]
@@ -163,19 +169,6 @@ fn recovery_sets_the_exact_modes_without_the_sender() {
 }
 
 #[test]
-fn folder_that_loses_most_of_its_bytes_in_a_few_files_is_guarded() {
-    let lab = Lab::new();
-    let _pc = lab.taker("pc");
-    lab.fill("data", &["a", "b", "c"]);
-    lab.write("data/share/shard", vec![1; 2 << 20]);
-    lab.expect(&["data"], 0, "4 added");
-    fs::remove_file(lab.at("data/share/shard")).expect("removes");
-    lab.foretell(&["data"], 9, "it would remove 1 file: the source has lost 99 % of its bytes");
-    lab.write("data/share/successor", vec![2; 2 << 20]);
-    lab.expect(&["data"], 0, "1 added, 0 changed, 1 removed");
-}
-
-#[test]
 fn nothing_is_removed_while_its_successor_may_be_left_out() {
     let lab = Lab::new();
     let _pc = lab.taker("pc");
@@ -190,12 +183,12 @@ fn nothing_is_removed_while_its_successor_may_be_left_out() {
     lab.write("unmounted/v2", "weights");
     let _socket = std::os::unix::net::UnixListener::bind(lab.at("model/socket")).expect("binds");
     fs::remove_file(lab.at("model/b")).and_then(|()| symlink("nowhere", lab.at("model/b"))).expect("links");
-    lab.expect(&["model", "--copy-links"], 9, "1 added, 0 changed, 0 removed, 1 kept");
-    lab.expect(&["model", "--copy-links", "--exclude", "b"], 9, "0 added, 0 changed, 1 removed");
+    lab.expect(&["model", "--copy-links", "--delete"], 9, "1 added, 0 changed, 0 removed, 1 kept");
+    lab.expect(&["model", "--copy-links", "--delete", "--exclude", "b"], 9, "0 added, 0 changed, 1 removed");
 }
 
 #[test]
-fn bookkeeping_of_a_repository_neither_hides_a_loss_nor_counts_as_one() {
+fn bookkeeping_of_a_repository_relates_no_folders() {
     let lab = Lab::new();
     let (_pc, colleague) = (lab.taker("pc"), lab.colleague("pc"));
     let records = [".git/HEAD", ".git/index", ".git/hooks/a", ".git/hooks/b", ".git/refs/heads/index"];
@@ -206,14 +199,13 @@ fn bookkeeping_of_a_repository_neither_hides_a_loss_nor_counts_as_one() {
     lab.fill("other/code", &records);
     let (code, text) = lab.send_from(&colleague, &["other/code"]);
     assert!(code == Some(9) && text.contains("has little in common"), "{code:?} {text}");
-    lab.expect(&["other/code"], 9, "it would remove 3 files of 3");
 
     lab.write("pc.lib/code/.git/index", "after git status");
     lab.write("pc.lib/code/.git/refs/heads/index", "a commit");
     lab.foretell(&["code"], 0, "is now .git/refs/heads/index.old\n");
     fs::remove_dir_all(lab.at("code/.git")).expect("removes");
     lab.fill("code", &[".git/pack"]);
-    lab.expect(&["code"], 0, "1 added, 0 changed, 5 removed");
+    lab.expect(&["code", "--delete"], 0, "1 added, 0 changed, 5 removed");
 }
 
 #[test]

@@ -77,25 +77,25 @@ fn files_move_and_are_replaced_on_small_disks_and_a_sending_frees_a_full_one() {
     lab.write("pc1.lib/data/mine", "mine");
     let inode = lab.inode("pc1.lib/data/flat/1");
     fs::rename(lab.at("data/flat"), lab.at("data/train")).expect("renames");
-    lab.foretell(&["data"], 0, "pc1, pc2: 4 added, 0 changed, 4 removed");
+    lab.foretell(&["data", "--delete"], 0, "pc1, pc2: 4 added, 0 changed, 4 removed");
     assert_eq!(lab.inode("pc1.lib/data/train/1"), inode);
 
     for shard in &shards {
         lab.draw(shard, 3 * MIB);
     }
-    lab.foretell(&["data"], 0, "pc1, pc2: 0 added, 4 changed, 0 removed");
+    lab.foretell(&["data", "--delete"], 0, "pc1, pc2: 0 added, 4 changed, 0 removed");
     assert!(shards.iter().all(|shard| lab.has_arrived("pc1.lib", shard) && lab.has_arrived("pc2.lib", shard)));
 
     // What cannot fit in any order removes nothing.
     fs::remove_file(lab.at(&shards[3])).expect("removes");
     lab.draw("data/next", 9 * MIB);
-    lab.foretell(&["data"], 9, "MB of room");
+    lab.foretell(&["data", "--delete"], 9, "MB of room");
     assert!(lab.holds("pc1.lib", &[&shards[3]]));
 
     lab.draw("data/next", 2 * MIB);
     first.fill(0);
     second.fill(0);
-    lab.foretell(&["data"], 0, "pc1, pc2: 1 added, 0 changed, 1 removed");
+    lab.foretell(&["data", "--delete"], 0, "pc1, pc2: 1 added, 0 changed, 1 removed");
     assert!(lab.has_arrived("pc2.lib", "data/next") && lab.read("pc1.lib/data/mine") == "mine");
 }
 

@@ -1,5 +1,5 @@
-//! `banyan send` beside the real `rsync -aH`, on drawn trees with drawn changes at both ends, repeats, dry runs and kills.
-//! Two nodes send in turn. With root, some folders are a group's, and every second seed has a disk with little room.
+//! `banyan send` beside the real `rsync -aH`, with and without `--delete`, on drawn trees with drawn changes at both ends,
+//! repeats, dry runs and kills. Two nodes send in turn. With root, some folders are a group's, and every second seed has a disk with little room.
 
 #![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
 
@@ -235,14 +235,10 @@ impl Case<'_> {
         while self.rng.u8(..4) == 0 {
             excludes.extend(["--exclude", PATTERNS[self.rng.usize(..PATTERNS.len())]]);
         }
-        let (deletes, overwrites) = (self.rng.u8(..4) > 0, self.rng.u8(..5) == 0);
+        let (deletes, overwrites) = (self.rng.bool(), self.rng.u8(..5) == 0);
         let is_exact = deletes && self.rng.u8(..3) == 0;
         let mut flags = excludes.clone();
-        flags.push(match (is_exact, deletes) {
-            (true, _) => "--exact",
-            (false, true) => "--delete",
-            (false, false) => "--no-delete",
-        });
+        flags.extend(deletes.then_some(if is_exact { "--exact" } else { "--delete" }));
         flags.extend(overwrites.then_some("--overwrite"));
         flags.extend(adopts.then_some("--adopt"));
         let case = format!("{} round {round} {flags:?}", self.name);
@@ -253,8 +249,16 @@ impl Case<'_> {
         // It fails where excluded files are in the way of another kind.
         let is_updated =
             rsync(&[&excludes[..], &[if deletes { "--delete" } else { "--force" }]].concat(), source, &updated);
+        let fresh = read_tree(&fresh);
+        // The manual's difference: an empty source deletes nothing.
+        if deletes && fresh.values().all(|entry| entry.content == Content::Folder) {
+            let (code, text) = self.lab.send(&[&[self.name.as_str()], &flags[..]].concat());
+            assert!(code == Some(2) && text.contains("has no files"), "{case}: {text}");
+            assert!(read_tree(there).keys().eq(before.keys()), "{case}");
+            return;
+        }
         self.send(&flags, &case);
-        let (fresh, after) = (read_tree(&fresh), read_tree(there));
+        let after = read_tree(there);
 
         let mut inodes = BTreeMap::new();
         let mut originals = BTreeMap::new();
@@ -274,6 +278,12 @@ impl Case<'_> {
                 is_kept || is_exact || (overwrites && fresh.contains_key(path)),
                 "{case}: the user's {path:?} is lost"
             );
+        }
+        // Without `--delete`, even what is in the way of another kind is kept.
+        for (path, entry) in before.iter().filter(|(_, entry)| !deletes && entry.content != Content::Folder) {
+            let is_replaced = fresh.get(path).is_some_and(|sent| sent.content != Content::Folder);
+            let is_kept = after.values().chain(attic.values()).any(|found| found.content == entry.content);
+            assert!(is_replaced || is_kept, "{case}: {path:?} is lost");
         }
         // The differences of the manual: what is the user's stays, and so do old copies and the folders of both.
         let updated = read_tree(&updated);

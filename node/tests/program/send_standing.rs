@@ -62,6 +62,54 @@ fn nodes_that_return_join_are_wiped_or_get_the_tag_fetch_it_without_the_sender()
 }
 
 #[test]
+fn a_node_that_has_just_started_does_not_say_that_nobody_has_a_copy() {
+    let mut cluster = Cluster::of(&["admin", "gpu1"]);
+    cluster.write_model(1);
+    cluster.run("admin", SEND, 0);
+    for node in ["gpu2", "gpu3", "gpu4"] {
+        cluster.start(node);
+        until("it has the model", || {
+            let output = cluster.command(node, "transfers model").output().expect("it runs");
+            let said = String::from_utf8_lossy(&output.stdout);
+            assert!(!said.contains("no node that is online"), "{said}");
+            cluster.has(node, 1)
+        });
+    }
+}
+
+#[test]
+fn a_revision_deletes_only_with_delete_also_on_a_node_that_was_off() {
+    let mut cluster = Cluster::of(&["admin", "gpu1", "gpu2"]);
+    for (revision, flag, stays) in [(2, "", true), (4, " --delete", false)] {
+        cluster.write_model(revision - 1);
+        fs::write(cluster.path("model/draft"), "draft").expect("it is written");
+        cluster.run("admin", SEND, 0);
+        cluster.stop("gpu2");
+        fs::remove_file(cluster.path("model/draft")).expect("it is there");
+        cluster.write_model(revision);
+        cluster.run("admin", &format!("{SEND}{flag}"), 0);
+        cluster.start("gpu2");
+        cluster.run("gpu2", WAIT, 0);
+        for node in ["gpu1", "gpu2"] {
+            assert!(cluster.has(node, revision) && cluster.model(node).join("draft").exists() == stays, "{node}");
+        }
+    }
+}
+
+#[test]
+fn a_sender_that_matches_has_its_copy_when_the_command_ends_and_passes_it_on() {
+    for (revision, to) in [(1, "tag:role=gpu"), (2, "all")] {
+        let mut cluster = Cluster::of(&["gpu1"]);
+        cluster.write_model(revision);
+        cluster.run("gpu1", &format!("send model --into hub --to {to} --standing"), 0);
+        assert!(cluster.has("gpu1", revision));
+        cluster.start("gpu2");
+        cluster.run("gpu2", WAIT, 0);
+        assert!(cluster.has("gpu2", revision));
+    }
+}
+
+#[test]
 fn a_withdrawal_reaches_a_node_that_was_off_and_spares_the_users_files() {
     let mut cluster = Cluster::of(&["admin1", "admin2", "gpu1", "gpu2"]);
     cluster.write_model(1);

@@ -157,7 +157,7 @@ fn machine_that_was_off_catches_up_from_a_peer_and_never_falls_back() {
     stop(&mut off);
     lab.write("course/a", "tuesday");
     fs::remove_file(lab.at("course/lost")).expect("removes");
-    lab.send_from(&colleague, &["course", "--into", "term", "--exclude", "cache"]);
+    lab.send_from(&colleague, &["course", "--into", "term", "--exclude", "cache", "--delete"]);
     stop(&mut lab.desk);
     drop(colleague);
 
@@ -307,7 +307,7 @@ fn late_machine_gets_the_source_as_it_is_then() {
     lab.fill("course", &["sheet", "draft"]);
     lab.write("notes", "first");
     for name in ["course", "notes"] {
-        lab.expect(&[name, "--to", "pc1,pc2", "--keep-offering", "1h", "--detach"], 0, "has begun");
+        lab.expect(&[name, "--to", "pc1,pc2", "--delete", "--keep-offering", "1h", "--detach"], 0, "has begun");
         until("it waits for the other", || newest_job(&lab.desk)["state"] == "waiting");
     }
     lab.write("course/sheet", "saved again");

@@ -150,7 +150,10 @@ fn repeat_resumes_costs_nothing_where_it_has_arrived_and_restores_what_was_chang
     assert_eq!((lab.send(&["image"]).0, fetched(), inode()), (Some(0), 0, before));
     lab.write("pc.lib/hello/hello", "edited");
     let (code, text) = lab.send(&["hello", "image"]);
-    assert!(code == Some(0) && text.contains("pc: what was changed there is now hello.old"), "{code:?} {text}");
+    assert!(
+        code == Some(0) && text.contains("pc: what was changed there, or in the way, is now hello.old"),
+        "{code:?} {text}"
+    );
 }
 
 #[test]
@@ -230,7 +233,7 @@ fn all_that_cannot_be_sent_is_named_at_once_and_a_link_is_sent_under_its_own_nam
 }
 
 #[test]
-fn receivers_program_runs_once_for_each_arrival_and_its_failure_is_told() {
+fn receivers_program_runs_once_for_each_arrival_and_its_failure_fails_the_sender() {
     let lab = Lab::new();
     lab.write("arrived", "#!/bin/sh\necho $BANYAN_NAME $(cat \"$1\"/note) >>\"$0.log\"\ngrep -q good \"$1\"/note\n");
     fs::set_permissions(lab.at("arrived"), fs::Permissions::from_mode(0o755)).expect("sets it");
@@ -240,8 +243,22 @@ fn receivers_program_runs_once_for_each_arrival_and_its_failure_is_told() {
     assert!(!lab.send(&["note"]).1.contains("program"));
     lab.write("note", "bad");
     let (code, text) = lab.send(&["note"]);
-    assert!(code == Some(0) && text.contains("pc: its --library-on-arrival program has ended with"), "{code:?} {text}");
+    assert!(
+        code == Some(9) && has_line(&text, "pc", "its --library-on-arrival program has ended with"),
+        "{code:?} {text}"
+    );
     assert_eq!(fs::read_to_string(lab.at("arrived.log")).expect("reads"), "note good\nnote bad\n");
+
+    let author = lab.start("author");
+    lab.write("author.lib/app/note", "bad");
+    lab.write("author.lib/app/version.ini", "version=1");
+    for _ in 0..2 {
+        until("the push fails", || {
+            let output = author.run(&["library", "push", "app", "--to", "label=pc"]);
+            assert!(!output.status.success(), "{output:?}");
+            output.status.code() == Some(9) && String::from_utf8_lossy(&output.stderr).contains("on-arrival")
+        });
+    }
 }
 
 #[test]
@@ -307,7 +324,7 @@ fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
     }
     let (here, there, outside) = (lab.at("app"), lab.at("pc.lib/app"), described(&lab.at("outside")));
     let arrives = || {
-        let (code, text) = lab.send(&["app"]);
+        let (code, text) = lab.send(&["app", "--delete"]);
         assert_eq!(code, Some(0), "{text}");
         assert_eq!(described(&there), described(&here));
     };

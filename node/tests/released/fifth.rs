@@ -83,7 +83,7 @@ async fn a_sent_folder_is_updated_by_its_record() {
     fs::write(arrived.join("mine"), "mine\n").expect("writes");
     fs::remove_file(dir.join("course/latest")).expect("is there");
     fs::write(dir.join("course/notes/week1.txt"), "changed\n").expect("writes");
-    succeed(dir, "a", "send course").await;
+    succeed(dir, "a", "send course --delete").await;
 
     // Only the record tells what was sent from what is the receiver's own.
     let read = |path: &str| fs::read_to_string(arrived.join(path)).expect("is there");

@@ -94,12 +94,7 @@ fn order(request: SendRequest, links: Links) -> Result<Order, ApiError> {
         rate,
         detach: false,
         can_copy_links: true,
-        removal: match request.delete {
-            _ if exact => Removal::Allowed,
-            Some(true) => Removal::Allowed,
-            Some(false) => Removal::Never,
-            None => Removal::Guarded,
-        },
+        removal: if exact || request.delete == Some(true) { Removal::Allowed } else { Removal::Never },
         serial: fastrand::u32(..),
         wishes: Wishes { into, adopt, overwrite: overwrite || exact, exact, excludes, ..Wishes::default() },
         dry_run,

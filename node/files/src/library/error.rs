@@ -57,6 +57,9 @@ pub enum LibraryError {
     /// Too few targets of a push have received the package.
     #[error("{0}")]
     PushFailed(String),
+    /// Something that was pushed or sent is in place, and the program for arrivals has failed.
+    #[error("{0}")]
+    ProgramFailed(String),
     /// The source of a sending cannot be read, or cannot be a package.
     #[error("{0}")]
     #[doc(hidden)]
@@ -73,10 +76,9 @@ pub enum LibraryError {
     #[error("{0}")]
     #[doc(hidden)]
     TimedOut(String),
-    /// A sending would remove files that its sender may not mean to lose.
-    #[error("{0}")]
-    #[doc(hidden)]
-    Removal(String),
+    /// A sending is to delete files, and its source has none.
+    #[error("{0} has no files, and an empty source may delete nothing")]
+    EmptySource(String),
     /// A sending has left out paths that could not be read.
     #[error("{0}")]
     #[doc(hidden)]
@@ -108,8 +110,8 @@ impl LibraryError {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::NotFound(_) | Self::NoTarget(_) | Self::NoTransfer(_) => "not_found",
-            Self::BadSource(_) | Self::KeptByTransfer(_) => "invalid_argument",
-            Self::NoLinks | Self::Removal(_) => "conflict",
+            Self::BadSource(_) | Self::EmptySource(_) | Self::KeptByTransfer(_) => "invalid_argument",
+            Self::NoLinks => "conflict",
             Self::TimedOut(_) => "timeout",
             Self::Ambiguous { .. } => "ambiguous",
             Self::Busy(_) => "busy",
@@ -123,7 +125,7 @@ impl LibraryError {
             Self::Io(_) | Self::ReceiversForgotten(_) => "io",
             Self::Cancelled => "cancelled",
             Self::PusherGone(_) => "pusher_gone",
-            Self::PushFailed(_) | Self::NotStanding(_) => "push_failed",
+            Self::PushFailed(_) | Self::ProgramFailed(_) | Self::NotStanding(_) => "push_failed",
             Self::Unavailable => "unavailable",
         }
     }
@@ -147,17 +149,18 @@ impl LibraryError {
             Self::Cancelled => "try again",
             Self::PusherGone(_) => "banyan library install puts it in place without waiting",
             Self::PushFailed(_) => "`banyan library jobs ID` shows each node's result",
+            Self::ProgramFailed(_) => "fix the program; it runs again at each repeat and each start of the node",
             Self::BadSource(_) => "fix that, and send it again",
             Self::NoTarget(_) => "`banyan peers` lists the nodes; --keep-offering waits for others",
             Self::NoLinks => "send it with --copy-links",
-            Self::Removal(_) => "if the source is right, send it with --delete or --no-delete",
+            Self::EmptySource(_) => "check that it is mounted; `banyan library remove` on a receiver deletes its copy",
             Self::TimedOut(_) => "send it again; the transfer resumes from what has arrived",
             Self::LeftOut(_) => "the rest is sent; --exclude leaves such paths out without an error",
             Self::ReceiversForgotten(_) => {
                 "check that no machine is missing above; `banyan doctor` says what to do with the file"
             }
             Self::NoTransfer(_) => "`banyan transfers` lists them, and `banyan send --standing` makes one",
-            Self::NotStanding(_) => "upgrade a receiver, and send it again",
+            Self::NotStanding(_) => "send it again when another node that matches is online",
             Self::KeptByTransfer(_) => "prepare the new revision in another folder, and send that",
             Self::Unavailable => "start the node again with `banyan run`",
         }

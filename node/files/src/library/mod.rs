@@ -3,8 +3,10 @@
 //! Five parts each own their state, and call only the parts below them. [`Library`] passes each request to one of them.
 //!
 //! ```text
-//!   sender      receiver     what is sent to whom; what is fetched, and where it goes
-//!        \      /
+//!        sender              what is sent to whom
+//!           |
+//!        receiver            what is fetched, and where it goes
+//!           |
 //!        records             what the mesh has been told belongs where
 //!           |
 //!        transfer            streams, catalogs, manifests and pieces between peers
@@ -109,9 +111,9 @@ impl Library {
         let transfers = Arc::new(Transfers::new(cx.clone(), packages.clone()));
         let records = Arc::new(Records::new(cx.clone(), transfers.clone(), signer));
         let below = (packages.clone(), transfers.clone(), records.clone());
-        let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), below.clone()));
         let (report_requests, requested_reports) = mpsc::channel(REQUESTS_MAX);
-        let receiver = Arc::new(Receiver::new((cx.clone(), jobs.clone()), below, arrivals, report_requests));
+        let receiver = Arc::new(Receiver::new((cx.clone(), jobs.clone()), below.clone(), arrivals, report_requests));
+        let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), below, receiver.clone()));
         cx.spawn(receiver.clone().resume_in_roots(opened));
         cx.spawn_background(Box::pin(packages.clone().follow_folders()));
         cx.spawn_background(Box::pin(transfers.clone().follow_catalogs(catalogs)));
@@ -232,22 +234,32 @@ impl Library {
         self.receiver.update(name).await
     }
 
-    /// Removes the installed files of a package, but keeps the package.
+    /// Removes the installed files of a package, but keeps the package, and the files that the user has added or changed.
     ///
     /// # Errors
     /// As [`get`](Self::get); [`LibraryError::NotInstalled`].
     pub async fn uninstall(&self, package: &Selector) -> Result<JobView, LibraryError> {
         self.check_running()?;
-        self.receiver.operate(Kind::Uninstall, package)
+        self.receiver.operate(Kind::Uninstall, package, false)
     }
 
-    /// Removes a fetched package, together with its installed files.
+    /// Removes a fetched package, together with its installed files. The files that the user has added or changed stay.
     ///
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn remove(&self, package: &Selector) -> Result<JobView, LibraryError> {
         self.check_running()?;
-        self.receiver.operate(Kind::Remove, package)
+        self.receiver.operate(Kind::Remove, package, false)
+    }
+
+    /// As [`remove`](Self::remove), or as [`uninstall`](Self::uninstall) if `installed_only` is set, but also deletes the files
+    /// that the user has added to the package or changed.
+    ///
+    /// # Errors
+    /// As those methods.
+    pub async fn purge(&self, package: &Selector, installed_only: bool) -> Result<JobView, LibraryError> {
+        self.check_running()?;
+        self.receiver.operate(if installed_only { Kind::Uninstall } else { Kind::Remove }, package, true)
     }
 
     /// Rereads a local package and its installed files, and verifies every byte.
@@ -256,7 +268,7 @@ impl Library {
     /// As [`get`](Self::get).
     pub async fn verify(&self, package: &Selector) -> Result<JobView, LibraryError> {
         self.check_running()?;
-        self.receiver.operate(Kind::Verify, package)
+        self.receiver.operate(Kind::Verify, package, false)
     }
 
     /// Pushes a local package to other nodes, which fetch it from this node and from each other. If `activate_when` is

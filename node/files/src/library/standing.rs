@@ -178,10 +178,7 @@ impl Library {
             reports.extend(answer.ok().flatten().map(|answer| (peer, by_version(answer))));
         }
 
-        let mut names = rows.own;
-        names.lacks_library = !self.packages.has_folders();
-        let standing = if names.lacks_library { Standing::NoLibrary } else { Standing::Able };
-        known.insert(self.cx.me, (names, standing));
+        known.insert(self.cx.me, self.sender.own_entry().await?);
         keepers.insert(self.cx.me);
         Ok(Survey { known, reports, keepers })
     }

@@ -64,11 +64,10 @@ impl Permits {
         Self { removal: terms.removal, serial: terms.serial, adopt, overwrite, exact }
     }
 
-    /// These permits with the deletion check and with backup copies, whatever the command has allowed.
+    /// These permits without those that would destroy the receiver's own files, whatever the command has allowed.
     #[must_use]
     pub fn cautious(self) -> Self {
-        let removal = if self.removal == Removal::Allowed { Removal::Guarded } else { self.removal };
-        Self { removal, serial: self.serial, ..Self::default() }
+        Self { removal: self.removal, serial: self.serial, ..Self::default() }
     }
 }
 

@@ -122,6 +122,11 @@ impl Audience {
         self.0.iter().any(|choice| choice.matches(peer, names) || is_like(choice))
     }
 
+    /// Whether a choice other than `all` selects `peer` among the `known` nodes.
+    pub fn names(&self, peer: &PeerId, known: &Known) -> bool {
+        self.0.iter().any(|choice| *choice != Choice::Nodes(Target::All) && choice.selects(known).contains(peer))
+    }
+
     /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
     /// the machine was set up anew. That does not hold for twins.
     pub fn select<'a>(&'a self, known: &'a Known) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::audience::Standing;
 use crate::{
-    changes::{Change, Changes, REFUSAL_PREFIX},
+    changes::{Change, Changes},
     question::Place,
     wire::PushState,
 };
@@ -37,8 +37,6 @@ pub struct Recipient {
     pub remark: Option<String>,
     /// What a sending has done at the target, if the target has told it.
     pub outcome: Option<Outcome>,
-    /// Set if the target of a sending cannot guard its files: what the user has to know of that.
-    pub caveat: Option<&'static str>,
 }
 
 /// What a sending has done at one receiver.
@@ -86,7 +84,6 @@ impl Recipient {
             place: None,
             remark: None,
             outcome: None,
-            caveat: None,
         }
     }
 
@@ -129,15 +126,14 @@ impl Recipient {
         matches!(self.state, State::Reported(PushState::Refused(_)))
     }
 
-    /// Whether a sending was refused because of what it would remove. That travels as a failure: the target takes other
-    /// things, and older senders would advise `--library-accept`.
-    pub fn needs_delete(&self) -> bool {
-        matches!(&self.state, State::Reported(PushState::Failed(reason)) if reason.starts_with(REFUSAL_PREFIX))
-    }
-
     /// Whether the package is in place there.
     pub const fn is_done(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Done))
+    }
+
+    /// Whether a sending is in place there, also if the program for arrivals has failed.
+    pub fn has_files(&self) -> bool {
+        self.is_done() || self.outcome.as_ref().is_some_and(|outcome| outcome.program_failure.is_some())
     }
 
     /// Whether the target has all pieces.
@@ -151,7 +147,6 @@ impl Recipient {
             State::Offered | State::Reported(PushState::Fetching | PushState::Ready) => "pending",
             State::Reported(PushState::Done) => "done",
             State::Reported(PushState::Refused(_)) => "refused",
-            State::Reported(PushState::Failed(_)) if self.needs_delete() => "refused",
             State::Reported(PushState::Failed(_)) | State::Misbehaved(_) => "failed",
             State::Lost => "gone",
         }
@@ -193,7 +188,6 @@ impl Recipient {
                 Some(Place::Folder(folder)) => format!("done: {folder}"),
             },
             State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
-            State::Reported(PushState::Failed(reason)) if self.needs_delete() => format!("refused: {reason}"),
             State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
             State::Lost => "lost".to_owned(),
             State::Misbehaved(reason) => format!("quarantined: {reason}"),

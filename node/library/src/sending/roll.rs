@@ -217,9 +217,7 @@ impl Roll {
                 respondents.served.push(*peer);
             }
             // One that has failed may have changed some files.
-            if target.caveat.is_none()
-                && matches!(target.state, State::Reported(PushState::Done | PushState::Failed(_)))
-            {
+            if matches!(target.state, State::Reported(PushState::Done | PushState::Failed(_))) {
                 respondents.answered.push(*peer);
             }
         }
@@ -235,14 +233,9 @@ impl Roll {
     pub fn remedies(&self, are_too_few: bool) -> String {
         let has_failed = |target: &Recipient| {
             matches!(target.state, State::Reported(PushState::Failed(_)) | State::Misbehaved(_))
-                && !target.needs_delete()
                 && !target.is_superseded()
         };
         let remedies = [
-            (
-                self.count(Recipient::needs_delete) > 0,
-                "if the source is right, --delete removes those files and --no-delete keeps them",
-            ),
             (self.count(has_failed) > 0, "fix the cause on the nodes that failed, and send it again"),
             (self.count(Recipient::is_superseded) > 0, "sending it again would overwrite the newer transfer"),
             (

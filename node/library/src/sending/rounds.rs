@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{
-    audience::{Audience, Known, Names, Standing},
+    audience::{Audience, Known, Standing},
     recipient::Recipient,
     roll::Roll,
 };
@@ -32,8 +32,6 @@ pub struct Rounds<E> {
     /// Whether the source is listed again for nodes that come on later.
     is_relisted: bool,
     known: Known,
-    /// The sender itself, which a list of all machines names too.
-    sender: Known,
     /// The nodes that have said that they have no library, although their rows show one.
     desks: BTreeSet<PeerId>,
     is_listing_fresh: bool,
@@ -102,7 +100,6 @@ impl<E> Rounds<E> {
             offered_until,
             is_relisted,
             known: Known::new(),
-            sender: Known::new(),
             desks: BTreeSet::new(),
             is_listing_fresh: true,
             asked: Vec::new(),
@@ -112,11 +109,6 @@ impl<E> Rounds<E> {
             repacks: 0,
             done: 0,
         }
-    }
-
-    /// Names the sender. A choice that selects it is not unknown, and makes it no target.
-    pub fn set_sender(&mut self, peer: PeerId, label: Option<String>) {
-        self.sender = Known::from([(peer, (Names { label, ..Names::default() }, Standing::Able))]);
     }
 
     /// The parcel has none of the source's files, and must never be offered. The source is listed when a node is due.
@@ -140,11 +132,6 @@ impl<E> Rounds<E> {
             }
         }
         roll.unknown = self.audience.unmatched(&self.known);
-        // A sending that is meant for nobody else has not succeeded.
-        if !roll.is_empty() {
-            let others = self.audience.unmatched(&self.sender);
-            roll.unknown.retain(|choice| others.contains(choice));
-        }
         let pending = roll.pending().count();
         let is_fresh = std::mem::take(&mut self.is_listing_fresh);
         if self.is_relisted && !is_fresh && (pending > 0 || condition.has_changed) { Step::Relist } else { Step::Check }
@@ -183,7 +170,7 @@ impl<E> Rounds<E> {
     /// A round has run to its end, whoever has failed, or was cut short. A target that tells of another command has joined
     /// the offer to a job that had already read its terms and wishes, and is asked again.
     pub fn handle_offered(&mut self, roll: &mut Roll, result: Result<(), E>) -> Step<E> {
-        let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.caveat.is_none() && it.outcome.is_none());
+        let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.outcome.is_none());
         if unconfirmed.is_empty() || self.confirmations_left == 0 || result.is_err() {
             roll.fail(&unconfirmed, "it does not confirm what it has done");
             self.interruption = result.err();

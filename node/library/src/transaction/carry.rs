@@ -20,6 +20,7 @@ use crate::{
     link_list::{Link, LinkList},
     path::fold,
     scan::KEPT_MANIFEST,
+    sentinel::is_called,
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, parent, path_of, remove_tree, walk},
 };
 
@@ -120,7 +121,8 @@ fn hash<S: Store>(store: &S, path: &str, size: u64) -> Option<[u8; 32]> {
     inventory::hash(store, path, size, &mut |_| true).ok().flatten()
 }
 
-fn is_record(path: &str) -> bool {
+/// Whether `path`, from the top of a package or of `local/`, is a file of the library.
+pub(super) fn is_record(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
 }
@@ -317,7 +319,11 @@ impl<S: Store> Carrier<'_, S> {
             Ok::<_, StoreError>(inventory::look(self.store, &path_of(dir, path))?.map(|found| found.kind))
         };
         let found = kind_at(self.what.new, &path)?;
-        if found.is_none() || found == suits {
+        // An edited sentinel would make a package of the files that a removal keeps, and so share them.
+        let is_reserved = self.what.report_prefix.is_empty()
+            && is_called(&path, self.what.sentinel)
+            && self.after.files.as_ref().is_some_and(BTreeMap::is_empty);
+        if !is_reserved && (found.is_none() || found == suits) {
             return Ok(path);
         }
         let name = path.rsplit('/').next().unwrap_or(&path);

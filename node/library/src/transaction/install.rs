@@ -126,7 +126,7 @@ impl<S: Store> Library<S> {
         if in_package && self.owned(name)?.is_some() {
             carry::list_users_files(&self.store, name, "", &mut listing)?;
         }
-        if self.installed(name)?.is_some() {
+        if self.installed(name)?.is_some() || self.is_kept(&layout::local(name))? {
             carry::list_users_files(&self.store, &layout::local(name), layout::INSTALLED_DIR, &mut listing)?;
         }
         Ok(listing)
@@ -140,28 +140,60 @@ impl<S: Store> Library<S> {
         })
     }
 
-    /// Removes a package's installation, including users' files in it.
+    /// Removes a package's installation. The files that users have added or changed stay.
     ///
     /// # Errors
     /// Nothing is installed, or the installation is not this library's; the package is busy; or the disk fails. After a
     /// disk failure past the commit, recovery finishes the uninstall.
     pub fn uninstall(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
+        self.remove_installed(name, |work| Ok(create_dirs(&self.store, &work.fresh())?))
+    }
+
+    /// As [`Library::uninstall`], but also deletes the users' files.
+    ///
+    /// # Errors
+    /// As [`Library::uninstall`].
+    pub fn purge_installed(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
+        self.remove_installed(name, |_| Ok(()))
+    }
+
+    fn remove_installed(
+        self: &Arc<Self>,
+        name: &str,
+        prepare: impl FnOnce(&Work) -> Result<(), TransactionError>,
+    ) -> Result<(), TransactionError> {
         let claim = self.claim(name, "an uninstall")?;
         let old = self.installed_or_foreign(name)?;
         let old = Some(old.ok_or_else(|| TransactionError::NotInstalled(name.to_owned()))?);
-        claim.run(&Intent { target: Target::Installed, old, new: None }, |_| Ok(())).map(drop)
+        claim.run(&Intent { target: Target::Installed, old, new: None }, prepare).map(drop)
     }
 
-    /// Removes a package that this library has fetched, and its installation.
+    /// Removes a package that this library has fetched, and its installation. The files that users have added or changed stay.
     ///
     /// # Errors
     /// The package is missing or busy, it or its installation is not this library's, or the disk fails. After a disk
     /// failure past the commit, recovery finishes the removal.
     pub fn remove(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
+        self.remove_package(name, |work| Ok(create_dirs(&self.store, &work.fresh())?))
+    }
+
+    /// As [`Library::remove`], but also deletes the users' files.
+    ///
+    /// # Errors
+    /// As [`Library::remove`].
+    pub fn purge(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
+        self.remove_package(name, |_| Ok(()))
+    }
+
+    fn remove_package(
+        self: &Arc<Self>,
+        name: &str,
+        prepare: impl FnOnce(&Work) -> Result<(), TransactionError>,
+    ) -> Result<(), TransactionError> {
         let claim = self.claim(name, "a removal")?;
         let old = self.package_or_foreign(name)?;
         let old = Some(old.ok_or_else(|| TransactionError::NoPackage(name.to_owned()))?);
-        claim.run(&Intent { target: Target::Package, old, new: None }, |_| Ok(())).map(drop)
+        claim.run(&Intent { target: Target::Package, old, new: None }, prepare).map(drop)
     }
 
     /// The package that this library has installed in `name`. `None` if nothing is installed.
@@ -180,7 +212,7 @@ impl<S: Store> Library<S> {
     }
 
     fn owned_or_foreign(&self, dir: &str, marker: &str) -> Result<Option<PackageId>, TransactionError> {
-        if self.store.metadata(dir)?.is_none() {
+        if self.store.metadata(dir)?.is_none() || self.is_kept(dir)? {
             return Ok(None);
         }
         let owned = self.marker(dir, marker)?;

@@ -25,7 +25,7 @@ pub enum Target {
 pub struct Intent {
     /// The folder that changes.
     pub target: Target,
-    /// The package named by the target's marker. `None` if the target does not exist.
+    /// The package named by the target's marker. `None` if the target does not exist, or holds only the user's files.
     pub old: Option<PackageId>,
     /// The incoming package. `None` for a removal.
     pub new: Option<PackageId>,

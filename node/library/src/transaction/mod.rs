@@ -9,7 +9,7 @@
 //!     .banyan-receipt            what was fetched, and who made it
 //!     .banyan-unpacked           inventory of the fetched files: all else in the folder is the user's
 //!     .banyan-manifest           its manifest, if the disk does not keep modes
-//!     local/                     what was unpacked; its being there says: installed
+//!     local/                     what was unpacked
 //!       .banyan-installed        marker: unpacked by this library
 //!       .banyan-home             NAME, as above
 //!       .banyan-unpacked         inventory of the unpacked files: all else in `local/` is the user's
@@ -43,8 +43,9 @@
 //! it there, and [`Library::installed_place`] finds the installed files. So during an update the old version stays
 //! usable until the new one is in place and durable.
 //!
-//! Nothing without a marker of this library is ever replaced or removed, nor is a folder that was copied or renamed. In
-//! the work folders, only the names listed above are ever removed.
+//! A removal with a `new/` leaves the user's files [in place](kept). Apart from such a folder, nothing without a marker of
+//! this library is ever replaced or removed, nor is a folder that was copied or renamed. In the work folders,
+//! only the names listed above are ever removed.
 
 mod carry;
 pub(crate) mod download;
@@ -53,6 +54,7 @@ mod home;
 mod install;
 mod intent;
 mod inventory;
+mod kept;
 mod layout;
 mod links;
 pub(crate) mod mirror;
@@ -269,7 +271,7 @@ impl<S: Store> Library<S> {
         let Some(place) = self.place(name)? else { return Ok(None) };
         let local = layout::local(&place);
         if self.store.metadata(&local)?.is_some() {
-            return Ok(Some(local));
+            return Ok((!self.is_kept(&local)?).then_some(local));
         }
         if let Some(old) = self.old_folder_place(Area::Do, name)? {
             return Ok(Some(old));

@@ -87,7 +87,7 @@ impl<S: Store> Library<S> {
 
     /// Commits `intent` and carries it out.
     pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<Report, TransactionError> {
-        if intent.old.is_some() {
+        if intent.old.is_some() || self.is_kept(&intent.place(&work.name))? {
             // Check before the commit: an entry that cannot be moved or removed would block recovery forever.
             carry::check_movable(&self.store, &intent.place(&work.name), &work.probe()).map_err(
                 |error| match error {
@@ -115,12 +115,17 @@ impl<S: Store> Library<S> {
             if comes || intent.new.is_none() {
                 self.move_away(work, intent, &target)?;
             }
-            if comes && intent.new.is_some() {
+            if comes && intent.new.is_none() {
+                self.keep_users_files(work, intent, again)?;
+            }
+            if self.store.metadata(&work.fresh())?.is_some() {
                 if self.store.metadata(&work.old())?.is_some() {
-                    let mut carry = |what: Move<'_>| carry::carry_over(&self.store, what, &mut report);
-                    self.for_users_files((&work.old(), &work.fresh()), intent, again, &mut carry)?;
+                    if intent.new.is_some() {
+                        let mut carry = |what: Move<'_>| carry::carry_over(&self.store, what, &mut report);
+                        self.for_users_files((&work.old(), &work.fresh()), intent, again, &mut carry)?;
+                    }
+                    self.absorb_stray(work, intent, &target, &mut report)?;
                 }
-                self.absorb_stray(work, intent, &target, &mut report)?;
                 self.store.rename(&work.fresh(), &target)?;
             }
             // Sync even if an earlier attempt did the renames, since they may not be durable.
@@ -178,7 +183,7 @@ impl<S: Store> Library<S> {
         report: &mut Report,
     ) -> Result<(), TransactionError> {
         let is_there = self.store.metadata(target)?.is_some_and(|found| found.kind == Kind::Dir);
-        if !is_there || intent.old.is_none() || self.is_complete(target)? {
+        if !is_there || self.is_complete(target)? {
             return Ok(());
         }
         let report_prefix = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
@@ -201,7 +206,7 @@ impl<S: Store> Library<S> {
     fn move_away(&self, work: &Work, intent: Intent, target: &str) -> Result<(), TransactionError> {
         if self.store.metadata(target)?.is_some() && self.store.metadata(&work.old())?.is_none() {
             let found = self.target_marker(intent, target)?;
-            if found.is_some() && found == intent.old {
+            if (found.is_some() && found == intent.old) || (intent.new.is_some() && self.is_kept(target)?) {
                 self.store.rename(target, &work.old())?;
             } else if intent.new.is_some() {
                 return Err(TransactionError::NotOwned(target.to_owned()));

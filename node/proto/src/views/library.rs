@@ -191,6 +191,9 @@ pub struct StartRequest {
     /// For `get`: whether to install the package, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub install: Option<bool>,
+    /// For `uninstall` and `remove`: whether to delete the files that the user has added or changed, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purge: Option<bool>,
     /// For `push`: the targets, as `all`, `label=GLOB` or a peer id. The default is `all`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,

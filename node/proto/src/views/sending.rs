@@ -49,7 +49,7 @@ pub struct SendRequest {
     /// Whether the folder on the receivers is made equal to the source. Implies `delete` and `overwrite`.
     #[serde(default)]
     pub exact: bool,
-    /// `true` as `--delete`, `false` as `--no-delete`. If null, earlier files are deleted unless that looks like a mistake.
+    /// Whether the files that were sent earlier and that the source lacks are deleted. The default is `false`.
     pub delete: Option<bool>,
     /// What becomes of symbolic links.
     #[serde(default)]
@@ -162,8 +162,6 @@ pub struct ReceiverView {
     pub changed: Option<bool>,
     /// The counts, once the node has reported them.
     pub files: Option<FileCounts>,
-    /// Whether the transfer was refused there because of what it would remove.
-    pub needs_delete: bool,
     /// How the node's program for arrivals has failed. It runs again at each repeat until it succeeds.
     pub program_failure: Option<String>,
     /// Of a dry run: the first 10,000 changes.
@@ -180,8 +178,7 @@ pub struct FileCounts {
     pub changed: u32,
     /// Files that were removed.
     pub removed: u32,
-    /// Files of earlier transfers that the source lacks, and that stay because of `--no-delete`, or because only others
-    /// have sent them.
+    /// Files of earlier transfers that stay although the source lacks them.
     pub kept: u32,
 }
 

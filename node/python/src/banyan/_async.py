@@ -235,7 +235,7 @@ class AsyncNode:
         into: File | None = None,
         exclude: str | Sequence[str] = (),
         standing: bool = False,
-        delete: bool | None = None,
+        delete: bool = False,
         adopt: bool = False,
         on_progress: Callable[[Transfer], object] | None = None,
         timeout: Duration | None = None,

@@ -276,7 +276,7 @@ class Node:
         into: File | None = None,
         exclude: str | Sequence[str] = (),
         standing: bool = False,
-        delete: bool | None = None,
+        delete: bool = False,
         adopt: bool = False,
         on_progress: Callable[[Transfer], object] | None = None,
         timeout: Duration | None = None,

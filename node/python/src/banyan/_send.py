@@ -25,7 +25,6 @@ ARGUMENTS = {
     "--timeout": "timeout=",
     "--standing": "standing=True",
     "--delete": "delete=True",
-    "--no-delete": "delete=False",
     "--adopt": "adopt=True",
 }
 
@@ -106,7 +105,7 @@ class Sending:
         to: str | Sequence[str],
         into: File | None,
         exclude: str | Sequence[str],
-        flags: dict[str, bool | None],
+        flags: dict[str, bool],
         timeout: Duration | None,
     ) -> None:
         self._connection = connection

@@ -37,10 +37,10 @@ pub(super) enum Action {
     Install(Start),
     /// Update a package and its installed files to the newest version
     Update(Start),
-    /// Remove a package's installed files, but keep the package
-    Uninstall(Start),
-    /// Remove a package from this node's disk
-    Remove(Start),
+    /// Remove a package's installed files, but keep the package and your own files
+    Uninstall(Remove),
+    /// Remove a package from this node's disk, but keep your own files
+    Remove(Remove),
     /// Verify a package's files against their hashes
     Verify(Start),
     /// Push a package to other nodes, which spread it among themselves
@@ -99,6 +99,15 @@ pub(super) struct Get {
     /// Also install the package
     #[arg(long)]
     pub(super) install: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Remove {
+    #[command(flatten)]
+    pub(super) start: Start,
+    /// Also delete the files that you have added to the package or changed, such as saved games
+    #[arg(long)]
+    pub(super) purge: bool,
 }
 
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ mod watch;
 use banyan_library::unstable::Sender;
 use hyper::Method;
 
-use self::args::{Action, Get, Job, Jobs, List, Package, Push, Root, Start};
+use self::args::{Action, Get, Job, Jobs, List, Package, Push, Remove, Root, Start};
 pub(super) use super::client::percent_encode;
 use super::{
     client::Client,
@@ -46,8 +46,8 @@ pub(crate) async fn library(Library { action, read }: Library) -> Outcome {
         }
         Some(Action::Install(args)) => start_job("install", args, |request| request).await,
         Some(Action::Update(args)) => start_job("update", args, |request| request).await,
-        Some(Action::Uninstall(args)) => start_job("uninstall", args, |request| request).await,
-        Some(Action::Remove(args)) => start_job("remove", args, |request| request).await,
+        Some(Action::Uninstall(args)) => remove("uninstall", args).await,
+        Some(Action::Remove(args)) => remove("remove", args).await,
         Some(Action::Verify(args)) => start_job("verify", args, |request| request).await,
         Some(Action::Push(Push { start, to, activate_when })) => {
             start_job("push", start, |request| StartRequest { to: Some(to), activate_when, ..request }).await
@@ -106,11 +106,21 @@ async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
     }
 }
 
+/// Uninstalls or removes a package.
+async fn remove(verb: &str, Remove { start, purge }: Remove) -> Outcome {
+    start_job(verb, start, |request| StartRequest { purge: purge.then_some(true), ..request }).await
+}
+
 /// Starts a job and, unless `--detach` is given, waits until it ends.
 async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> StartRequest) -> Outcome {
     let Start { package: Package { package, show }, detach } = args;
-    let request =
-        with(StartRequest { package: package.as_str().to_owned(), install: None, to: None, activate_when: None });
+    let request = with(StartRequest {
+        package: package.as_str().to_owned(),
+        install: None,
+        purge: None,
+        to: None,
+        activate_when: None,
+    });
     let client = client(&show)?;
     let path = format!("/v1/library/{verb}");
     let job = match client.send::<JobView>(Method::POST, &path, Some(&request)).await {

@@ -98,14 +98,13 @@ pub(crate) struct Send {
     /// created or changed there, and keep no backup copies. Implies --delete and --overwrite
     #[arg(long, conflicts_with = "no_delete")]
     exact: bool,
-    /// Delete previously sent files that are not in the source. This includes files from other senders, and applies
-    /// even if the source is empty or has lost most of its files or bytes
+    /// Delete the files that were sent earlier, by any node, and are not in the source. An empty source is refused
     #[arg(long)]
     delete: bool,
-    /// Also delete previously sent files that are now excluded
+    /// Also delete previously sent files that are now excluded. Implies --delete
     #[arg(long, conflicts_with_all = ["no_delete", "keep_offering"])]
     delete_excluded: bool,
-    /// Never delete files on the receivers
+    /// Delete nothing on the receivers, which is the default
     #[arg(long, conflicts_with = "delete")]
     no_delete: bool,
     /// Overwrite files that were changed or created on a receiver, without keeping a copy as NAME.old
@@ -132,6 +131,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan run --library ~/library --library-accept all      on the receivers
   banyan send disk.img                                     to every node
   banyan send slides/ notes.pdf --to pc-1,pc-2
+  banyan send course --delete                              also delete what the folder no longer has
   banyan send draft --as course --into teaching --exclude .git --to @room.txt --dry-run
   banyan send model --into hub --to tag:gpu --standing     also to the nodes that come later
   banyan send disk.img --to 'room-*' --rate 20M --keep-offering 8h --detach";
@@ -315,13 +315,7 @@ async fn send_one(
     (begun, output): (&mut Option<u64>, &mut Output),
 ) -> Outcome {
     let Send { keep_offering, rate, detach, dry_run, expect, standing, .. } = *args;
-    let removal = if args.delete || args.exact {
-        Removal::Allowed
-    } else if args.no_delete {
-        Removal::Never
-    } else {
-        Removal::Guarded
-    };
+    let removal = if args.delete || args.delete_excluded || args.exact { Removal::Allowed } else { Removal::Never };
     let serial = fastrand::u32(..);
     let begin = async |listing: Listing, can_copy_links| {
         if !args.copy_unsafe_links {

@@ -33,7 +33,7 @@ async fn no_command_touches_a_copy_or_a_renamed_folder() {
 
     guest.done(library.uninstall(&game).await).await;
     assert!(matches!(library.uninstall(&game).await, Err(LibraryError::NotInstalled(_))));
-    guest.done(library.remove(&game).await).await;
+    guest.done(library.purge(&game, false).await).await;
     assert!(matches!(library.remove(&game).await, Err(LibraryError::NotFound(_))));
     assert!(!b.path().join("game").exists());
 
@@ -49,6 +49,40 @@ async fn no_command_touches_a_copy_or_a_renamed_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn users_files_outlast_uninstall_and_remove_and_the_next_install_finds_them() {
+    let [a, b] = folders();
+    package(a.path(), "game", "1", 1000);
+    let host = Shared::start(a.path(), None).await;
+    let guest = Shared::start(b.path(), Some(&host)).await;
+    let (library, game, at) = (guest.library(), select("game"), |path: &str| b.path().join("game").join(path));
+    guest.sees("game", "1", 1).await;
+    guest.done(library.install(&game).await).await;
+    fs::create_dir(at("local/saves")).expect("makes");
+    let mine = ["local/saves/slot", "notes"];
+    mine.iter().for_each(|path| fs::write(at(path), "forty hours").expect("writes"));
+    let are_kept = || mine.iter().all(|path| fs::read(at(path)).is_ok_and(|bytes| bytes == b"forty hours"));
+
+    let note = guest.done(library.uninstall(&game).await).await.note;
+    assert_eq!(note.as_deref(), Some("uninstalled game 1, and kept your local/saves/slot"));
+    assert!(are_kept() && !at("local/large.bin").exists());
+    guest.has("game", "1", Some("complete")).await;
+    guest.done(library.install(&game).await).await;
+    assert!(are_kept() && at("local/large.bin").is_file());
+
+    fs::write(at("version.ini"), "version=mine").expect("writes");
+    guest.done(library.remove(&game).await).await;
+    assert!(are_kept() && !at("large.bin").exists() && !at("local/large.bin").exists());
+    assert!(at("version.ini.old").is_file() && !at("version.ini").exists(), "what is left is no package");
+    guest.has("game", "1", None).await;
+    guest.done(library.get(&game, false).await).await;
+    guest.done(library.install(&game).await).await;
+    guest.done(library.verify(&game).await).await;
+    assert!(are_kept());
+    guest.done(library.purge(&game, false).await).await;
+    assert!(!at("").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn copy_of_an_authors_installed_folder_keeps_its_saves() {
     let [a] = folders();
     package(a.path(), "game", "1", 1000);
@@ -59,7 +93,7 @@ async fn copy_of_an_authors_installed_folder_keeps_its_saves() {
     copy_tree(&a.path().join("game"), &a.path().join("backup"));
     eventually("both are read", async || (host.library().view().await.ok()?.roots[0].packages == 2).then_some(()))
         .await;
-    host.done(host.library().uninstall(&select("game")).await).await;
+    host.done(host.library().purge(&select("game"), true).await).await;
     assert!(matches!(host.library().uninstall(&select("game")).await, Err(LibraryError::NotInstalled(_))));
     assert!(!a.path().join("game/local").exists() && a.path().join("backup/local/save").is_file());
 }

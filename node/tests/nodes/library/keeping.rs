@@ -46,7 +46,7 @@ async fn saved_games_are_not_offered_and_outlive_other_versions() {
     says(&guest.done(guest.library().install(&select("game@1")).await).await, &["game 1 in place of 2"]);
     assert_eq!(text(b.path().join("game/saves/1")), "forty hours");
     assert!(!b.path().join("game/local/saves").exists());
-    says(&guest.done(guest.library().remove(&select("game@1")).await).await, &["with your saves/1"]);
+    says(&guest.done(guest.library().purge(&select("game@1"), false).await).await, &["with your saves/1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

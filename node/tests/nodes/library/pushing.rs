@@ -191,7 +191,8 @@ async fn push_names_the_nodes_that_were_meant_and_got_nothing() {
         "{message}"
     );
     assert!(same(&a.path().join("app"), &b.path().join("app")));
-    // `all` means those that share a folder now.
-    let job = source.done(source.library().push(&select("app"), &Targets::All, None).await).await;
-    assert!(job.note.as_ref().is_some_and(|note| note.contains("web-2 is dead") && !note.contains("web-3")), "{job:?}");
+    // `all` means those that share a folder, or did until they went off.
+    let job = source.ended(source.library().push(&select("app"), &Targets::All, None).await.expect("it begins")).await;
+    let message = job.error.expect("it fails").message;
+    assert!(message.contains("1 of 2") && message.contains("web-2: lost") && !message.contains("web-3"), "{message}");
 }

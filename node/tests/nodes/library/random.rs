@@ -198,10 +198,16 @@ impl Evening {
     async fn remove(&mut self, node: usize) {
         let (library, whole) = (self.node(node).library(), self.rng.bool());
         let dir = if whole { self.game(node) } else { self.game(node).join("local") };
-        let doomed = contents(&dir);
+        let purges = self.rng.bool();
+        let doomed = if purges { contents(&dir) } else { BTreeSet::new() };
         let game = select("game");
         self.newest(node).await;
-        if let Ok(job) = if whole { library.remove(&game).await } else { library.uninstall(&game).await } {
+        let begun = match (purges, whole) {
+            (true, _) => library.purge(&game, !whole).await,
+            (false, true) => library.remove(&game).await,
+            (false, false) => library.uninstall(&game).await,
+        };
+        if let Ok(job) = begun {
             // The node may not have noticed yet that the folder was renamed.
             let was_there = dir.exists();
             let job = self.node(node).ended(job).await;

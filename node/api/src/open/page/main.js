@@ -49,11 +49,11 @@ async function act(action, { name, id }, version, card) {
 }
 
 /** Asks whether a package is to go, or what is installed of it. */
-function sure(action, name, { peers, here }) {
+function sure(action, name, { peers }) {
   const remove = action === 'remove';
   const others = recordingOf(name) ? 'The copies on other machines stay.' : 'You can get it again from the others.';
   const again = peers.length ? others : 'Nobody else has it now: it would be gone.';
-  const text = [remove && again, here === 'installed' && 'Files saved in its folder “local” are deleted too, such as saved games.'];
+  const text = [remove && again, !recordingOf(name) && 'Files saved in its folder are kept, such as saved games.'];
   at('ask-text').replaceChildren(remove ? 'Remove ' : 'Uninstall ', element('b', { dir: 'auto' }, spoken(name)),
     remove ? ' from this machine? ' : '? ', text.filter(Boolean).join(' '));
   at('ask-yes').textContent = remove ? 'Remove it' : 'Uninstall it';

@@ -343,6 +343,11 @@ impl Job {
         self.subject.sending().is_some()
     }
 
+    /// Whether the job offers a sending to its receivers. It changes no folder here, so other jobs can run beside it.
+    pub(crate) fn is_outgoing(&self) -> bool {
+        self.kind == Kind::Push && self.is_sending()
+    }
+
     /// Whether the job fetches a sending that its sender has not pushed.
     pub(crate) fn is_catching_up(&self) -> bool {
         self.is_sending() && self.pushed.is_none() && matches!(self.kind, Kind::Get | Kind::Update)
@@ -370,6 +375,12 @@ impl Job {
     /// The remarks for the pushing peer, on one line.
     pub(crate) fn remark(&self) -> String {
         lock(&self.status).findings.remarks.join(", and ")
+    }
+
+    /// The `text` of a failure with the remarks, for which the pushing peer asks only after a success.
+    pub(crate) fn with_remarks(&self, text: String) -> String {
+        let remark = self.remark();
+        if remark.is_empty() { text } else { format!("{text}; {remark}") }
     }
 
     /// Applies `change` and emits a job event. If `progress` is set, the event is rate-limited.

@@ -64,14 +64,15 @@ impl Jobs {
         is_obstacle: impl Fn(&Job) -> bool,
     ) -> Result<Arc<Job>, LibraryError> {
         let mut jobs = lock(&self.jobs);
-        if let Some(job) = jobs.values().find(|job| works_on(job, &subject) && is_obstacle(job)) {
+        let is_sent = kind == Kind::Push && subject.sending().is_some();
+        let is_rival = |job: &Job| job.is_outgoing() == is_sent && job.subject.is_like(&subject) && !job.is_over();
+        if let Some(job) = jobs.values().find(|job| is_rival(job) && is_obstacle(job)) {
             let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
             return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
         }
         let running = jobs.values().filter(|job| !job.is_over());
-        let is_sent = kind == Kind::Push && subject.sending().is_some();
         let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
-        if running.filter(|job| (job.kind == Kind::Push && job.is_sending()) == is_sent).count() >= most {
+        if running.filter(|job| job.is_outgoing() == is_sent).count() >= most {
             return Err(LibraryError::Busy(format!("{most} jobs are running")));
         }
         while jobs.values().filter(|job| job.is_over()).count() > ENDED_MAX {
@@ -114,13 +115,18 @@ impl Jobs {
         jobs.values().rev().find(|job| job.name == name && job.is_catching_up() && !job.is_over()).cloned()
     }
 
+    /// The running job that offers the sending `subject` to its receivers. The other searches pass such a job by.
+    pub(crate) fn offering(&self, subject: &Subject) -> Option<Arc<Job>> {
+        lock(&self.jobs).values().find(|job| job.is_outgoing() && works_on(job, subject)).cloned()
+    }
+
     fn oldest(&self, suits: &dyn Fn(&Job) -> bool) -> Option<Arc<Job>> {
-        lock(&self.jobs).values().find(|job| suits(job)).cloned()
+        lock(&self.jobs).values().find(|job| !job.is_outgoing() && suits(job)).cloned()
     }
 
     /// The newest job on `package`, running or not.
     pub(crate) fn last_on_package(&self, package: PackageId) -> Option<Arc<Job>> {
-        lock(&self.jobs).values().rev().find(|job| job.package == package).cloned()
+        lock(&self.jobs).values().rev().find(|job| !job.is_outgoing() && job.package == package).cloned()
     }
 
     /// Views of all known jobs, newest first.

@@ -135,9 +135,10 @@ impl Packages {
     /// This node's complete or partial copy of `package`, if peers may fetch it.
     pub(crate) fn held(&self, package: PackageId) -> Option<Held> {
         let inventory = self.inventory();
-        match inventory.held.get(&package) {
-            Some(held) if inventory.is_served(package) => Some(held.clone()),
-            _ => inventory.parcels.get(&package).cloned().map(Held::Sent),
+        let parcel = inventory.parcels.get(&package).cloned().map(Held::Sent);
+        match inventory.held.get(&package).filter(|_| inventory.is_served(package)) {
+            Some(held @ Held::Complete { .. }) => Some(held.clone()),
+            partial => parcel.or(partial.cloned()),
         }
     }
 

@@ -13,7 +13,7 @@ use banyan_library::{
 };
 
 use super::Packages;
-use crate::library::port::PeerRow;
+use crate::library::port::Rows;
 
 /// The catalogs and labels of the live peers.
 #[derive(Debug)]
@@ -21,22 +21,25 @@ pub(crate) struct PeerCatalogs {
     merged: MergedCatalog,
     /// The digest in the row of each peer that has a library.
     digests: BTreeMap<PeerId, LibraryDigest>,
+    /// Also that of this node.
     labels: BTreeMap<PeerId, String>,
+    me: PeerId,
 }
 
 impl PeerCatalogs {
     pub(crate) fn new(me: PeerId) -> Self {
-        Self { merged: MergedCatalog::new(me), digests: BTreeMap::new(), labels: BTreeMap::new() }
+        Self { merged: MergedCatalog::new(me), digests: BTreeMap::new(), labels: BTreeMap::new(), me }
     }
 
     /// Takes the rows of all live peers. Returns whether any peer advertises another catalog than before.
-    pub(crate) fn handle_rows(&mut self, rows: Vec<PeerRow>) -> bool {
+    pub(crate) fn handle_rows(&mut self, Rows { rows, own, .. }: Rows) -> bool {
         let digests: BTreeMap<PeerId, LibraryDigest> =
             rows.iter().filter_map(|row| Some((row.peer, row.library.clone()?))).collect();
         for gone in self.digests.keys().filter(|peer| !digests.contains_key(*peer)) {
             self.merged.handle_row(*gone, None);
         }
         self.labels.clear();
+        self.labels.extend(own.label.map(|label| (self.me, label)));
         for row in rows {
             self.merged.handle_row(row.peer, row.library);
             self.labels.extend(row.label.map(|label| (row.peer, label)));
@@ -60,6 +63,12 @@ impl Packages {
     /// The peers that have a library.
     pub(crate) fn members(&self) -> BTreeSet<PeerId> {
         self.peers.borrow().digests.keys().copied().collect()
+    }
+
+    /// Whether this node has the catalogs that the peers advertise in `rows`.
+    pub(crate) fn has_catalogs(&self, rows: &Rows) -> bool {
+        let peers = self.peers.borrow();
+        rows.rows.iter().all(|row| peers.digests.get(&row.peer) == row.library.as_ref()) && peers.wanted().is_empty()
     }
 
     pub(crate) fn label(&self, peer: &PeerId) -> Option<String> {

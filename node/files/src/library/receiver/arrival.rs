@@ -162,15 +162,15 @@ impl Receiver {
     }
 
     /// Runs the program if it is owed for the job's package in `folder`, and waits for it unless the job is cancelled.
-    /// Its failure does not fail the job, since the package is in place. The pusher is told of it.
+    /// Fails if the program does, although the package stays in place.
     pub(super) async fn pay_for(
         self: &Arc<Self>,
         job: &Job,
         (root, folder): (&Arc<Root>, &str),
         turn: OwnedMutexGuard<()>,
-    ) {
+    ) -> Result<(), LibraryError> {
         if self.on_arrival.is_none() {
-            return;
+            return Ok(());
         }
         job.set_running(Phase::Program);
         let (receiver, root, folder) = (Arc::clone(self), Arc::clone(root), folder.to_owned());
@@ -183,12 +183,13 @@ impl Receiver {
             let _ = tell.send(paid);
         });
         let reason = match job.cancelled.run_until_cancelled(told).await {
-            Some(Ok(Ok(()))) => return,
+            Some(Ok(Ok(()))) => return Ok(()),
             Some(Ok(Err(reason))) => reason,
             Some(Err(_)) | None => "is still running".to_owned(),
         };
-        job.add_remark(format!("its --library-on-arrival program {reason}"));
+        let text = format!("the files have arrived, but its --library-on-arrival program {reason}");
         job.amend_outcome(|outcome| outcome.program_failure = Some(reason));
+        Err(LibraryError::ProgramFailed(job.with_remarks(text)))
     }
 
     /// Runs the program for the debts that `root` has from before it was opened.

@@ -24,9 +24,9 @@ use banyan_library::push::Accept;
 use banyan_proto::views::library::JobView;
 use tokio::sync::mpsc;
 
-pub(crate) use self::mirror::duties::REQUESTS_MAX;
 pub use self::operations::RemoveRecording;
 use self::{arrival::Turns, inbox::Inbox, mirror::duties::ReportRequest, operations::Recorder};
+pub(crate) use self::{mirror::duties::REQUESTS_MAX, pushed::IncomingPush};
 use super::{
     context::Context,
     error::LibraryError,

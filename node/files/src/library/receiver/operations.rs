@@ -9,6 +9,7 @@ use std::{
 use banyan_library::{
     catalog::{Holding, merged::ListedVersion},
     manifest::PackageId,
+    unpack::{Archives, Limits},
     unstable::Subject,
 };
 use banyan_proto::views::library::JobView;
@@ -82,8 +83,13 @@ impl Receiver {
         });
     }
 
-    /// Starts a job that verifies, uninstalls or removes a local package.
-    pub(crate) fn operate(self: &Arc<Self>, kind: Kind, selector: &Selector) -> Result<JobView, LibraryError> {
+    /// Starts a job that verifies, uninstalls or removes a local package. If it `purges`, it deletes the user's files too.
+    pub(crate) fn operate(
+        self: &Arc<Self>,
+        kind: Kind,
+        selector: &Selector,
+        purges: bool,
+    ) -> Result<JobView, LibraryError> {
         let is_here = |version: &ListedVersion| matches!(version.here, Some(Holding::Complete | Holding::Installed));
         let found = self.packages.find(selector, is_here).map_err(|error| match error {
             LibraryError::NotFound(text) => LibraryError::NotFound(text + " on this node"),
@@ -104,7 +110,7 @@ impl Receiver {
                 receiver.cx.blocking(move || verify(&root, &folder, &local, &job)).await
             } else {
                 let owner = Arc::clone(&receiver);
-                root.operate(&receiver.cx, move |root| owner.remove(root, &folder, &job)).await
+                root.operate(&receiver.cx, move |root| owner.remove(root, &folder, &job, purges)).await
             };
             receiver.packages.refresh();
             running.end(result);
@@ -112,8 +118,8 @@ impl Receiver {
         Ok(job.view())
     }
 
-    /// Uninstalls or removes a package. The job's note lists the user's files that were deleted with the package. Blocks.
-    pub(super) fn remove(&self, root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
+    /// Uninstalls or removes a package. The job's note lists the user's files, which stay unless it `purges`. Blocks.
+    pub(super) fn remove(&self, root: &Root, folder: &str, job: &Job, purges: bool) -> Result<(), LibraryError> {
         if job.kind == Kind::Remove
             && let Some(remove_recording) = self.recorder.0.get()
             && remove_recording(&root.path.join(folder))
@@ -130,12 +136,22 @@ impl Receiver {
             }
             return Ok(());
         }
-        let users = root.library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
-        let done = if job.kind == Kind::Remove { root.library.remove(folder) } else { root.library.uninstall(folder) };
+        let library = &root.library;
+        // Only the first release wrote no inventory. Without one, all installed files would count as the user's.
+        library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
+        let users = library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
+        let done = match (job.kind == Kind::Remove, purges) {
+            (true, false) => library.remove(folder),
+            (true, true) => library.purge(folder),
+            (false, false) => library.uninstall(folder),
+            (false, true) => library.purge_installed(folder),
+        };
         root.refresh_record(folder);
         done?;
-        if let Some(users) = users.after("with your") {
-            job.note([format!("{} {} {} {users}", job.kind.past_tense(), job.name, job.version)]);
+        let lead = format!("{} {} {}", job.kind.past_tense(), job.name, job.version);
+        let lead = if purges { format!("{lead} with your") } else { format!("{lead}, and kept your") };
+        if let Some(note) = users.after(&lead) {
+            job.note([note]);
         }
         Ok(())
     }

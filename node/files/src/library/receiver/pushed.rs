@@ -45,7 +45,8 @@ enum Handling {
 }
 
 impl IncomingPush {
-    const fn job(&self) -> Option<&Arc<Job>> {
+    /// The job that carries out the push.
+    pub(crate) const fn job(&self) -> Option<&Arc<Job>> {
         match &self.job {
             Ok(Handling::By(job)) => Some(job),
             _ => None,
@@ -145,7 +146,8 @@ impl Receiver {
         {
             return Ok(Handling::AlreadyHere);
         }
-        if let Some(job) = self.jobs.on_package(offer.package) {
+        // A job that waits for peers would not read this node's own source, and is replaced below.
+        if let Some(job) = self.jobs.on_package(offer.package).filter(|_| peer != self.cx.me) {
             // The job may have been resumed after a restart, and the package may be in no catalog.
             job.first_offer.get_or_init(|| peer);
             job.note_offered_by([peer].into_iter().chain(offer.peers.iter().copied()));

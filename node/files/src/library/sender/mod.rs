@@ -9,7 +9,6 @@ mod recording;
 mod relisting;
 mod saved;
 mod targets;
-mod unguarded;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,15 +33,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::recording::Declaration;
-use self::{
-    saved::{Saved, SavedOrder},
-    unguarded::Ledger,
-};
+use self::saved::{Saved, SavedOrder};
 use super::{
     context::Context,
     error::LibraryError,
     jobs::{Job, Jobs, Kind},
     packages::{Errand, Files, Listing, Manner, Packages, Parcel, SentHashes, now_ms, now_s},
+    receiver::Receiver,
     records::Records,
     transfer::Transfers,
 };
@@ -89,7 +86,7 @@ pub struct Order {
     /// The sending is complete only if at least this many nodes have it.
     #[serde(default)]
     pub expect: Option<usize>,
-    /// Whether the command asks for a standing transfer.
+    /// Whether the command asks for a standing transfer. The node also sets it for an order that updates one.
     #[serde(default)]
     pub standing: bool,
     /// Set by the node if this is a standing transfer.
@@ -118,6 +115,8 @@ pub(crate) struct Sending {
     is_relisted: bool,
     /// Set if the sending goes on after a restart.
     pub(crate) saved: Option<Arc<Saved>>,
+    /// Whether it is a standing transfer, or the dry run of one.
+    is_standing: bool,
     /// Set if it is a standing transfer.
     declaration: Option<Declaration>,
 }
@@ -142,11 +141,11 @@ pub(crate) struct Sender {
     packages: Arc<Packages>,
     transfers: Arc<Transfers>,
     records: Arc<Records>,
+    receiver: Arc<Receiver>,
     sendings: Mutex<Sendings>,
     sent_hashes: SentHashes,
     /// Limits the sendings that are pushed at the same time.
     rounds: Semaphore,
-    ledger: Mutex<Ledger>,
     started: Instant,
 }
 
@@ -158,23 +157,23 @@ struct Sendings {
 }
 
 impl Sender {
-    /// Loads what is remembered of receivers with old versions. Blocks briefly.
     pub(crate) fn new(
         (cx, jobs): (Arc<Context>, Arc<Jobs>),
         (packages, transfers, records): (Arc<Packages>, Arc<Transfers>, Arc<Records>),
+        receiver: Arc<Receiver>,
     ) -> Self {
         let data_dir = cx.data_dir.as_deref();
         Self {
             sendings: Mutex::default(),
             sent_hashes: SentHashes::new(data_dir),
             rounds: Semaphore::new(ROUNDS_MAX),
-            ledger: Ledger::load(data_dir).into(),
             started: Instant::now(),
             cx,
             jobs,
             packages,
             transfers,
             records,
+            receiver,
         }
     }
 
@@ -184,20 +183,28 @@ impl Sender {
         mut order: Order,
         command: Option<mpsc::Sender<Errand>>,
     ) -> Result<JobView, LibraryError> {
+        // The mount point of a share that is not mounted looks like this.
+        if order.removal == Removal::Allowed && order.listing.file_count() == 0 {
+            return Err(LibraryError::EmptySource(order.listing.source.display().to_string()));
+        }
         order.wishes.begun_ms = Some(now_ms());
         order.wishes.sent_ms = order.wishes.begun_ms;
         let audience = Audience::new(&order.to);
         self.records.catch_up().await;
         if order.keep_offering.is_none() {
-            self.meet(&audience).await?;
+            self.meet(&audience, order.standing).await?;
         }
         // A node that has just started may have met its first peer meanwhile.
         if !self.records.is_current() {
             self.records.catch_up().await;
         }
         self.declare(&mut order).await?;
-        let known = self.known_nodes().await?;
-        let able = audience.select(&known).filter(|(.., standing)| *standing == Standing::Able);
+        let known = self.candidates(&audience, order.standing).await?;
+        if known.contains_key(&self.cx.me) {
+            self.receiver.source_in_place(&order.listing, order.wishes.into.as_deref()).await?;
+        }
+        let able =
+            audience.select(&known).filter(|(peer, _, standing)| *standing == Standing::Able && *peer != self.cx.me);
         let able: Vec<PeerId> = able.map(|(peer, ..)| peer).collect();
         if !audience.is_everybody() {
             order.wishes.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();
@@ -259,8 +266,8 @@ impl Sender {
         let is_relisted = order.keep_offering.is_some()
             && (is_alone || self.cx.blocking(move || Ok(packed.listing().is_visible())).await?);
         let offered_until = order.keep_offering.map(after);
-        let Order { expect, declaration, .. } = order;
-        Ok(Sending { parcel, audience, deadline, offered_until, expect, is_relisted, saved, declaration })
+        let Order { expect, declaration, standing: is_standing, .. } = order;
+        Ok(Sending { parcel, audience, deadline, offered_until, expect, is_relisted, saved, is_standing, declaration })
     }
 
     /// Lets the next sending of the source of `sending` read all its files.
@@ -320,7 +327,7 @@ impl Sender {
                 if is_resumed && waiting.is_none() {
                     return Err(LibraryError::Busy(format!("{} was sent again", title.name)));
                 }
-                let running = self.jobs.on_subject(&subject).filter(|job| job.kind == Kind::Push);
+                let running = self.jobs.offering(&subject);
                 let earlier = sendings.running.values().find(|earlier| earlier.parcel.heading == *heading);
                 match (running, earlier) {
                     (Some(job), None) => job.cancel(),

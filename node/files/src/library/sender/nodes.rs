@@ -57,26 +57,46 @@ impl Sender {
         Ok(known)
     }
 
+    /// The [other nodes](Self::known_nodes), and this one if `audience` means it. `all` means it only in a transfer that
+    /// `is_standing`, and only if it would follow the record of that.
+    pub(super) async fn candidates(&self, audience: &Audience, is_standing: bool) -> Result<Known, LibraryError> {
+        let (me, mut known) = (self.cx.me, self.known_nodes().await?);
+        let (names, standing) = self.own_entry().await?;
+        let follows = is_standing && standing == Standing::Able && self.receiver.accepts(&me);
+        known.insert(me, (names, standing));
+        if !(audience.names(&me, &known) || (follows && audience.is_everybody())) {
+            known.remove(&me);
+        }
+        Ok(known)
+    }
+
+    /// This node as others know it.
+    pub(crate) async fn own_entry(&self) -> Result<(Names, Standing), LibraryError> {
+        let own = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own;
+        let lacks_library = !self.packages.has_folders();
+        Ok((Names { lacks_library, ..own }, if lacks_library { Standing::NoLibrary } else { Standing::Able }))
+    }
+
     /// Lets a node that has just started wait briefly for a peer with a library.
     pub(crate) async fn meet_peers(&self) {
         // Whether there is one is for the caller to find out.
-        let _ = self.meet(&Audience::new(&["all".to_owned()])).await;
+        let _ = self.meet(&Audience::new(&["all".to_owned()]), false).await;
     }
 
-    /// Fails if `audience` selects no node. Waits briefly for one that can take something.
-    pub(super) async fn meet(&self, audience: &Audience) -> Result<(), LibraryError> {
+    /// Fails if `audience` selects no node. Waits briefly for another one that can take something.
+    pub(super) async fn meet(&self, audience: &Audience, is_standing: bool) -> Result<(), LibraryError> {
         loop {
-            let known = self.known_nodes().await?;
-            let standings: Vec<Standing> = audience.select(&known).map(|(.., standing)| standing).collect();
+            let known = self.candidates(audience, is_standing).await?;
+            let meant: Vec<(PeerId, Standing)> = audience.select(&known).map(|(peer, _, it)| (peer, it)).collect();
             let is_new = self.started.elapsed() < MEETING_TIME;
-            if standings.is_empty() && !is_new {
+            if meant.is_empty() && !is_new {
                 let which = match audience.is_everybody() {
                     true => "no other node is known".to_owned(),
-                    false => format!("no other node is known as {}", audience.unmatched(&known).join(" or ")),
+                    false => format!("no node is known as {}", audience.unmatched(&known).join(" or ")),
                 };
                 return Err(LibraryError::NoTarget(which));
             }
-            if !is_new || standings.contains(&Standing::Able) {
+            if !is_new || meant.iter().any(|(peer, standing)| *peer != self.cx.me && *standing == Standing::Able) {
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;

@@ -43,16 +43,19 @@ impl Sender {
         let is_update = self.records.state().table.standing_for(&location, &to).is_some();
         (order.declaration, order.wishes.version, order.wishes.record) = (None, 0, Vec::new());
         // An offer lists its source again and again, and so has no one content.
-        if order.dry_run || order.keep_offering.is_some() || !(order.standing || is_update) {
+        let is_implied = !order.standing;
+        order.standing |= is_update && order.keep_offering.is_none();
+        if order.dry_run || order.keep_offering.is_some() || !order.standing {
             return Ok(());
         }
         let sender_label = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own.label;
-        let roots = self.packages.roots();
-        let is_source_in_place = roots.iter().any(|root| root.path.join(location.path()) == order.listing.source);
+        // A source further inside its destination is left alone too, should this node match later.
+        let is_source_in_place =
+            self.receiver.source_in_place(&order.listing, location.into.as_deref()).await != Ok(None);
         self.check_source(&order.listing.source, &location)?;
         // A node that comes later may have a folder of that name, and nobody is there to confirm it. Its files are kept.
         order.wishes.adopt |= !order.wishes.overwrite && !order.wishes.exact;
-        order.declaration = Some(Declaration { to, sender_label, is_source_in_place, is_implied: !order.standing });
+        order.declaration = Some(Declaration { to, sender_label, is_source_in_place, is_implied });
         order.wishes.version = self.records.next_version();
         Ok(())
     }

@@ -15,8 +15,8 @@ impl Sender {
     pub(super) async fn relist(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
         let parcel = Arc::clone(&sending.parcel);
         let list = move || {
-            let mut manner = parcel.manner().clone();
-            let listing = parcel.listing().again(&manner.wishes.excludes, &mut manner.terms.removal)?;
+            let manner = parcel.manner().clone();
+            let listing = parcel.listing().again(&manner.wishes.excludes)?;
             Ok((Files::new(listing, None), manner))
         };
         self.replace(sending, self.cx.blocking(list).await?).await

@@ -175,7 +175,7 @@ impl Sender {
         let relist = move || {
             // Only a kept offer follows its source. Any other sending is what the user has seen listed.
             if order.keep_offering.is_some() {
-                match order.listing.again(&order.wishes.excludes, &mut order.removal) {
+                match order.listing.again(&order.wishes.excludes) {
                     Ok(listing) => order.listing = listing,
                     // Its disk may be mounted later. That is a problem only once a node is due.
                     Err(error) => {

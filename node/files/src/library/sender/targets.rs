@@ -11,7 +11,7 @@ use crate::library::port::PeerRow;
 pub(crate) enum Absence {
     NoLibrary,
     Dead,
-    /// The node has left the mesh gracefully. That fails a sending, but no other push.
+    /// The node has left the mesh gracefully.
     Left,
 }
 

@@ -58,7 +58,7 @@ impl Transfers {
             if let Some(rows) = self.cx.port.rows(revision).await {
                 revision = Some(rows.revision);
                 // A catalog that another peer has too is taken without a fetch.
-                if catalogs.send_if_modified(|catalogs| catalogs.handle_rows(rows.rows)) {
+                if catalogs.send_if_modified(|catalogs| catalogs.handle_rows(rows)) {
                     reported = None;
                 }
             }

@@ -213,7 +213,6 @@ impl<'a, S: Store> Run<'a, S> {
         if let Some(attributes) = &mut self.mirror.receipt.attributes {
             attributes.changes = Some(changes);
         }
-        self.mirror.senders.retain(&self.mirror.entries);
         Applied { mirror: self.mirror, effects: self.tally.into_effects(changes, steps) }
     }
 

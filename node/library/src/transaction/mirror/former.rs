@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ByPath, Entry, Library, Made, Mirror, Senders, Site, Stamp, TransactionError, tree};
+use super::{Entry, Library, Made, Mirror, Site, Stamp, TransactionError, tree};
 use crate::{
     disguise,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR},
@@ -53,10 +53,8 @@ impl<S: Store> Library<S> {
         let has_modes = self.store.metadata(&path_of(name, KEPT_MANIFEST))?.is_none();
         Ok(Some(Mirror {
             site,
-            senders: Senders::new(&receipt, ByPath::new()),
             receipt,
             wishes: Wishes::default(),
-            overdue: Default::default(),
             begun_ms: 0,
             made,
             entries,

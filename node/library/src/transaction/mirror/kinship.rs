@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Mirror, Site, Unfetched};
 use crate::{
-    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, sending::Sender,
-    sentinel::SENTINEL,
+    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, sentinel::SENTINEL,
 };
 
 /// The indices of the files of `manifest` that come from the sender's disk.
@@ -22,18 +21,26 @@ fn telling_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
 }
 
 impl Mirror {
-    /// Whether at least half of the files of this mirror have their path or their content in `manifest`, or half of those
-    /// that its `sender` has sent: colleagues may have added any number. `site` is where the manifest would lie.
+    /// Whether `manifest`, which would lie at `site`, has the path or the content of at least half of the files that were last
+    /// sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
     #[must_use]
-    pub fn is_akin(&self, site: &Site, manifest: &Manifest, sender: &Sender) -> bool {
-        let telling = self.entries.iter().filter(|(path, entry)| entry.item != Item::Folder && !is_bookkeeping(path));
-        let mut held: BTreeMap<&str, &Item> = telling.map(|(path, entry)| (path.as_str(), &entry.item)).collect();
-        if has_half_of(&held, site, manifest) {
-            return true;
-        }
-        held.retain(|path, _| self.senders.of(path).contains(sender));
-        held.values().any(|item| matches!(item, Item::File(..))) && has_half_of(&held, site, manifest)
+    pub fn is_akin(&self, site: &Site, manifest: &Manifest) -> bool {
+        let last = self.entries.iter().filter(|(path, entry)| !entry.is_leftover && !is_bookkeeping(path));
+        let last =
+            last.filter(|(_, entry)| entry.item != Item::Folder).map(|(path, entry)| (path.as_str(), &entry.item));
+        has_half_of(&last.collect(), site, manifest)
+            || are_most_found(manifest, |file| {
+                let file = &manifest.files()[file];
+                let entry = site.path(file.path.as_str()).and_then(|path| self.entries.get(path));
+                entry.is_some_and(|entry| entry.item == Item::File(file.size, file.root))
+            })
     }
+}
+
+/// Whether more than half of the files of `manifest` are `found`, by their indices. Empty files prove nothing, and do not count.
+fn are_most_found(manifest: &Manifest, found: impl Fn(usize) -> bool) -> bool {
+    let files: Vec<usize> = telling_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
+    2 * files.iter().filter(|file| found(**file)).count() > files.len()
 }
 
 /// Whether `manifest` at `site` has the path or the content of at least half of the files among `held`.
@@ -51,10 +58,9 @@ fn has_half_of(held: &BTreeMap<&str, &Item>, site: &Site, manifest: &Manifest) -
 }
 
 impl Unfetched {
-    /// Whether more than half of the files of `manifest` were found. Empty files prove nothing, and do not count.
+    /// Whether more than half of the files of `manifest` were found.
     #[must_use]
     pub fn is_most_of(&self, manifest: &Manifest) -> bool {
-        let files: Vec<usize> = telling_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
-        2 * files.iter().filter(|file| self.found.contains_key(file)).count() > files.len()
+        are_most_found(manifest, |file| self.found.contains_key(&file))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A sending travels as a package, but lies here as plain files. The mirror is never replaced as a whole, and holds nothing
 //! of the library's. Its record in `.banyan/sent/` names what was sent; everything else in the folder is the user's.
-//! A mirror belongs to its path: any sender updates it, or one of its [`parts`]. The record has the [`senders`] of each entry.
+//! A mirror belongs to its path: any sender updates it, or one of its [`parts`].
 //!
 //! An update has three stages:
 //! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
@@ -26,7 +26,6 @@ mod parts;
 mod plan;
 mod removals;
 mod removing;
-mod senders;
 mod settle;
 pub(super) mod staging;
 mod survey;
@@ -38,7 +37,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use self::senders::{ByPath, Senders};
 pub use self::{
     apply::Applied,
     effects::Effects,
@@ -83,9 +81,6 @@ pub struct Mirror {
     made: Made,
     /// What sendings have put here, by path from the top.
     entries: BTreeMap<String, Entry>,
-    senders: Senders,
-    /// The entries whose removal has passed the safety check, and was postponed or has failed.
-    overdue: BTreeSet<String>,
     /// For each file of the manifest, the path from the top of its first name.
     names: Vec<Option<String>>,
     /// Whether the disk stores modes.
@@ -112,6 +107,7 @@ struct Entry {
     item: Item,
     /// A stamp at which a file was known to have the item's content.
     stamp: Option<Stamp>,
+    /// Whether it has stayed although the last sending lacks it.
     is_leftover: bool,
 }
 
@@ -135,11 +131,6 @@ struct Stored<Entries> {
     wishes: Wishes,
     #[serde(default)]
     begun_ms: i64,
-    /// Apart from the entries, which are arrays: older versions skip an unknown field, but not a further item.
-    #[serde(default)]
-    senders: ByPath,
-    #[serde(default)]
-    overdue: BTreeSet<String>,
 }
 
 impl From<StoredEntry> for Entry {
@@ -244,30 +235,14 @@ impl Mirror {
             has_modes: self.has_modes,
             wishes: self.wishes.clone(),
             begun_ms: self.begun_ms,
-            senders: self.senders.by_path.clone(),
-            overdue: self.overdue.clone(),
         })
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms, senders, overdue } =
-            ciborium::from_reader(bytes).ok()?;
+        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms } = ciborium::from_reader(bytes).ok()?;
         let receipt = Receipt::decode(&receipt)?;
         let names = tree::build(&site, &receipt, &made)?.names;
-        let senders = Senders::new(&receipt, senders);
-        Some(Self {
-            site,
-            receipt,
-            wishes,
-            begun_ms,
-            made,
-            entries,
-            senders,
-            overdue,
-            names,
-            has_modes,
-            is_former: false,
-        })
+        Some(Self { site, receipt, wishes, begun_ms, made, entries, names, has_modes, is_former: false })
     }
 }
 

@@ -10,17 +10,15 @@ use super::{
     apply::write_copy,
     inner_mirror_of,
     kinship::users_files,
-    removals::{is_spared, stays},
-    senders::sender_of,
+    removals::is_spared,
     survey::{Look, nearest_folder, see},
     tree::Rights,
 };
 use crate::{
     attributes::Attributes,
-    changes::Item,
+    changes::{Item, Removal},
     manifest::Manifest,
     path::PackagePath,
-    sending::Sender,
     store::{Store, create_dirs, parent, path_of, remove_tree, sync_dirs},
     transaction::Work,
     wishes::Wishes,
@@ -62,14 +60,13 @@ impl<S: Store> Look<'_, S> {
         }
         let staying: BTreeSet<String> = found.values().cloned().collect();
         let inner: BTreeSet<String> = inner.keys().cloned().collect();
-        let sender = sender_of(receipt);
         for (path, entry) in &earlier.entries {
             let Some(files) = lacking.get_mut(&entry.item) else { continue };
             let Some(&file) = files.last() else { continue };
             let place = site.place(path);
             if staying.contains(&place)
                 || inner_mirror_of(&inner, path).is_some()
-                || !seems_to_leave((site, earlier), path, (manifest, attributes, &sender))
+                || !seems_to_leave(site, path, manifest, attributes)
             {
                 continue;
             }
@@ -93,18 +90,13 @@ impl<S: Store> Look<'_, S> {
 }
 
 /// Whether the sending will remove or replace the file at `path`, as far as that is known without its link list.
-fn seems_to_leave(
-    (site, earlier): (&Site, &Mirror),
-    path: &str,
-    (manifest, attributes, sender): (&Manifest, &Attributes, &Sender),
-) -> bool {
+fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Attributes) -> bool {
     if PackagePath::new(&site.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
         return true;
     }
     let none = Wishes::default();
     let wishes = attributes.wishes().unwrap_or(&none);
-    !stays(&earlier.entries[path], attributes.removal())
-        && !earlier.is_foreign(path, sender, attributes.removal())
+    attributes.removal() == Removal::Allowed
         && wishes.unread().next().is_none()
         && !is_spared(site, (wishes, &attributes.source_in_package(&wishes.name)), path, false)
 }

@@ -2,8 +2,8 @@
 //!
 //! A sending into a *part* of a mirror starts from the outer record's entries there, and leaves a record of its own. The next
 //! sending of the whole takes that back. A part is what the whole has had, or what [came from](Wishes::part_of) a folder of its
-//! name. Any other inner mirror stays separate, unless the outer one reaches it. So does a part that only other
-//! [senders](super::senders) have added.
+//! name. Any other inner mirror stays separate, unless the outer one reaches it. So does a part that the whole has never
+//! had, unless the sending of the whole may remove files.
 
 use std::{
     borrow::Cow,
@@ -12,12 +12,12 @@ use std::{
 };
 
 use super::{
-    ByPath, Entry, Made, Mirror, Receipt, Senders, Site, inner_mirror_of,
+    Made, Mirror, Receipt, Site, inner_mirror_of,
     tree::{Tree, below},
 };
 use crate::{
     changes::{Item, Removal},
-    sending::Sender,
+    manifest::Manifest,
     store::path_of,
     wishes::Wishes,
 };
@@ -44,7 +44,7 @@ impl Mirror {
         let mut part = self.blank_at(site, self.receipt.clone());
         for (path, entry) in &self.entries {
             if let Some(within) = below(path, top) {
-                part.insert(within.to_owned(), entry, self.senders.of(path));
+                part.entries.insert(within.to_owned(), entry.clone());
             }
         }
         Some(part)
@@ -60,31 +60,39 @@ impl Mirror {
     fn blank_at(&self, site: Site, receipt: Receipt) -> Self {
         Self {
             site,
-            senders: Senders::new(&receipt, ByPath::new()),
             receipt,
             wishes: Wishes { version: self.wishes.version, ..Wishes::default() },
             begun_ms: self.begun_ms,
             made: Made::default(),
             entries: BTreeMap::new(),
-            overdue: BTreeSet::new(),
             names: Vec::new(),
             has_modes: self.has_modes,
             is_former: false,
         }
     }
 
-    /// Takes over an `entry` of another record, with its `senders`.
-    fn insert(&mut self, path: String, entry: &Entry, senders: &[Sender]) {
-        self.senders.set(&path, senders);
-        self.entries.insert(path, entry.clone());
+    /// Whether the sending with `receipt` to `whole` can replace or remove a file of this mirror, which lies at `top` there.
+    #[must_use]
+    pub fn is_affected_by(&self, (whole, receipt): (&Site, &Receipt), top: &str) -> bool {
+        receipt.attributes.as_ref().is_some_and(|attributes| attributes.removal() == Removal::Allowed)
+            || has_file_at(&receipt.manifest, &whole.in_package(top))
     }
+}
+
+/// Whether `manifest` has a file at `path` or below it.
+fn has_file_at(manifest: &Manifest, path: &str) -> bool {
+    let files = manifest.files();
+    let first_from = |from: &str| files.get(files.partition_point(|file| file.path.as_str() < from));
+    let inside = format!("{path}/");
+    first_from(path).is_some_and(|file| file.path.as_str() == path)
+        || first_from(&inside).is_some_and(|file| file.path.as_str().starts_with(&inside))
 }
 
 /// Joins the record `earlier` of `site` with those `inner` ones that the sending with `tree` speaks of. `is_spared` says
 /// whether the sender has left out a path, which is a folder or not.
 pub(super) fn join<'a>(
     (site, earlier, inner): (&Site, Option<&'a Mirror>, &Inner),
-    (tree, sender, removal, is_exact): (&Tree, &Sender, Removal, bool),
+    (tree, removal, is_exact): (&Tree, Removal, bool),
     is_spared: &dyn Fn(&str, bool) -> bool,
 ) -> Joined<'a> {
     let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
@@ -93,11 +101,9 @@ pub(super) fn join<'a>(
         let is_part = mirror.is_part_of((site, joined.record.as_deref()), top);
         let is_folder = mirror.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
         let inside = format!("{top}/");
-        let nested = inner.range(inside.clone()..).take_while(|(path, _)| path.starts_with(&inside));
-        // A colleague's addition keeps its own record, so that it stays listed, and peers can still catch up with it.
-        let is_colleagues = !joined.record.as_ref().is_some_and(|record| record.has(top))
-            && nested.map(|(_, it)| it).chain([mirror]).all(|it| it.is_all_foreign(sender, removal));
-        let is_lost = (is_exact || (is_part && !is_colleagues))
+        // An addition keeps its own record, so that it stays listed, and peers can still catch up with it.
+        let was_in_whole = joined.record.as_ref().is_some_and(|record| record.has(top));
+        let is_lost = (is_exact || was_in_whole || (is_part && removal == Removal::Allowed))
             && !is_spared(top, is_folder)
             && inner_mirror_of(&joined.separate, top).is_none();
         if !tree.reaches(top) && !is_lost {
@@ -107,8 +113,7 @@ pub(super) fn join<'a>(
         let record = joined.record.get_or_insert_with(|| {
             Cow::Owned(mirror.blank_at(site.clone(), Receipt { attributes: None, ..mirror.receipt.clone() }))
         });
-        let record = record.to_mut();
-        let entries = &mut record.entries;
+        let entries = &mut record.to_mut().entries;
         let outdated = entries.range(inside.clone()..).map(|(path, _)| path).take_while(|it| it.starts_with(&inside));
         for path in outdated.cloned().collect::<Vec<_>>() {
             entries.remove(&path);
@@ -117,7 +122,7 @@ pub(super) fn join<'a>(
             let path = if within.is_empty() { top.clone() } else { path_of(top, within) };
             // The source cannot have lost what it never had. Such files stay, as the user's.
             if is_part || tree.wanted.contains_key(&path) {
-                record.insert(path, entry, mirror.senders.of(within));
+                entries.insert(path, entry.clone());
             }
         }
         joined.taken.push(top.clone());

@@ -8,18 +8,17 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Entry, Inner, Library, Made, Mirror, Receipt, Senders, Site, Stamp, Survey, TransactionError, Unfetched,
+    Entry, Inner, Library, Made, Mirror, Receipt, Site, Stamp, Survey, TransactionError, Unfetched,
     effects::{Planned, Tally},
     moves::Move,
     parts::{Joined, join},
     removals::is_spared,
-    senders::sender_of,
     survey::{Look, is_denied, see_all},
     tree::{self, Rights, Tree, Wanted},
 };
 use crate::{
     attributes::is_private,
-    changes::{Change, Changes, Item, Refusal},
+    changes::{Change, Changes, Item},
     repositories::is_status_cache,
     store::{Kind, Status, Store, parent},
     transaction::{Listing, modified_ns},
@@ -225,24 +224,18 @@ pub(super) struct Planner<'a, S> {
     pub(super) seen: BTreeMap<&'a str, Status>,
     /// What is at the other paths that an exact copy removes.
     pub(super) unsent_seen: BTreeMap<String, Status>,
-    /// The entries that the source has lost, and whose removal is postponed.
-    pub(super) overdue: BTreeSet<String>,
     /// The tops of the mirrors within this one that stay separate.
     pub(super) inner: &'a BTreeSet<String>,
     pub(super) entries: BTreeMap<String, Entry>,
     pub(super) steps: Steps,
     /// The files that were sent, and stay because the sender now excludes them.
     pub(super) excluded: Listing,
-    /// The files that the source lacks, and that stay because only other senders have sent them.
-    pub(super) foreign: Listing,
 }
 
 impl<S: Store> Library<S> {
     /// Plans the update of the mirror at `site`, whose record is `earlier`, to the sending with `receipt`. `unfetched` has
     /// the files that a download has left out. Without it, every file that is right stays. `inner` has the mirrors within
     /// this one.
-    ///
-    /// Only a sending that was pushed, or is caught up with by its name, is refused: the user has asked for any other by its id.
     ///
     /// # Errors
     /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the sending is not valid, `progress`
@@ -254,13 +247,13 @@ impl<S: Store> Library<S> {
         (receipt, made): (&Receipt, Made),
         (survey, unfetched): (&mut Survey, Option<&Unfetched>),
         progress: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<Result<Update, Refusal>, TransactionError> {
+    ) -> Result<Update, TransactionError> {
         let invalid = || UnpackError::Archive { path: site.top.clone(), reason: "its paths are not valid".to_owned() };
         let tree = tree::build(site, receipt, &made).ok_or_else(invalid)?;
         let mut attributes = receipt.attributes.clone().unwrap_or_default();
         let wishes = attributes.wishes.take().unwrap_or_default();
         let source = attributes.source_in_package(&wishes.name);
-        let transfer = (&tree, &sender_of(receipt), attributes.removal(), wishes.exact);
+        let transfer = (&tree, attributes.removal(), wishes.exact);
         let Joined { record, taken: overlaps, separate } =
             join((site, earlier, inner), transfer, &|path, is_folder| {
                 is_spared(site, (&wishes, &source), path, is_folder)
@@ -277,11 +270,9 @@ impl<S: Store> Library<S> {
             has_modes: earlier.is_none_or(|mirror| mirror.has_modes),
             seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
             unsent_seen: BTreeMap::new(),
-            overdue: BTreeSet::new(),
             inner: &separate,
             entries: BTreeMap::new(),
             excluded: Listing::default(),
-            foreign: Listing::default(),
             steps: Steps {
                 has_markers: earlier.is_some_and(|mirror| mirror.is_former),
                 is_sentinel_edited: earlier.is_some_and(|mirror| mirror.is_former && mirror.made.sentinel.is_empty()),
@@ -289,9 +280,7 @@ impl<S: Store> Library<S> {
                 ..Steps::default()
             },
         };
-        if let Some(refusal) = planner.plan_removals(receipt, &attributes)? {
-            return Ok(Err(refusal));
-        }
+        planner.plan_removals(receipt, &attributes)?;
         planner.plan_exact(&source)?;
         let top_rights = planner.top_rights();
         planner.steps.top_rights = Some(top_rights);
@@ -301,10 +290,7 @@ impl<S: Store> Library<S> {
         planner.plan_openings();
         let freed = planner.freed();
         let closed = planner.plan_groups();
-        let Planner { entries, steps, has_modes, excluded, foreign, overdue, .. } = planner;
-        // A removal that fails or has to wait stays on record.
-        let on_record = entries.keys().chain(steps.removals.iter().map(|(path, _)| path));
-        let senders = Senders::after(earlier, (receipt, &tree), on_record);
+        let Planner { entries, steps, has_modes, excluded, .. } = planner;
         let mut remarks = Vec::new();
         if steps.postpones {
             remarks.push(
@@ -313,13 +299,11 @@ impl<S: Store> Library<S> {
             );
         }
         remarks.extend(excluded.after("without --delete-excluded it keeps what it got earlier:"));
-        remarks.extend(foreign.after("without --delete it keeps what only other senders have sent:"));
         remarks
             .extend(closed.after("its node is not in the group of the folder or the old file, which so cannot read"));
         let lasting = wishes.lasting();
         let is_recorded = earlier.is_some_and(|earlier| {
             overlaps.is_empty()
-                && earlier.senders == senders
                 && earlier.wishes == Wishes { sent_ms: earlier.wishes.sent_ms, ..lasting.clone() }
                 && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
                 && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
@@ -331,20 +315,9 @@ impl<S: Store> Library<S> {
             begun_ms = begun_ms.max(earlier.begun_ms);
         }
         let site = site.clone();
-        let mirror = Mirror {
-            site,
-            receipt,
-            wishes: lasting,
-            begun_ms,
-            made,
-            entries,
-            senders,
-            overdue,
-            names,
-            has_modes,
-            is_former: false,
-        };
-        Ok(Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed, remarks }))
+        let mirror =
+            Mirror { site, receipt, wishes: lasting, begun_ms, made, entries, names, has_modes, is_former: false };
+        Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed, remarks })
     }
 }
 

@@ -1,142 +1,89 @@
 //! The part of a plan that decides on what was sent earlier, and is not sent now.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::{
-    Entry, Mirror, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner,
-    senders::sender_of, tree::below,
+    Entry, Mirror, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner, tree::below,
 };
 use crate::{
     attributes::{Attributes, folders_of},
-    changes::{Change, Earlier, Found, Item, Plan, Refusal, Removal},
+    changes::{Change, Item, Removal},
     link_list::nested_path,
     path::fold,
-    sending::Sender,
     store::{Kind, Store, parent},
     wishes::Wishes,
 };
 
-impl<'a, S: Store> Planner<'a, S> {
-    /// Plans the removals for the sending with `receipt`, or returns the reason to refuse it.
-    pub(super) fn plan_removals(
-        &mut self,
-        receipt: &Receipt,
-        attributes: &Attributes,
-    ) -> Result<Option<Refusal>, TransactionError> {
-        let Some(mirror) = self.look.earlier else { return Ok(None) };
-        let removal = attributes.removal();
+impl<S: Store> Planner<'_, S> {
+    /// Decides on each entry of the record that the sending with `receipt` lacks.
+    pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
+        let Some(mirror) = self.look.earlier else { return Ok(()) };
         let is_repair = !attributes.was_pushed() && mirror.receipt.manifest == receipt.manifest;
-        let left_subfolder = self.left_subfolder(mirror, attributes);
-        let is_other_source = left_subfolder.is_some();
-        let source = left_subfolder.unwrap_or_else(|| attributes.source_in_package(&self.wishes.name));
+        let source =
+            self.left_subfolder(mirror, attributes).unwrap_or_else(|| attributes.source_in_package(&self.wishes.name));
         // The sender is told once. Version 0.3.0 has recorded no patterns, and skipped paths are named anyway.
         let is_newly_excluded = !is_repair
             && !mirror.wishes.name.is_empty()
             && mirror.wishes.excludes != self.wishes.excludes
             && self.wishes.skipped.is_empty();
-        let foreign = self.foreign_paths(mirror, &sender_of(receipt), removal);
-        let mut earlier = BTreeMap::new();
-        let mut has_lost = false;
+        // These folders stay on record, to go once they are empty.
+        let above_inner = folders_of(self.inner.iter().map(String::as_str));
+        let mut lost = Vec::new();
         for (path, entry) in &mirror.entries {
-            if inner_mirror_of(self.inner, path).is_some() {
-                continue;
-            }
             let is_folder = entry.item == Item::Folder;
             let coming = self.tree.wanted.get(path);
-            if coming.is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder) {
-                // Its state does not matter for the removals.
-                earlier.insert(path, (entry, Found::Intact(None)));
-            } else if coming.is_none()
-                && (is_repair || is_spared(self.look.site, (self.wishes, &source), path, is_folder))
+            if coming.is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder)
+                || inner_mirror_of(self.inner, path).is_some()
+                || !self.is_there(path, entry)
             {
-                if self.seen.contains_key(path.as_str()) || self.is_hidden(path) {
-                    self.entries.insert(path.clone(), entry.clone());
-                    if is_newly_excluded && !is_folder {
-                        self.excluded.push(path.clone());
-                    }
+                continue;
+            }
+            if coming.is_none() && (is_repair || is_spared(self.look.site, (self.wishes, &source), path, is_folder)) {
+                self.entries.insert(path.clone(), entry.clone());
+                if is_newly_excluded && !is_folder {
+                    self.excluded.push(path.clone());
                 }
-            } else if foreign.contains(path.as_str()) {
-                self.keep_foreign(path, entry);
+            } else if attributes.removal() == Removal::Never || above_inner.contains(path.as_str()) {
+                self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
+                // What has to make way is told as an old copy. Only so do instalments count what one update would.
+                if !is_folder && self.tree.displacer(path).is_none() {
+                    self.steps.kept += 1;
+                }
             } else {
-                let found = self.state_of_lost(path, entry, removal)?;
-                has_lost = true;
-                earlier.insert(path, (entry, found));
+                lost.push((path, entry));
             }
         }
-        if !has_lost {
-            return Ok(None);
+        self.plan_lost(lost)
+    }
+
+    /// Plans to remove those of the `lost` entries that are as they were sent. They are sorted by path.
+    fn plan_lost(&mut self, lost: Vec<(&String, &Entry)>) -> Result<(), TransactionError> {
+        if lost.is_empty() {
+            return Ok(());
         }
-        // What has waited for new files would now look like a loss without successors.
-        let unchecked = earlier.iter().filter(|(path, _)| {
-            removal != Removal::Guarded || !mirror.overdue.contains(**path) || self.tree.wanted.contains_key(**path)
-        });
-        let compared = unchecked.map(|(path, (entry, found))| {
-            ((*path).clone(), Earlier { item: entry.item.clone(), found: *found, is_leftover: entry.is_leftover })
-        });
-        let coming = self.tree.wanted.iter().map(|(path, wanted)| (path.clone(), (wanted.item.clone(), None)));
-        let plan = Plan::new(&compared.collect(), &coming.collect(), removal);
-        let is_catching_up = !is_repair && !self.wishes.name.is_empty();
-        if (attributes.was_pushed() || is_catching_up)
-            && removal == Removal::Guarded
-            && let Some(refusal) = plan.refusal(is_other_source)
-        {
-            return Ok(Some(refusal));
-        }
-        // What has to make way is told as an old copy. Only so do instalments count what one update would.
-        let displaced = plan.leftovers.iter().filter(|(path, _)| self.tree.displacer(path).is_some());
-        self.steps.kept += plan.changes.kept - displaced.filter(|(_, item)| **item != Item::Folder).count() as u32;
         // What seems lost may have moved to a path that the sender could not read, or have its successor there.
         let must_wait = self.wishes.unread().next().is_some();
         let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
-        for (path, (entry, found)) in earlier.into_iter().rev() {
-            if plan.leftovers.contains_key(path) {
-                self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
+        for (path, entry) in lost.into_iter().rev() {
+            if self.is_edited(path, entry)? || self.is_respelt(path, &folded)? {
                 continue;
             }
-            let coming = self.tree.wanted.get(path);
-            let is_lost = found == Found::Intact(None)
-                && coming.is_none_or(|wanted| (wanted.item == Item::Folder) != (entry.item == Item::Folder))
-                && !self.is_respelt(path, &folded)?;
-            if is_lost && must_wait {
+            if must_wait {
                 self.entries.insert(path.clone(), entry.clone());
                 self.steps.kept += u32::from(entry.item != Item::Folder);
                 self.steps.postpones = true;
-                self.overdue.insert(path.clone());
-            } else if is_lost {
+            } else {
                 self.plan_removal(path, entry.clone())?;
             }
         }
-        Ok(None)
+        Ok(())
     }
 
-    /// The paths of `mirror` that the source lacks and `sender` may not remove. Also the folders above them and above
-    /// separate mirrors: these stay on record, to go once they are empty.
-    fn foreign_paths(&self, mirror: &'a Mirror, sender: &Sender, removal: Removal) -> BTreeSet<&'a str> {
-        let mut foreign = BTreeSet::new();
-        for (path, entry) in &mirror.entries {
-            let is_folder = entry.item == Item::Folder;
-            let is_coming = self.tree.wanted.get(path).is_some_and(|it| (it.item == Item::Folder) == is_folder);
-            if !is_coming && mirror.is_foreign(path, sender, removal) {
-                foreign.insert(path.as_str());
-            }
-        }
-        // A folder that a file displaces cannot stay.
-        let staying = foreign.iter().copied().filter(|path| !self.tree.reaches(path));
-        let above = folders_of(staying.chain(self.inner.iter().map(String::as_str)));
-        foreign.extend(above);
-        foreign
-    }
-
-    /// Leaves a colleague's `entry` on record, as long as it is on the disk.
-    fn keep_foreign(&mut self, path: &str, entry: &Entry) {
-        if !self.seen.contains_key(path) && !self.is_hidden(path) {
-            return;
-        }
-        self.entries.insert(path.to_owned(), entry.clone());
-        // What is in the way is reported as an old copy.
-        if entry.item != Item::Folder && !self.tree.reaches(path) {
-            self.steps.kept += 1;
-            self.foreign.push(path.to_owned());
+    /// Whether something of the kind of `entry` is at `path`, or may be.
+    fn is_there(&self, path: &str, entry: &Entry) -> bool {
+        match self.seen.get(path) {
+            Some(seen) => (seen.found.kind == Kind::Dir) == (entry.item == Item::Folder),
+            None => self.is_hidden(path),
         }
     }
 
@@ -152,17 +99,10 @@ impl<'a, S: Store> Planner<'a, S> {
         if mirror.is_nested_at(&subfolder) { Some(subfolder) } else { None }
     }
 
-    /// The state of `entry`, which the source has lost.
-    fn state_of_lost(&mut self, path: &str, entry: &Entry, removal: Removal) -> Result<Found, TransactionError> {
-        Ok(match self.seen.get(path).copied() {
-            None if self.is_hidden(path) => Found::Intact(None),
-            None => Found::Missing,
-            Some(seen) if (seen.found.kind == Kind::Dir) != (entry.item == Item::Folder) => Found::Missing,
-            Some(_) if stays(entry, removal) => Found::Intact(None),
-            Some(seen) if self.look.holds(path, &seen, &entry.item)? => Found::Intact(None),
-            Some(seen) if self.look.is_unreadable(path, &seen, &entry.item) => Found::Intact(None),
-            Some(_) => Found::Altered,
-        })
+    /// Whether `entry` was changed at the receiver. It is the user's then, and is never removed.
+    fn is_edited(&mut self, path: &str, entry: &Entry) -> Result<bool, TransactionError> {
+        let Some(seen) = self.seen.get(path).copied() else { return Ok(false) };
+        Ok(!self.look.holds(path, &seen, &entry.item)? && !self.look.is_unreadable(path, &seen, &entry.item))
     }
 
     /// Whether the disk takes `path` for another path that the sending has, because it ignores case. `folded` has these paths.
@@ -214,13 +154,4 @@ impl<'a, S: Store> Planner<'a, S> {
 /// Whether the sender has left out `path` of the mirror at `site`. `source` is the path of the sender's folder in the manifest.
 pub(super) fn is_spared(site: &Site, (wishes, source): (&Wishes, &str), path: &str, is_folder: bool) -> bool {
     below(&site.in_package(path), source).is_some_and(|path| !path.is_empty() && wishes.spares(path, is_folder))
-}
-
-/// Whether `entry` stays although its source has lost it.
-pub(super) const fn stays(entry: &Entry, removal: Removal) -> bool {
-    match removal {
-        Removal::Guarded => entry.is_leftover,
-        Removal::Allowed => false,
-        Removal::Never => true,
-    }
 }

@@ -86,7 +86,6 @@ impl<S: Store> Run<'_, S> {
     fn keep_on_record(&mut self, path: &str, entry: &Entry, steps: &Steps) {
         if !steps.unsent.contains(path) {
             self.mirror.entries.insert(path.to_owned(), entry.clone());
-            self.mirror.overdue.insert(path.to_owned());
         }
     }
 

@@ -22,6 +22,10 @@ enum Case {
     Update,
     Uninstall,
     Remove,
+    /// The same two with a saved game, and the download that finds it again.
+    UninstallPlayed,
+    RemovePlayed,
+    DownloadPlayed,
 }
 
 /// The package version on disk, and the installed version.
@@ -57,6 +61,14 @@ impl World {
             Case::Update => (played(with_package(&origins[0], true)), (Some(1), Some(1)), (Some(2), Some(2))),
             Case::Uninstall => (with_package(&origins[0], true), (Some(1), Some(1)), (Some(1), None)),
             Case::Remove => (with_package(&origins[0], true), (Some(1), Some(1)), (None, None)),
+            Case::UninstallPlayed => (played(with_package(&origins[0], true)), (Some(1), Some(1)), (Some(1), None)),
+            Case::RemovePlayed => (played(with_package(&origins[0], true)), (Some(1), Some(1)), (None, None)),
+            Case::DownloadPlayed => {
+                let disk = played(with_package(&origins[0], true));
+                open(&disk).remove("p").expect("removes");
+                disk.settle();
+                (disk, (None, None), (Some(1), Some(1)))
+            }
         };
         if !can_exchange {
             base.forget_exchange();
@@ -86,10 +98,12 @@ impl World {
         match self.case {
             Case::Open => Ok(()),
             Case::Download => fetch(&library, self.origin(), saved)?.commit(None, &Cancel::default()),
-            Case::Update => fetch(&library, self.origin(), saved)?.commit(COPY, &Cancel::default()),
+            Case::Update | Case::DownloadPlayed => {
+                fetch(&library, self.origin(), saved)?.commit(COPY, &Cancel::default())
+            }
             Case::Install | Case::Reinstall => install(&library, self.origin()),
-            Case::Uninstall => library.uninstall("p"),
-            Case::Remove => library.remove("p"),
+            Case::Uninstall | Case::UninstallPlayed => library.uninstall("p"),
+            Case::Remove | Case::RemovePlayed => library.remove("p"),
         }
     }
 
@@ -137,9 +151,11 @@ impl World {
         let paused = library.paused("p").expect("looks").is_some();
         let left = |dir| disk.list(dir).map(|entries| entries.len()).unwrap_or_default();
         assert_eq!((left(".banyan/get"), left(".banyan/do")), (usize::from(paused), 0), "{context:?}");
-        let expected = 1 + usize::from(state.0.is_some());
+        let is_played = read_all(&self.base, SAVE, 9).expect("reads").is_some();
+        let expected = 1 + usize::from(state.0.is_some() || is_played);
         assert_eq!(left(""), expected, "{context:?}: {:?}", disk.list(""));
-        if matches!(self.case, Case::Reinstall | Case::Update) {
+        if is_played {
+            assert_eq!(read(disk, "p/local/bin/run").is_some(), state.1.is_some(), "{context:?}");
             let save = read_all(disk, SAVE, 9).expect("reads");
             assert_eq!(save.as_deref(), Some(&b"7"[..]), "{context:?}: what the user has saved is lost");
         }
@@ -178,7 +194,9 @@ impl World {
                     assert!(!done || state == self.after, "{context:?}: {state:?}");
                     if paused {
                         self.go_on(&after, &saved, &context);
-                    } else if matches!(self.case, Case::Download | Case::Update) && state == self.before {
+                    } else if matches!(self.case, Case::Download | Case::Update | Case::DownloadPlayed)
+                        && state == self.before
+                    {
                         assert!(saved.is_empty(), "{context:?}: the download is lost");
                     }
                 }
@@ -280,8 +298,8 @@ impl World {
         match self.run(disk, &mut Vec::new()) {
             Ok(()) => {}
             // The first attempt was decided, and is finished now.
-            Err(TransactionError::NotInstalled(_)) if self.case == Case::Uninstall => {}
-            Err(TransactionError::NoPackage(_)) if self.case == Case::Remove => {}
+            Err(TransactionError::NotInstalled(_)) if matches!(self.case, Case::Uninstall | Case::UninstallPlayed) => {}
+            Err(TransactionError::NoPackage(_)) if matches!(self.case, Case::Remove | Case::RemovePlayed) => {}
             Err(error) => panic!("{context:?}: {error}"),
         }
         assert_eq!(self.look(disk), self.after, "{context:?}: not even at the second attempt");
@@ -344,4 +362,19 @@ fn uninstall_outlives_every_crash() {
 #[test]
 fn removal_outlives_every_crash() {
     check(Case::Remove, 1000);
+}
+
+#[test]
+fn uninstall_keeps_a_saved_game_through_every_crash() {
+    check(Case::UninstallPlayed, 1000);
+}
+
+#[test]
+fn removal_keeps_a_saved_game_through_every_crash() {
+    check(Case::RemovePlayed, 1000);
+}
+
+#[test]
+fn download_finds_a_kept_game_through_every_crash() {
+    check(Case::DownloadPlayed, 1000);
 }

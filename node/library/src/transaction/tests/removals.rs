@@ -1,11 +1,11 @@
-//! Updates of mirrors: what they remove, keep and refuse, also after a crash.
+//! Updates of mirrors: what they remove and keep, also after a crash.
 
 use std::collections::BTreeSet;
 
 use super::*;
 use crate::{
     attributes::Attributes,
-    changes::{Changes, Doubt, Refusal, Removal, Terms},
+    changes::{Changes, Removal, Terms},
     link_list::{LINK_LIST, Link, LinkList},
     sentinel::Title,
     store::sim::{Fault, Keep, What},
@@ -32,8 +32,8 @@ fn send(
     origin: &Origin,
     removal: Removal,
     source: u64,
-) -> Result<Result<Changes, Refusal>, TransactionError> {
-    Ok(send_with(library, origin, (removal, source), Wishes::default())?.map(|effects| effects.changes))
+) -> Result<Changes, TransactionError> {
+    Ok(send_with(library, origin, (removal, source), Wishes::default())?.changes)
 }
 
 /// As [`send`], with `wishes`. Also checks that the forecast names the same old copies.
@@ -42,7 +42,7 @@ fn send_with(
     origin: &Origin,
     (removal, source): (Removal, u64),
     wishes: Wishes,
-) -> Result<Result<Effects, Refusal>, TransactionError> {
+) -> Result<Effects, TransactionError> {
     send_part(library, origin, (removal, source), wishes, None)
 }
 
@@ -53,7 +53,7 @@ fn send_part(
     (removal, source): (Removal, u64),
     wishes: Wishes,
     deferred: Option<&[&str]>,
-) -> Result<Result<Effects, Refusal>, TransactionError> {
+) -> Result<Effects, TransactionError> {
     let manifest = Arc::clone(&origin.manifest);
     let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_wishes(wishes);
@@ -66,7 +66,7 @@ fn send_part(
     let mut unfetched = library.files_at_hand(at, &receipt, &mut survey, &mut |_| true)?;
     if let Some(deferred) = deferred {
         let update = library.plan(at, (&receipt, Default::default()), (&mut survey, None), &mut |_| true)?;
-        library.clear_away(update.expect("is taken"), &unfetched)?;
+        library.clear_away(update, &unfetched)?;
         let files = 0..manifest.files().len();
         unfetched.deferred = files.filter(|file| deferred.contains(&manifest.files()[*file].path.as_str())).collect();
     }
@@ -76,17 +76,14 @@ fn send_part(
         download.write_piece(Instant::now(), piece, origin.piece(piece))?;
     }
     let made = download.seal()?;
-    let update = match library.plan(at, (&receipt, made), (&mut survey, Some(&unfetched)), &mut |_| true)? {
-        Ok(update) => update,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+    let update = library.plan(at, (&receipt, made), (&mut survey, Some(&unfetched)), &mut |_| true)?;
     let (foretold, _) = library.forecast(&update)?;
     let effects = download.commit_update(update)?.effects;
     if effects.faults != Listing::default() {
         return Err(TransactionError::Broken);
     }
     assert_eq!(foretold.set_aside, effects.set_aside);
-    Ok(Ok(effects))
+    Ok(effects)
 }
 
 fn holds(disk: &SimStore, paths: &[&str]) -> Vec<bool> {
@@ -111,15 +108,13 @@ fn leftovers_stay_until_they_are_deleted_and_users_files_stay_for_good() {
     let disk = SimStore::new();
     let library = open(&disk);
     let send = |paths: &[&str], removal, source| send(&library, &sending(paths), removal, source).expect("works");
-    send(&["a", "d/b", "d/c", "e/f"], Removal::Guarded, 1).expect("is taken");
+    send(&["a", "d/b", "d/c", "e/f"], Removal::Never, 1);
     write(&disk, "p/d/mine", b"mine");
-    assert_eq!(send(&[], Removal::Guarded, 1), Err(Refusal { files: 4, doubt: Doubt::Empty }));
-    assert_eq!(send(&["a"], Removal::Guarded, 2), Err(Refusal { files: 3, doubt: Doubt::MostLost { sent: 4 } }));
-    assert_eq!(send(&[], Removal::Never, 1), Ok(Changes { kept: 4, ..Changes::default() }));
-    assert_eq!(send(&["a", "x"], Removal::Guarded, 1), Ok(Changes { added: 1, kept: 3, ..Changes::default() }));
+    assert_eq!(send(&[], Removal::Never, 1), Changes { kept: 4, ..Changes::default() });
+    assert_eq!(send(&["a", "x"], Removal::Never, 2), Changes { added: 1, kept: 3, ..Changes::default() });
     assert_eq!(holds(&disk, &["a", "a.old", "d/b", "d/c", "e/f"]), [true, false, true, true, true]);
     write(&disk, "p/d/c", b"d/C");
-    assert_eq!(send(&["x"], Removal::Allowed, 1).map(|changes| changes.removed), Ok(3));
+    assert_eq!(send(&["x"], Removal::Allowed, 1).removed, 3);
     assert_eq!(holds(&disk, &["a", "d/b", "e", "d/c", "d/mine", "x"]), [false, false, false, true, true, true]);
 }
 
@@ -148,15 +143,13 @@ fn crash_everywhere(base: &SimStore, (next, removal): (&Origin, Removal), after:
 #[test]
 fn crash_at_any_step_removes_exactly_what_the_commit_would() {
     let base = SimStore::new();
-    for (paths, removal) in [(&["left/over=1", "a=2"][..], Removal::Guarded), (&["a=2", "d/b=3"], Removal::Never)] {
-        send(&open(&base), &sending(paths), removal, 1).expect("works").expect("is taken");
+    for (paths, removal) in [(&["left/over=1", "a=2"][..], Removal::Allowed), (&["a=2", "d/b=3"], Removal::Never)] {
+        send(&open(&base), &sending(paths), removal, 1).expect("works");
     }
     write(&base, "p/mine", b"4");
-    for (removal, after) in [
-        (Removal::Never, "a=2 d/b=3 left/over=1 mine=4 new=5"),
-        (Removal::Guarded, "a=2 left/over=1 mine=4 new=5"),
-        (Removal::Allowed, "a=2 mine=4 new=5"),
-    ] {
+    for (removal, after) in
+        [(Removal::Never, "a=2 d/b=3 left/over=1 mine=4 new=5"), (Removal::Allowed, "a=2 mine=4 new=5")]
+    {
         crash_everywhere(&base, (&sending(&["a=2", "new=5"]), removal), after);
     }
 }
@@ -165,7 +158,7 @@ fn crash_at_any_step_removes_exactly_what_the_commit_would() {
 fn crash_at_any_step_of_changes_of_kind_loses_no_edit() {
     let base = SimStore::new();
     let first = sending(&["edited=1", "file=2", "dir/a=3", "used/a=4", "same=5", "newer=6"]);
-    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     write(&base, "p/edited", b"mine");
     write(&base, "p/used/mine", b"mine");
     let next = sending(&["edited=1", "file/deep/a=7", "dir=8", "used=9", "same=5", "newer=0"]);
@@ -177,7 +170,7 @@ fn crash_at_any_step_of_changes_of_kind_loses_no_edit() {
 fn crash_at_any_step_leaves_a_former_mirror_a_package_or_plain_files() {
     let base = with_package(&sending(&["a=1", "b=2", "c=3"]), false);
     write(&base, "p/mine", b"4");
-    crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Guarded), "a=1 b=5 mine=4");
+    crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Allowed), "a=1 b=5 mine=4");
 }
 
 #[test]
@@ -188,11 +181,11 @@ fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
     write(&base, "p/version.ini", sentinel.as_bytes());
     let after = format!("a=1 a.old=x b=5 version.ini.old={sentinel}");
     let next = sending(&["a=1", "b=5"]);
-    crash_everywhere(&base, (&next, Removal::Guarded), &after);
-    let sent = send_with(&open(&base), &next, (Removal::Guarded, 1), Wishes::default()).expect("works");
+    crash_everywhere(&base, (&next, Removal::Allowed), &after);
+    let sent = send_with(&open(&base), &next, (Removal::Allowed, 1), Wishes::default()).expect("works");
     let mut named = Listing::default();
     named.extend(["version.ini.old".to_owned(), "a.old".to_owned()]);
-    assert_eq!(sent.expect("is taken").set_aside, named);
+    assert_eq!(sent.set_aside, named);
 }
 
 #[test]
@@ -205,25 +198,26 @@ fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_
         excludes: vec!["/local".to_owned()].try_into().expect("valid"),
         ..Wishes::default()
     };
-    let refused = send_with(&library, &next, (Removal::Guarded, 1), wishes.clone()).expect("works");
-    assert_eq!(refused.err(), Some(Refusal { files: 2, doubt: Doubt::OtherSource }));
-    send_with(&library, &next, (Removal::Allowed, 1), wishes).expect("works").expect("is taken");
+    let keeping = disk.fork();
+    send_with(&open(&keeping), &next, (Removal::Never, 1), wishes.clone()).expect("works");
+    assert_eq!(files(&keeping, "p"), "a=1 b=2 p/a=1 p/b=2 p/local/db=3");
+    send_with(&library, &next, (Removal::Allowed, 1), wishes).expect("works");
     assert_eq!(files(&disk, "p"), "a=1 b=2 p/local/db=3");
 }
 
 #[test]
 fn work_between_a_crash_and_the_restart_is_kept() {
     let base = SimStore::new();
-    send(&open(&base), &sending(&["a=1", "b=2", "c=3"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &sending(&["a=1", "b=2", "c=3"]), Removal::Allowed, 1).expect("works");
     let next = sending(&["a=4", "b=2"]);
     for at in 0.. {
         let disk = base.fork();
         let library = open(&disk);
         disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
-        let is_done = send(&library, &next, Removal::Guarded, 1).is_ok();
+        let is_done = send(&library, &next, Removal::Allowed, 1).is_ok();
         let disk = disk.lose_power(Keep::All);
         ["p/a", "p/c"].iter().for_each(|path| write(&disk, path, b"x"));
-        send(&open(&disk), &next, Removal::Guarded, 1).expect("works").expect("is taken");
+        send(&open(&disk), &next, Removal::Allowed, 1).expect("works");
         assert_eq!(files(&disk, "p"), "a=4 a.old=x b=2 c=x", "{at}");
         if is_done {
             break;
@@ -237,11 +231,11 @@ fn changes_that_leave_size_and_date_as_they_were_are_neither_replaced_nor_remove
     // Without ctimes, only the content tells of them.
     disk.forget_modes();
     let library = open(&disk);
-    send(&library, &sending(&["a=1", "b=2"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&library, &sending(&["a=1", "b=2"]), Removal::Allowed, 1).expect("works");
     for path in ["p/a", "p/b"] {
         disk.write_keeping_time(path, b"x");
     }
-    send(&library, &sending(&["a=3"]), Removal::Allowed, 1).expect("works").expect("is taken");
+    send(&library, &sending(&["a=3"]), Removal::Allowed, 1).expect("works");
     assert_eq!(files(&disk, "p"), "a=3 a.old=x b=x");
 }
 
@@ -249,13 +243,13 @@ fn changes_that_leave_size_and_date_as_they_were_are_neither_replaced_nor_remove
 fn change_that_keeps_size_and_date_is_restored_also_if_it_follows_a_crash() {
     let base = SimStore::new();
     let first = sending(&["changed=1", "lost=2", "same=3"]);
-    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     let next = sending(&["changed=4", "same=3"]);
     for at in 0.. {
         let disk = base.fork();
         let library = open(&disk);
         disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
-        let is_done = send(&library, &next, Removal::Guarded, 1).is_ok();
+        let is_done = send(&library, &next, Removal::Allowed, 1).is_ok();
         let disk = disk.lose_power(Keep::All);
         let mut lost = "";
         if holds(&disk, &["lost"]) == [true] {
@@ -264,7 +258,7 @@ fn change_that_keeps_size_and_date_is_restored_also_if_it_follows_a_crash() {
         }
         disk.write_keeping_time("p/changed", b"x");
         disk.write_keeping_time("p/same", b"x");
-        send(&open(&disk), &next, Removal::Guarded, 1).expect("works").expect("is taken");
+        send(&open(&disk), &next, Removal::Allowed, 1).expect("works");
         assert_eq!(files(&disk, "p"), format!("changed=4 changed.old=x{lost} same=3 same.old=x"), "{at}");
         if is_done {
             break;
@@ -277,13 +271,13 @@ fn file_has_one_old_copy_beside_it_and_no_crash_loses_the_others() {
     let base = SimStore::new();
     let origin = sending(&["d/a=sent"]);
     for number in 1..=12 {
-        send(&open(&base), &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+        send(&open(&base), &origin, Removal::Allowed, 1).expect("works");
         write(&base, "p/d/a", number.to_string().as_bytes());
         if ![2, 12].contains(&number) {
             continue;
         }
-        after_every_crash(&base, &|library| send(library, &origin, Removal::Guarded, 1).is_ok(), &|disk| {
-            send(&open(disk), &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+        after_every_crash(&base, &|library| send(library, &origin, Removal::Allowed, 1).is_ok(), &|disk| {
+            send(&open(disk), &origin, Removal::Allowed, 1).expect("works");
             assert_eq!(files(disk, "p"), "d/a=sent d/a.old=1");
             for copy in 2..=number {
                 assert_eq!(read(disk, &old_name(".banyan/old/p/d/a", copy)), Some(copy.to_string().into_bytes()));
@@ -313,19 +307,19 @@ fn after_every_crash(base: &SimStore, act: &dyn Fn(&Arc<Library<SimStore>>) -> b
 fn files_that_move_or_swap_names_are_renamed_through_any_crash() {
     let base = SimStore::new();
     let first = sending(&["a=1", "b=2", "c=3", "d=4", "edited=5"]);
-    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     write(&base, "p/edited", b"mine");
     let next = sending(&["a=2", "b=1", "deep/c=3", "d/d=4", "e=5"]);
-    crash_everywhere(&base, (&next, Removal::Guarded), "a=2 b=1 d/d=4 deep/c=3 e=5 edited=mine");
+    crash_everywhere(&base, (&next, Removal::Allowed), "a=2 b=1 d/d=4 deep/c=3 e=5 edited=mine");
 
     let inodes =
         |disk: &SimStore, paths: [&str; 4]| paths.map(|it| disk.metadata(it).expect("looks").expect("is there").inode);
     let before = inodes(&base, ["p/a", "p/b", "p/c", "p/d"]);
     let keeping = base.fork();
-    send(&open(&base), &next, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &next, Removal::Allowed, 1).expect("works");
     assert_eq!(inodes(&base, ["p/b", "p/a", "p/deep/c", "p/d/d"]), before);
     // A file that also stays where it was must not become one with the new one.
-    send(&open(&keeping), &next, Removal::Never, 1).expect("works").expect("is taken");
+    send(&open(&keeping), &next, Removal::Never, 1).expect("works");
     let [kept, new, kept_aside, new_within] = inodes(&keeping, ["p/c", "p/deep/c", "p/d.old", "p/d/d"]);
     assert!(kept != new && kept_aside != new_within);
 }
@@ -334,7 +328,7 @@ fn files_that_move_or_swap_names_are_renamed_through_any_crash() {
 fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
     let base = SimStore::new();
     let first = sending(&["a=1", "b=2", "lost=3", "edited=4", "kind/x=5", "kind/moves=6", "same=7"]);
-    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     write(&base, "p/edited", b"mine");
     write(&base, "p/b", b"mine too");
     let next = sending(&["a=8", "b=9", "kind=0", "moved=6", "same=7"]);
@@ -342,7 +336,7 @@ fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
         send_part(library, &next, (Removal::Allowed, 1), Wishes::default(), Some(&["b", "kind"])).is_ok()
     };
     after_every_crash(&base, &part, &|disk| {
-        send(&open(disk), &next, Removal::Allowed, 1).expect("works").expect("is taken");
+        send(&open(disk), &next, Removal::Allowed, 1).expect("works");
         assert_eq!(files(disk, "p"), "a=8 b=9 b.old=mine too edited=mine kind=0 moved=6 same=7");
     });
     assert!(part(&open(&base)));
@@ -352,7 +346,7 @@ fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
 #[test]
 fn damaged_record_and_id_are_set_aside() {
     let disk = SimStore::new();
-    send(&open(&disk), &sending(&["a=1"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&disk), &sending(&["a=1"]), Removal::Allowed, 1).expect("works");
     let record = format!(".banyan/sent/{}", disk.list(".banyan/sent").expect("lists")[0].name);
     for path in [&record, ".banyan/owner", ".banyan/lock"] {
         write(&disk, path, b"x");
@@ -373,9 +367,9 @@ fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
     let data = || Link::Hard("data".parse().expect("valid"));
     let base = SimStore::new();
     let first = with_links(vec![("aux", Link::Folder), ("aux/a", data()), ("nul", data())]);
-    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     let second = with_links(vec![("con", Link::Folder), ("con/b", data()), ("nul", data())]);
-    crash_everywhere(&base, (&second, Removal::Guarded), "con/b=data data=data nul=data");
+    crash_everywhere(&base, (&second, Removal::Allowed), "con/b=data data=data nul=data");
     // A link replaces no file, and the simulated disk has no symbolic links.
     for unfit in [("data", Link::Folder), ("data/below", Link::Folder), ("a", Link::Symbolic("b".to_owned()))] {
         assert!(send(&open(&base.fork()), &with_links(vec![unfit]), Removal::Allowed, 1).is_err());
@@ -383,62 +377,40 @@ fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
 }
 
 #[test]
-fn transfer_removes_exactly_what_its_sender_has_sent_and_lost_unless_it_deletes() {
+fn transfer_removes_what_anybody_has_sent_and_its_source_lacks_only_if_it_may() {
     const PATHS: [&str; 6] = ["a", "b", "d/a", "d/b", "d/e/a", "f/a"];
     for seed in banyan_testkit::seeds(0..100) {
         let (mut rng, disk) = (fastrand::Rng::with_seed(seed), SimStore::new());
-        // The senders who may remove each file. A leftover has none.
-        let mut model: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        let mut model: BTreeSet<&str> = BTreeSet::new();
         for round in 0..12 {
             let sender = ["ann", "bob", "eve"][rng.usize(..3)];
-            let removal = [Removal::Allowed, Removal::Never].get(rng.usize(..8)).copied().unwrap_or_default();
+            let removal = if rng.u8(..3) == 0 { Removal::Allowed } else { Removal::Never };
             let source: Vec<&str> = PATHS.into_iter().filter(|_| rng.bool()).collect();
-            let is_lost = |path: &str, senders: &BTreeSet<&str>| senders.contains(sender) && !source.contains(&path);
             // Each round opens the library anew, as a restart does.
-            if send(&open(&disk), &sending_by(sender, &source), removal, 1).expect("works").is_ok() {
-                match removal {
-                    Removal::Allowed => model.retain(|path, _| source.contains(path)),
-                    Removal::Guarded => model.retain(|path, senders| !is_lost(path, senders)),
-                    Removal::Never => {
-                        for (_, senders) in model.iter_mut().filter(|(path, senders)| is_lost(path, senders)) {
-                            senders.clear();
-                        }
-                    }
-                }
-                for path in &source {
-                    model.entry(path).or_default().insert(sender);
-                }
+            send(&open(&disk), &sending_by(sender, &source), removal, 1).expect("works");
+            if removal == Removal::Allowed {
+                model.clear();
             }
-            assert_eq!(holds(&disk, &PATHS), PATHS.map(|path| model.contains_key(path)), "seed {seed}, round {round}");
+            model.extend(source);
+            assert_eq!(holds(&disk, &PATHS), PATHS.map(|path| model.contains(path)), "seed {seed}, round {round}");
         }
     }
 }
 
 #[test]
-fn colleagues_file_is_neither_moved_nor_removed_through_any_crash() {
+fn leftover_is_neither_moved_nor_removed_through_any_crash() {
     let base = SimStore::new();
-    for origin in [sending_by("bob", &["d/model=1", "way=2"]), sending(&["a=3", "b=4", "c=5", "d/lost=6"])] {
-        send(&open(&base), &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+    for origin in [sending_by("bob", &["d/model=1", "way=2"]), sending(&["a=3", "d/lost=6"])] {
+        send(&open(&base), &origin, Removal::Never, 1).expect("works");
     }
-    let next = sending(&["a=3", "b=4", "c=5", "copy=1", "way/x=7"]);
-    crash_everywhere(&base, (&next, Removal::Guarded), "a=3 b=4 c=5 copy=1 d/model=1 way/x=7 way.old=2");
-}
-
-#[test]
-fn colleagues_files_do_not_hide_that_a_source_has_lost_most_of_its_own() {
-    let library = open(&SimStore::new());
-    let send = |sender, paths: &[&str]| send(&library, &sending_by(sender, paths), Removal::Guarded, 1).expect("works");
-    send("bob", &["t", "u", "v", "w", "x", "y"]).expect("is taken");
-    assert_eq!(send("ann", &["a", "b", "c"]), Ok(Changes { added: 3, kept: 6, ..Changes::default() }));
-    assert_eq!(send("ann", &["a"]), Err(Refusal { files: 2, doubt: Doubt::MostLost { sent: 3 } }));
+    let next = sending(&["a=3", "copy=1", "way/x=7"]);
+    crash_everywhere(&base, (&next, Removal::Never), "a=3 copy=1 d/lost=6 d/model=1 way/x=7 way.old=2");
 }
 
 #[test]
 fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
     let base = SimStore::new();
-    send(&open(&base), &sending(&["a=1", "lost/b=2", "edited=3"]), Removal::Guarded, 1)
-        .expect("works")
-        .expect("is taken");
+    send(&open(&base), &sending(&["a=1", "lost/b=2", "edited=3"]), Removal::Allowed, 1).expect("works");
     for path in ["a", "lost/cache/b", "edited", "file/x", "folder", "own/keep.log", "own/x"] {
         write(&base, &format!("p/{path}"), b"mine");
     }
@@ -458,25 +430,25 @@ fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
 fn pointer_file_changes_last_and_what_it_named_stays_until_then() {
     let base = SimStore::new();
     let first = sending(&["a=r1", "b=1", "r1/x=2", "r1/y=3", "r1/z=4"]);
-    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     let next = sending(&["a=r2", "b=5", "r2/x=6", "r2/y=7"]);
     let is_usable = |disk: &SimStore| match &read(disk, "p/a").expect("is there")[..] {
         b"r1" => assert_eq!(holds(disk, &["r1/x", "r1/y", "r1/z"]), [true; 3]),
         _ => assert!(files(disk, "p").contains("b=5") && files(disk, "p").ends_with("r2/x=6 r2/y=7")),
     };
-    after_every_crash(&base, &|library| send(library, &next, Removal::Guarded, 1).is_ok(), &is_usable);
-    send_part(&open(&base), &next, (Removal::Guarded, 1), Wishes::default(), Some(&["a", "b"]))
-        .expect("works")
-        .expect("is taken");
+    after_every_crash(&base, &|library| send(library, &next, Removal::Allowed, 1).is_ok(), &is_usable);
+    send_part(&open(&base), &next, (Removal::Allowed, 1), Wishes::default(), Some(&["a", "b"])).expect("works");
     assert_eq!(files(&base, "p"), "a=r1 b=1 r1/x=2 r1/y=3 r1/z=4 r2/x=6 r2/y=7");
 }
 
 #[test]
-fn postponed_removals_are_not_checked_again() {
+fn postponed_removals_wait_for_the_next_transfer_that_may_remove() {
     let disk = SimStore::new();
     let library = open(&disk);
-    send(&library, &sending(&["a", "b", "c"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    send(&library, &sending(&["a", "b", "c"]), Removal::Allowed, 1).expect("works");
     let (next, unread) = (sending(&["x", "y"]), Wishes { skipped: vec!["z".to_owned()], ..Wishes::default() });
-    send_with(&library, &next, (Removal::Guarded, 1), unread).expect("works").expect("is taken");
-    assert_eq!(send(&library, &next, Removal::Guarded, 1).expect("works").map(|changes| changes.removed), Ok(3));
+    send_with(&library, &next, (Removal::Allowed, 1), unread).expect("works");
+    for (removal, removed) in [(Removal::Never, 0), (Removal::Allowed, 3)] {
+        assert_eq!(send(&library, &next, removal, 1).expect("works").removed, removed);
+    }
 }

@@ -29,10 +29,9 @@ pub(super) const FILES_LOW: Kind = Kind::doubt("files_out");
 const STATE_FOLDERS: [&str; 2] = ["sendings", "sent-hashes"];
 
 /// The state files that cannot be made again, by their name or that of their folder, each with what its loss means.
-const LOSSES: [(&str, &str); 17] = [
+const LOSSES: [(&str, &str); 16] = [
     ("transfers", "standing transfers and offline receivers are known only if a peer still has their records"),
     ("receivers", "`banyan send` no longer remembers the machines that are offline"),
-    ("sent-to-older", "a transfer to a node of version 0.2.0 needs --delete or --no-delete"),
     ("sendings", "an interrupted transfer cannot resume: send it again"),
     ("libraries", "folders from `banyan library add` must be added again"),
     ("values", "retained messages of topics may be missing"),

@@ -1,26 +1,19 @@
 //! Lists a source again, for a sending that is kept on offer.
 
-use std::collections::BTreeSet;
-
-use banyan_library::unstable::{Excludes, LinkList, Removal};
+use banyan_library::unstable::{Excludes, LinkList};
 
 use super::listing::{Listing, Unread};
 use crate::library::error::LibraryError;
 
 impl Listing {
-    /// Lists the source again, with the same `excludes`. Takes a confirmation out of `removal` if a file has vanished: the
-    /// user has confirmed only what was listed then. Blocks.
-    pub(crate) fn again(&self, excludes: &Excludes, removal: &mut Removal) -> Result<Self, LibraryError> {
+    /// Lists the source again, with the same `excludes`. Fails if it has become empty. Blocks.
+    pub(crate) fn again(&self, excludes: &Excludes) -> Result<Self, LibraryError> {
         let Some(links) = self.treatment else { return Ok(self.clone()) };
         let source = self.source.display();
         let again = Self::of(self.source.clone(), self.name.clone(), (links, excludes))
             .map_err(|problems| LibraryError::BadSource(format!("{source} can no longer be sent: {problems}")))?;
         if again.file_count() == 0 && self.file_count() > 0 {
             return Err(LibraryError::BadSource(format!("{source} has no file any more")));
-        }
-        let paths: BTreeSet<&str> = again.files.iter().map(|file| file.path.as_str()).collect();
-        if *removal == Removal::Allowed && !self.files.iter().all(|file| paths.contains(file.path.as_str())) {
-            *removal = Removal::Guarded;
         }
         Ok(Self { companions: self.companions.clone(), ..again })
     }

@@ -339,9 +339,10 @@ impl Root {
         }
     }
 
-    /// Forgets `folder` if it no longer exists. Returns whether it is gone.
+    /// Forgets `folder` if it no longer exists, or holds only what a removal has kept. Returns whether it is gone.
     pub(crate) fn forget_if_gone(&self, folder: &str) -> bool {
-        let is_gone = !self.is_folder(folder) && self.mirror(folder).is_none();
+        let is_gone =
+            (!self.is_folder(folder) || self.library.is_kept(folder).unwrap_or(false)) && self.mirror(folder).is_none();
         if is_gone {
             self.packages().remove(folder);
             lock(&self.remarks).remove(folder);

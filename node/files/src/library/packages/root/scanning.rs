@@ -379,7 +379,8 @@ impl Root {
     /// A warning if a user-created package has its own `local` folder, a name that is reserved for installed files.
     fn reserved_folder_warning(&self, folder: &str, local: &Local) -> Option<String> {
         let is_own = !local.fetched && !local.installed && self.path.join(folder).join(INSTALLED_DIR).is_dir();
-        is_own.then(|| {
+        let is_kept = || self.library.is_kept(&path_of(folder, INSTALLED_DIR)).unwrap_or(false);
+        (is_own && !is_kept()).then(|| {
             format!("{folder}: shared without its folder {INSTALLED_DIR}, a name that is kept for what is installed; rename it")
         })
     }

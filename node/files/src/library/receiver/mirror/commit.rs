@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
     transaction::TransactionError,
-    unstable::{Applied, Changes, Effects, Made, Outcome, Refusal, Removal, Sequel, Survey, Unfetched, Update, Wishes},
+    unstable::{Applied, Changes, Effects, Made, Outcome, Sequel, Survey, Unfetched, Update, Wishes},
 };
 use banyan_system::{lock, logging, platform::files::text_of};
 use tokio::sync::OwnedMutexGuard;
@@ -26,6 +26,9 @@ use crate::library::{
     },
 };
 
+/// The beginning of the remark on old copies.
+pub(super) const WHAT_MAKES_WAY: &str = "what was changed there, or in the way,";
+
 /// The end of a commit.
 enum Committed {
     All(Destination),
@@ -42,7 +45,7 @@ pub(super) fn plan(
     keep_going: &dyn Fn() -> bool,
 ) -> Result<Option<Update>, LibraryError> {
     match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
-        Ok(Ok(mut update)) => {
+        Ok(mut update) => {
             update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
             // A revision that no node can hold must not take the place of the one in effect.
             if !coming.wishes().record.is_empty()
@@ -57,18 +60,9 @@ pub(super) fn plan(
                 None => Ok(Some(update)),
             }
         }
-        Ok(Err(refusal)) => Err(refused(refusal, coming)),
         Err(TransactionError::Incomplete(_)) => Ok(None),
         Err(error) => Err(error.into()),
     }
-}
-
-/// The error for a refused sending. A sender without terms has no flag that would help.
-fn refused(refusal: Refusal, coming: &Coming) -> LibraryError {
-    LibraryError::Removal(match coming.attributes().terms() {
-        Some(_) => refusal.to_string(),
-        None => format!("{refusal}; upgrade the sender and use --delete, or first run `banyan library remove` there"),
-    })
 }
 
 /// Passes the remarks of `update` on to the sender.
@@ -79,14 +73,6 @@ pub(super) fn remark_on(job: &Job, update: &Update) {
 }
 
 impl Coming {
-    /// The beginning of the remark on old copies.
-    pub(super) fn what_makes_way(&self) -> &'static str {
-        match self.attributes().removal() {
-            Removal::Never => "what was changed there, or in the way,",
-            Removal::Guarded | Removal::Allowed => "what was changed there",
-        }
-    }
-
     /// The absolute path of the file or folder at `to`.
     fn path_at(&self, to: &Destination) -> PathBuf {
         let source = self.attributes().source_in_package(self.name());
@@ -277,7 +263,7 @@ impl Receiver {
         let Effects { changes, set_aside, postpones_removals, .. } = effects;
         self.packages.refresh();
         coming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
-        for remark in [set_aside.after(&format!("{} is now", coming.what_makes_way())), stayed].into_iter().flatten() {
+        for remark in [set_aside.after(&format!("{WHAT_MAKES_WAY} is now")), stayed].into_iter().flatten() {
             job.note(job.view().note.into_iter().chain([remark.clone()]));
             job.add_remark(remark);
         }
@@ -301,8 +287,7 @@ impl Receiver {
             let top = to.site.top.clone();
             to.root.operate(&self.cx, move |root| note_link_in_inbox(root, &top)).await;
         }
-        self.pay_for(job, (&to.root, &to.site.top), turn).await;
-        Ok(())
+        self.pay_for(job, (&to.root, &to.site.top), turn).await
     }
 }
 
@@ -312,11 +297,10 @@ fn record(root: &Root, Applied { mirror, effects }: Applied, has_all: bool) -> E
     effects
 }
 
-/// The error with `text` on the paths that fail. It carries the job's remarks, for which the sender asks only after a success.
+/// The error with `text` on the paths that fail.
 pub(crate) fn failure(job: &Job, mut text: String, postpones_removals: bool) -> LibraryError {
     if postpones_removals {
         text += "; until then, files that were removed from the source are kept";
     }
-    let remark = job.remark();
-    LibraryError::Io(if remark.is_empty() { text } else { format!("{text}; {remark}") })
+    LibraryError::Io(job.with_remarks(text))
 }

@@ -4,7 +4,7 @@ use banyan_library::unstable::{Effects, Outcome, raw_names::shown};
 
 use super::{
     Coming,
-    commit::{failure, plan, remark_on},
+    commit::{WHAT_MAKES_WAY, failure, plan, remark_on},
     preparing::{Leeway, Progress},
     site::Destination,
 };
@@ -35,7 +35,7 @@ impl Receiver {
         if listed.len() > LISTED_MAX {
             job.add_remark(format!("{} more paths would change", listed.len() - LISTED_MAX));
         }
-        let set_aside = set_aside.after(&format!("{} would become", coming.what_makes_way()));
+        let set_aside = set_aside.after(&format!("{WHAT_MAKES_WAY} would become"));
         for remark in [set_aside, stayed].into_iter().flatten() {
             job.add_remark(remark);
         }

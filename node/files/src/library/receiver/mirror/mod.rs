@@ -6,6 +6,7 @@ mod catching_up;
 mod commit;
 mod dry_run;
 pub(super) mod duties;
+mod own;
 mod preparing;
 mod site;
 
@@ -204,6 +205,10 @@ impl Receiver {
             return self.clear_away(job, (coming, to), unfetched, progress).await;
         }
         let mut fetched = self.open_for_mirror(job, &mut coming, &to, unfetched).await?;
+        if let Some(parcel) = self.own_parcel(job)? {
+            let fetched = self.copy_from_source(job, parcel, fetched).await?;
+            return self.commit(job, (coming, to), fetched, progress).await;
+        }
         if !fetched.download.have().is_full()
             && coming.pushed_by.is_none()
             && coming.wishes().record.is_empty()
@@ -270,11 +275,17 @@ impl Receiver {
     ) -> Result<(Coming, BTreeSet<PeerId>), LibraryError> {
         let local = self.packages.find_local(job.package).ok().map(|(_, _, local)| local);
         let here = local.as_ref().and_then(|local| local.receipt().cloned());
-        let (manifest, liars) = match paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest)) {
+        let own = self.own_parcel(job)?;
+        let known = paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest));
+        let (manifest, liars) = match known.or(own.as_ref().map(|parcel| &parcel.manifest)) {
             Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
             None => self.transfers.fetch_manifest(job).await?,
         };
         let (authors, attributes) = match (&job.pushed, paused, here) {
+            _ if let Some(parcel) = &own => {
+                let attributes = parcel.attributes.clone().into_pushed().with_wishes(parcel.wishes.clone());
+                (vec![Author::of_sender(self.cx.me)], Some(attributes))
+            }
             _ if job.recorded.get().is_some() => job.recorded.get().map_or_else(Default::default, |recorded| {
                 (vec![Author::of_sender(recorded.sender)], recorded.description.attributes(&manifest, recorded.permits))
             }),

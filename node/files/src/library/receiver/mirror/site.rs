@@ -101,9 +101,7 @@ impl Destination {
                 continue;
             }
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
-            if sender_of(part).as_ref() != Some(&coming.sender)
-                && !part.is_akin(&site, &coming.receipt.manifest, &coming.sender)
-            {
+            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_akin(&site, &coming.receipt.manifest) {
                 return Err(Self { site, ..self.clone() }.stranger(coming));
             }
         }
@@ -216,7 +214,7 @@ impl Destination {
             && to.is_occupied
             && !coming.wishes().adopt
             && sender_of(earlier).as_ref() != Some(&coming.sender)
-            && !earlier.is_akin(&to.site, &coming.receipt.manifest, &coming.sender)
+            && !earlier.is_akin(&to.site, &coming.receipt.manifest)
         {
             return Err(to.stranger(coming));
         }
@@ -279,7 +277,7 @@ fn is_own(mirror: &Mirror, coming: &Coming) -> bool {
 }
 
 /// The roots that the folder `into` may lie in, and its path within them.
-fn resolve(roots: &[Arc<Root>], into: &str) -> Result<(Vec<Arc<Root>>, String), LibraryError> {
+pub(super) fn resolve(roots: &[Arc<Root>], into: &str) -> Result<(Vec<Arc<Root>>, String), LibraryError> {
     let outside = || {
         let open: Vec<String> = roots.iter().map(|root| root.path.display().to_string()).collect();
         LibraryError::NotOwned(format!("{into} is outside its shared folders: {}", open.join(", ")))

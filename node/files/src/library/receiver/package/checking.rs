@@ -68,7 +68,7 @@ impl Receiver {
                 job.note([format!("{title} is {state} already")].into_iter().chain(edited));
                 if job.pushed.is_some() {
                     let turn = self.turn_for(job, (&root, &folder)).await?;
-                    self.pay_for(job, (&root, &folder), turn).await;
+                    self.pay_for(job, (&root, &folder), turn).await?;
                 }
                 Ok(())
             }

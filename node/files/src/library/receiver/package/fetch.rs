@@ -99,8 +99,7 @@ impl Receiver {
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.packages.refresh();
             result?;
-            self.pay_for(job, (&root, &folder), turn).await;
-            return Ok(());
+            return self.pay_for(job, (&root, &folder), turn).await;
         };
         if needs_holder && !opened.have().is_full() && self.transfers.holders(job).is_empty() {
             drop(opened);
@@ -136,8 +135,7 @@ impl Receiver {
         if job.cancelled.is_cancelled() && result.is_err() {
             self.abandon(&root, folder.clone()).await?;
         }
-        self.pay_for(job, (&root, &folder), result?).await;
-        Ok(())
+        self.pay_for(job, (&root, &folder), result?).await
     }
 
     /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.

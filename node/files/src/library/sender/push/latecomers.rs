@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Question, Recipient};
+use banyan_library::unstable::Recipient;
 use banyan_system::text::some_of;
 
 use super::{NAMED_MAX, Push};
@@ -17,11 +17,17 @@ impl Push {
         result: Result<(), LibraryError>,
     ) -> Result<(), LibraryError> {
         let all: Vec<PeerId> = self.targets.keys().copied().collect();
-        let holders = self.targets.those_of(&all, Recipient::is_done);
+        let mut holders = self.targets.those_of(&all, Recipient::has_files);
+        // A source is served only while it is being sent.
+        holders.retain(|peer| *peer != self.sender.cx.me || !self.is_source_in_place);
         let is_stopped = matches!(result, Err(LibraryError::Cancelled | LibraryError::Unavailable));
         if is_stopped && sending.declaration.is_some() {
             let clause = "if any node has got all files, the transfer is standing, and the others fetch it: see `banyan transfers`";
             self.job.note([clause.to_owned()]);
+        }
+        if holders.is_empty() && result.is_ok() && sending.declaration.is_some() {
+            let text = "it is not a standing transfer, because no node has a copy to pass on";
+            return Err(LibraryError::NotStanding(text.to_owned()));
         }
         if holders.is_empty() || is_stopped || sending.parcel.heading.is_dry_run {
             return result;
@@ -34,11 +40,6 @@ impl Push {
             return result;
         };
 
-        let older = self.sender.unaware_of(Question::KnowsRecords, holders.clone()).await;
-        if older.len() == holders.len() {
-            let text = "it is not a standing transfer, because no receiver has a version that can keep one";
-            return Err(LibraryError::NotStanding(text.to_owned()));
-        }
         // A failure is logged, and the receivers have the record anyway.
         let _ = self.sender.records.merge(vec![sending.parcel.wishes.record.clone()]).await;
 
@@ -55,15 +56,16 @@ impl Push {
             Some(format!("{lead}: nodes that match will fetch it by themselves")),
             clause("offline now", &names(&self.targets.those_of(&all, Recipient::is_lost))),
             clause("no node is known yet as", self.targets.unknown()),
-            clause("these have the files, but their version cannot keep a standing transfer", &names(&older)),
         ];
         self.job.note(clauses.into_iter().flatten().chain(self.job.view().note));
         self.targets.excuse_offline();
         match result {
             Err(LibraryError::PushFailed(_)) if self.targets.values().all(Recipient::is_done) => Ok(()),
-            Err(LibraryError::PushFailed(_)) => {
-                Err(self.failure_error(format!("{} of {} have it", holders.len(), self.targets.len())))
-            }
+            Err(LibraryError::PushFailed(_)) => Err(self.failure_error(format!(
+                "{} of {} have it",
+                self.targets.count(Recipient::is_done),
+                self.targets.len()
+            ))),
             result => result,
         }
     }

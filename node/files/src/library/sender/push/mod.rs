@@ -1,6 +1,7 @@
 //! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
 
 mod latecomers;
+mod own;
 mod sending;
 mod verdict;
 
@@ -22,11 +23,7 @@ use banyan_library::{
 };
 use banyan_proto::views::library::{JobView, SourceView};
 use banyan_system::text::some_of;
-use futures::{
-    StreamExt,
-    future::{join, join_all},
-    stream::FuturesUnordered,
-};
+use futures::future::{join, join_all};
 use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, timeout},
@@ -40,7 +37,9 @@ use crate::library::{
     error::LibraryError,
     jobs::{Job, Kind},
     packages::{Held, Selector},
-    transfer::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
+    port::Rows,
+    receiver::IncomingPush,
+    transfer::{Attachment, Command, EVENT_QUEUE_MAX, PushReceiver, SourceEvent},
 };
 
 /// The interval between progress reports.
@@ -59,7 +58,8 @@ impl Sender {
         to: &Targets,
         activate_when: Option<u8>,
     ) -> Result<JobView, LibraryError> {
-        let live = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
+        let Rows { rows: live, without_library, .. } =
+            self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
         let (peers, mut absent) = targets::select(to, &live, &self.cx.port.peers().await.unwrap_or_default());
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
         let found = self.packages.find(selector, |version| complete.contains(&version.here))?;
@@ -67,7 +67,7 @@ impl Sender {
         let (root, _, local) = self.packages.find_local(package)?;
         // For `banyan send`, the target `all` means every node. Otherwise it means only the nodes that share a folder.
         let is_strict = *to != Targets::All || root.is_outbox;
-        absent.retain(|absent| is_strict || absent.why != Absence::NoLibrary);
+        absent.retain(|absent| is_strict || !without_library.contains(&absent.peer));
         let inventory = self.packages.inventory();
         let Some(Held::Complete { manifest, .. }) = inventory.held.get(&package).cloned() else {
             let damage = local.damage().unwrap_or_default();
@@ -83,8 +83,6 @@ impl Sender {
             let why = join_clauses(absent.iter().map(Absent::describe));
             return Err(LibraryError::NotFound(format!("no other node with a shared folder matches{why}")));
         }
-        let (missed, excused): (Vec<Absent>, _) =
-            absent.into_iter().partition(|it| root.is_outbox || (is_strict && it.why != Absence::Left));
         // The targets that wait for each other all need their links at once.
         if peers.len() > TARGETS_MAX && activate_when.is_some() {
             let text = format!("{} nodes match, but --activate-when takes at most {TARGETS_MAX}", peers.len());
@@ -97,7 +95,7 @@ impl Sender {
         for peer in peers {
             targets.add(peer, Standing::Able, None);
         }
-        for Absent { peer, label, why } in missed {
+        for Absent { peer, label, why } in absent {
             targets.add(peer, if why == Absence::NoLibrary { Standing::NoLibrary } else { Standing::Gone }, label);
         }
         let (sender, job_running) = (Arc::clone(self), Arc::clone(&job));
@@ -107,7 +105,8 @@ impl Sender {
             manifest,
             activate_when,
             targets,
-            excused,
+            own: None,
+            is_source_in_place: false,
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
             sending: None,
@@ -135,8 +134,10 @@ struct Push {
     targets: Roll,
     /// The queues of the targets that have an offer of the present round.
     commands: BTreeMap<PeerId, mpsc::Sender<Command>>,
-    /// Selected nodes that cannot receive the package. They are reported, but do not count as failures.
-    excused: Vec<Absent>,
+    /// The offer of a sending to this node itself, until that has ended.
+    own: Option<IncomingPush>,
+    /// Whether this node is a target, and its source lies where the copy would.
+    is_source_in_place: bool,
     /// The paths that some target of a sending has not got with the rest, each with the reason.
     left_out: BTreeMap<String, String>,
     /// Set if this is the push of something that this node sends.
@@ -173,20 +174,29 @@ impl Push {
     async fn wave(&mut self) -> Result<(), LibraryError> {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
         self.job.set_bytes(bytes * done as u64, bytes * (done + self.targets.pending().count()) as u64);
-        let wave = self.targets.begin_round(Instant::now());
+        let (me, mut wave) = (self.sender.cx.me, self.targets.begin_round(Instant::now()));
+        if wave.contains(&me) {
+            wave.retain(|peer| *peer != me);
+            self.offer_to_self().await;
+        }
         let offers = Offers::for_ring(self.manifest.piece_sizes(), wave.iter().copied());
         let offers = self.offers.insert(watch::Sender::new(offers));
         self.sender.transfers.set_offers(self.manifest.id(), Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(wave, &events, &mut inbox).await;
         drop(inbox);
+        if let Some(own) = self.own.take() {
+            own.withdraw();
+        }
         let Respondents { served, answered } = self.targets.end_round(result.is_err());
         self.send_signals();
         self.commands.clear();
         self.sender.transfers.set_offers(self.manifest.id(), None);
         if let Some(offers) = self.offers.take() {
             let offers = offers.borrow();
-            self.targets.iter_mut().for_each(|(peer, target)| target.bytes = offers.have_bytes(peer));
+            for (peer, target) in self.targets.iter_mut().filter(|(peer, _)| **peer != me) {
+                target.bytes = offers.have_bytes(peer);
+            }
         }
         if self.asks_for_paths {
             let (paths, outcomes) = join(self.ask_for_paths(&served), self.ask_for_outcomes(&answered)).await;
@@ -217,17 +227,18 @@ impl Push {
         join_all(served.iter().copied().map(ask)).await
     }
 
+    /// The offer for a target that may also fetch from the other targets `peers`.
+    fn offer(&self, peers: Vec<PeerId>) -> Offer {
+        let (name, version) = (self.job.name.clone(), self.job.version.clone());
+        Offer { package: self.manifest.id(), name, version, install: self.activate_when.is_some(), peers }
+    }
+
     /// Offers the package to the target `peer`.
     fn attach(&mut self, peer: PeerId, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
         // The ring is in the order of the ids: the next target is the nearest upstream.
         let others = self.targets.range(peer..).skip(1).chain(self.targets.range(..peer));
-        let offer = Offer {
-            package: self.manifest.id(),
-            name: self.job.name.clone(),
-            version: self.job.version.clone(),
-            install: self.activate_when.is_some(),
-            peers: others.filter(|(_, it)| it.is_in_wave()).map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect(),
-        };
+        let ring = others.filter(|(other, target)| target.is_in_wave() && **other != self.sender.cx.me);
+        let offer = self.offer(ring.map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect());
         let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
         let commands = self.sender.transfers.source(peer);
         if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
@@ -257,16 +268,8 @@ impl Push {
         events: &mpsc::Sender<(PeerId, SourceEvent)>,
         inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
     ) -> Result<(), LibraryError> {
-        // A sending is offered to each target as soon as that one is cleared, so that a silent one delays no other.
-        let mut clearing = FuturesUnordered::new();
         for peer in wave {
-            match self.sending.clone() {
-                Some(sending) => {
-                    let cleared = Arc::clone(&self.sender).clear(peer, sending);
-                    clearing.push(async move { (peer, cleared.await) });
-                }
-                None => self.attach(peer, events),
-            }
+            self.attach(peer, events);
         }
         let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -275,7 +278,6 @@ impl Push {
             tokio::select! {
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
                 () = self.sender.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
-                Some((peer, clearance)) = clearing.next() => self.on_clearance(peer, clearance, events),
                 Some((peer, event)) = inbox.recv() => {
                     self.on_event(peer, event);
                     for _ in 0..EVENT_BATCH_MAX {
@@ -286,6 +288,7 @@ impl Push {
                 }
                 _ = look.tick() => {
                     self.check_sending()?;
+                    self.follow_own_offer()?;
                     self.save_done().await;
                     self.give_up_lost();
                     self.exempt_far().await;
@@ -306,8 +309,8 @@ impl Push {
         // Each survey of full links may find a site that is none.
         let is_keeping_up = self.offers.as_ref().is_some_and(|offers| offers.borrow().is_keeping_up());
         let Some(peers) = self.sender.cx.port.positions(!is_keeping_up).await else { return };
-        let targets: Vec<PeerId> =
-            self.targets.iter().filter(|(_, it)| it.is_in_wave()).map(|(peer, _)| *peer).collect();
+        let ring = self.targets.iter().filter(|(peer, target)| target.is_in_wave() && **peer != self.sender.cx.me);
+        let targets: Vec<PeerId> = ring.map(|(peer, _)| *peer).collect();
         let far = Surroundings { me: self.sender.cx.me, peers, pusher: None }.exempt(&targets);
         self.change_offers(|offers| far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer)));
     }
@@ -376,14 +379,12 @@ impl Push {
         let (Job { name, version, .. }, lacking) = (&*self.job, self.describe_failures());
         let (done, all) = (self.targets.values().filter(|target| target.is_done()).count(), self.targets.len());
         let pushed = (has_succeeded && !lacking.is_empty())
-            .then(|| format!("pushed {name} {version} to {done} of {}{lacking}", all + self.excused.len()));
-        let mut remarks: BTreeMap<String, Vec<String>> = BTreeMap::new();
+            .then(|| format!("pushed {name} {version} to {done} of {all}{lacking}"));
+        let mut remarks: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (peer, target) in self.targets.iter() {
-            let said = [target.remark.as_deref(), if target.is_done() { target.caveat } else { None }];
-            let said: Vec<&str> = said.into_iter().flatten().filter(|text| !text.is_empty()).collect();
-            if !said.is_empty() {
+            if let Some(said) = target.remark.as_deref().filter(|text| !text.is_empty()) {
                 let name = target.label.clone().unwrap_or_else(|| peer.to_string());
-                remarks.entry(said.join(", and ")).or_default().push(name);
+                remarks.entry(said).or_default().push(name);
             }
         }
         let remarks = remarks.into_iter().map(|(said, mut names)| {
@@ -402,7 +403,7 @@ impl Push {
             format!("{}: {}", self.label(peer, target).unwrap_or_else(|| peer.to_string()), target.state_text())
         });
         let unknown = self.targets.unknown().iter().map(|choice| format!("{choice} is not known"));
-        join_clauses(failed.chain(self.excused.iter().map(Absent::describe)).chain(unknown))
+        join_clauses(failed.chain(unknown))
     }
 
     /// The present label of a target, or else its last known one.
@@ -420,7 +421,8 @@ impl Push {
                 bytes: if target.is_ready() {
                     whole
                 } else {
-                    self.offers.as_ref().map_or(target.bytes, |offers| offers.borrow().have_bytes(peer))
+                    let offers = self.offers.as_ref().filter(|_| *peer != self.sender.cx.me);
+                    offers.map_or(target.bytes, |offers| offers.borrow().have_bytes(peer))
                 },
                 rate: 0.0,
                 state: target.state_text(),

@@ -7,9 +7,8 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{
-    unstable::{Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, raw_names::shown},
-    wire::PushState,
+use banyan_library::unstable::{
+    Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, raw_names::shown,
 };
 use banyan_proto::views::{
     library::SourceView,
@@ -17,14 +16,13 @@ use banyan_proto::views::{
 };
 use banyan_system::{lock, problems::Kind, text::some_of};
 use futures::future::join_all;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::time::sleep;
 
 use super::{NAMED_MAX, Push};
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
-    sender::{Sender, Sending, unguarded::Clearance},
-    transfer::SourceEvent,
+    sender::{Sender, Sending},
 };
 
 const OFFER_STALLED: Kind = Kind::harm("offer_stalled");
@@ -50,7 +48,8 @@ impl Sender {
             manifest: Arc::clone(&sending.parcel.manifest),
             activate_when: None,
             targets,
-            excused: Vec::new(),
+            own: None,
+            is_source_in_place: false,
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
             offers: None,
@@ -79,7 +78,7 @@ impl Sender {
 }
 
 impl Push {
-    fn current(&self) -> Arc<Sending> {
+    pub(super) fn current(&self) -> Arc<Sending> {
         Arc::clone(self.sending.as_ref().expect("this is the push of a sending"))
     }
 
@@ -105,8 +104,6 @@ impl Push {
             let sending = self.current();
             Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
         };
-        let rows = self.sender.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
-        rounds.set_sender(self.sender.cx.me, rows.own.label);
         if self.current().parcel.is_stand_in {
             rounds.handle_stand_in();
         }
@@ -116,7 +113,8 @@ impl Push {
             let sending = self.current();
             step = match step {
                 Step::Look => {
-                    let (known, condition) = (self.sender.known_nodes().await?, self.condition());
+                    let known = self.sender.candidates(&sending.audience, sending.is_standing).await?;
+                    let condition = self.condition();
                     rounds.handle_known(&mut self.targets, known, condition)
                 }
                 Step::Relist => match self.sender.relist(&sending).await {
@@ -135,8 +133,8 @@ impl Push {
                 }
                 Step::Check => {
                     if sending.parcel.has_links() {
-                        let unable =
-                            self.sender.unaware_of(Question::KnowsLinks, self.targets.pending().collect()).await;
+                        let others = self.targets.pending().filter(|peer| *peer != self.sender.cx.me).collect();
+                        let unable = self.sender.unaware_of(Question::KnowsLinks, others).await;
                         self.targets
                             .fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
                     }
@@ -212,10 +210,11 @@ impl Push {
         if self.targets.values().filter_map(Recipient::reason).any(|it| it.ends_with("while it was being sent")) {
             self.sender.distrust_hashes(sending);
         }
-        let served = self.targets.those_of(asked, Recipient::is_done);
+        let mut served = self.targets.those_of(asked, Recipient::has_files);
         if !served.is_empty() {
             self.left_out.extend(sending.parcel.skipped.iter().cloned());
         }
+        served.retain(|peer| *peer != self.sender.cx.me);
         if sending.parcel.listing().depends_on_neighbours() {
             let unable = self.sender.unaware_of(Question::KnowsExact, served.clone()).await;
             self.targets.fail(&unable, UNCHECKED_LINKS);
@@ -226,28 +225,10 @@ impl Push {
             self.targets.fail(&unsure, "it has the files, but does not confirm their links");
         }
         self.save_done().await;
-        let unguarded = self.targets.those_of(asked, |target| target.is_done() && target.caveat.is_some());
-        self.sender.note_unguarded(sending, unguarded).await;
         // One that has failed or was cut off is meant tomorrow, too.
         let took = self.targets.those_of(asked, |target| !target.has_refused());
         let took = took.into_iter().filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
         self.sender.remember_receivers(took).await;
-    }
-
-    /// Offers the sending to `peer`, or leaves that target out.
-    pub(super) fn on_clearance(
-        &mut self,
-        peer: PeerId,
-        clearance: Clearance,
-        events: &mpsc::Sender<(PeerId, SourceEvent)>,
-    ) {
-        let Some(target) = self.targets.get_mut(&peer).filter(|target| target.is_pending()) else { return };
-        match clearance {
-            Clearance::Guarded => {}
-            Clearance::Unguarded(caveat) => target.caveat = Some(caveat),
-            Clearance::Withheld(reason) => return self.on_event(peer, SourceEvent::Push(PushState::Failed(reason))),
-        }
-        self.attach(peer, events);
     }
 
     /// Asks each of `targets` what this command has done there.
@@ -339,7 +320,6 @@ fn receiver_view(view: &SourceView, target: Option<&Recipient>, inner: &str) -> 
             removed: it.removed,
             kept: it.kept,
         }),
-        needs_delete: target.is_some_and(Recipient::needs_delete),
         program_failure: outcome.and_then(|outcome| outcome.program_failure.clone()),
         would: outcome.iter().flat_map(|outcome| &outcome.listed).map(listed).collect(),
     }

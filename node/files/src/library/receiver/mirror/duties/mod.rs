@@ -39,6 +39,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 /// Maximum delay before the peers are asked again for a standing transfer.
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The longest that a new duty waits for the peers' catalogs before it counts as having no source.
+const CATALOGS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of duties that are worked on at a time. It is above 1, so that a large transfer holds up no small one.
 const WORKING_MAX: usize = 4;
 /// The same including those that wait for a source: half of the jobs that may run.
@@ -59,6 +61,8 @@ struct Keeper {
     ended: mpsc::Sender<(u64, Result<(), LibraryError>)>,
     /// The versions of the records in mirrors that have been offered to the table.
     offered: BTreeSet<u64>,
+    /// By the version of each duty's record: the time from which the catalogs here show whether it has a source.
+    sources_known_at: BTreeMap<u64, Instant>,
 }
 
 /// The work on one duty so far.
@@ -93,8 +97,15 @@ impl Receiver {
     pub(crate) async fn keep_duties(self: Arc<Self>, mut requests: mpsc::Receiver<ReportRequest>) {
         let (ended, mut endings) = mpsc::channel(RUNNING_MAX);
         let mut records = self.records.subscribe();
-        let (attempts, offered) = (BTreeMap::new(), BTreeSet::new());
-        let mut keeper = Keeper { receiver: Arc::clone(&self), names: Default::default(), attempts, ended, offered };
+        let (attempts, offered, sources_known_at) = Default::default();
+        let mut keeper = Keeper {
+            receiver: Arc::clone(&self),
+            names: Default::default(),
+            attempts,
+            ended,
+            offered,
+            sources_known_at,
+        };
         let (mut seen, mut is_at_rest): (Option<Arc<Inventory>>, _) = (None, false);
         loop {
             let mut asked = Vec::new();
@@ -179,6 +190,7 @@ impl Keeper {
             }
             None => false,
         });
+        self.await_catalogs(&duties).await;
         if duties.is_empty() {
             return Vec::new();
         }
@@ -188,16 +200,35 @@ impl Keeper {
         inspected.into_iter().map(|(duty, found)| (duty.clone(), self.pursue(duty, found))).collect()
     }
 
+    /// Notes for which of the `duties` the catalogs have arrived. A record can be here before the catalog of its holder.
+    async fn await_catalogs(&mut self, duties: &[Duty]) {
+        let (receiver, now) = (&self.receiver, Instant::now());
+        let known_at = |version| self.sources_known_at.get(&version).copied().unwrap_or(now + CATALOGS_TIMEOUT);
+        self.sources_known_at =
+            duties.iter().map(|duty| (duty.record.version, known_at(duty.record.version))).collect();
+        if self.sources_known_at.values().any(|at| *at > now)
+            && receiver.records.is_current()
+            && receiver.cx.port.rows(None).await.is_some_and(|rows| receiver.packages.has_catalogs(&rows))
+        {
+            for at in self.sources_known_at.values_mut() {
+                *at = now;
+            }
+        }
+    }
+
     /// Starts an attempt at `duty` if one is needed and due. Returns how far the duty is.
     fn pursue(&mut self, duty: Duty, found: Found) -> Report {
         let version = duty.record.version;
         let report = |state| Report::new(version, state);
-        let no_source = report(DutyState::Waiting).because(match &found {
-            Found::Lacking { damage: Some(damage), .. } => {
-                format!("{damage}, and no node that is online has the original")
+        let no_source = match &found {
+            _ if self.sources_known_at.get(&version).is_some_and(|at| *at > Instant::now()) => {
+                report(DutyState::Working)
             }
-            _ => "no node that is online has an unchanged copy".to_owned(),
-        });
+            Found::Lacking { damage: Some(damage), .. } => {
+                report(DutyState::Waiting).because(format!("{damage}, and no node that is online has the original"))
+            }
+            _ => report(DutyState::Waiting).because("no node that is online has an unchanged copy"),
+        };
         // The job may also be the sender's push, or one that has resumed after a restart.
         let job = duty.record.standing().filter(|_| duty.task == Task::Hold);
         let job = job.and_then(|standing| self.receiver.jobs.receiving(standing.package));

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::inspection::withdrawn_mirror;
 use crate::library::{
     error::LibraryError,
-    jobs::{Job, Kind, Recorded},
+    jobs::{Kind, Recorded},
     packages::{Content, now_ms},
     receiver::Receiver,
     transfer::TICK_INTERVAL,
@@ -65,7 +65,7 @@ impl Receiver {
     /// Stops the download on `subject` if it waits for a source. It may be of an earlier revision, which all sources have
     /// replaced or deleted.
     fn stop_waiting_download(&self, subject: &Subject) {
-        if let Some(earlier) = self.jobs.on_subject(subject).filter(|job| job.kind != Kind::Push && job.is_waiting()) {
+        if let Some(earlier) = self.jobs.on_subject(subject).filter(|job| job.is_waiting()) {
             earlier.withdraw();
         }
     }
@@ -129,9 +129,8 @@ impl Receiver {
             }
         };
         job.end(result.clone());
-        let result = result.map_err(|error| given_up.unwrap_or(error));
         self.transfers.announce();
-        result.and_then(|()| program_failure(&job))
+        result.map_err(|error| given_up.unwrap_or(error))
     }
 
     /// Gets the description `id` from a copy here, or from a source of `record`.
@@ -165,7 +164,7 @@ impl Receiver {
             let (receiver, job) = (Arc::clone(self), Arc::clone(&job));
             // Another transfer may have had its turn meanwhile.
             let delete = move |_: &_| match withdrawn_mirror(&roots, &withdrawal) {
-                Some((root, mirror)) => receiver.remove(&root, &mirror.site.top, &job),
+                Some((root, mirror)) => receiver.remove(&root, &mirror.site.top, &job, false),
                 None => Ok(()),
             };
             root.operate(&self.cx, delete).await
@@ -174,13 +173,5 @@ impl Receiver {
         self.packages.refresh();
         job.end(result.clone());
         result
-    }
-}
-
-/// Fails if the program for arrivals has failed at the end of `job`.
-fn program_failure(job: &Job) -> Result<(), LibraryError> {
-    match job.outcome().and_then(|outcome| outcome.program_failure) {
-        Some(reason) => Err(LibraryError::Io(format!("its --library-on-arrival program {reason}"))),
-        None => Ok(()),
     }
 }

@@ -1,0 +1,110 @@
+//! A node that is among the receivers of its own sending. It copies the pieces from the source instead of fetching them.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Instant,
+};
+
+use banyan_library::{piece::Piece, transaction::TransactionError};
+use banyan_system::platform::files::{canonical, identity};
+
+use super::{Fetched, site::resolve};
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::{Listing, Parcel},
+    receiver::Receiver,
+};
+
+impl Receiver {
+    /// The parcel of `job`, if this node is its sender. Fails if the sending has ended.
+    pub(super) fn own_parcel(&self, job: &Job) -> Result<Option<Arc<Parcel>>, LibraryError> {
+        if job.pushed.as_ref().is_none_or(|pushed| pushed.by != self.cx.me) {
+            return Ok(None);
+        }
+        self.packages.parcel(job.package).map(Some).ok_or(LibraryError::Cancelled)
+    }
+
+    /// Completes the download `fetched` from the source of `parcel`.
+    pub(super) async fn copy_from_source(
+        &self,
+        job: &Arc<Job>,
+        parcel: Arc<Parcel>,
+        mut fetched: Fetched,
+    ) -> Result<Fetched, LibraryError> {
+        job.set_running(Phase::Fetching);
+        let (job, stop) = (Arc::clone(job), self.cx.stop.clone());
+        let copy = move || {
+            let (download, manifest) = (&mut fetched.download, &parcel.manifest);
+            let changed = || LibraryError::Changed(format!("{} has changed while it was being sent", job.name));
+            let unread = || parcel.check().err().unwrap_or_else(changed);
+            let had = download.have().iter().filter_map(|piece| manifest.locate(piece));
+            let (mut bytes, mut buffer) = (had.map(|at| u64::from(at.bytes)).sum::<u64>(), Vec::new());
+            for file in 0..manifest.files().len() {
+                let missing: Vec<Piece> =
+                    manifest.pieces_of(file).map(Piece).filter(|piece| !download.have().contains(*piece)).collect();
+                if missing.is_empty() {
+                    continue;
+                }
+                let opened = parcel.open(file).ok_or_else(unread)?;
+                for (piece, at) in missing.into_iter().filter_map(|piece| Some((piece, manifest.locate(piece)?))) {
+                    if job.cancel.is_cancelled() || stop.is_cancelled() {
+                        download.checkpoint()?;
+                        return Err(LibraryError::Cancelled);
+                    }
+                    buffer.resize(at.bytes as usize, 0);
+                    parcel.read(&opened, at.offset, &mut buffer).ok_or_else(unread)?;
+                    match download.write_piece(Instant::now(), piece, &buffer) {
+                        Err(TransactionError::Piece(_)) => return Err(changed()),
+                        written => written?,
+                    };
+                    bytes += u64::from(at.bytes);
+                    job.set_bytes(bytes, manifest.bytes());
+                    if download.is_checkpoint_due(Instant::now()) {
+                        download.checkpoint()?;
+                    }
+                }
+            }
+            Ok(fetched)
+        };
+        self.cx.blocking(copy).await
+    }
+
+    /// The path in this node's library to which `listing` would go with `into`, if that is its source. There is nothing to
+    /// copy then. Fails if the source lies further inside that place, since the copy could replace or delete it.
+    pub(crate) async fn source_in_place(
+        &self,
+        listing: &Listing,
+        into: Option<&str>,
+    ) -> Result<Option<PathBuf>, LibraryError> {
+        let (source, name, into) = (listing.source.clone(), listing.name.clone(), into.map(str::to_owned));
+        let has_own_folder = listing.is_single_file() && into.is_none();
+        let roots = self.packages.roots();
+        let find = move || {
+            // A place outside of the libraries is refused as at any receiver.
+            let Ok((roots, above)) = resolve(&roots, into.as_deref().unwrap_or_default()) else { return Ok(None) };
+            for top in roots.iter().map(|root| root.path.join(&above).join(&name)) {
+                let file = has_own_folder.then(|| top.join(&name));
+                if let Some(place) = file.into_iter().chain([top.clone()]).find(|place| is_same(place, &source)) {
+                    return Ok(Some(place));
+                }
+                if source.ancestors().any(|folder| is_same(&top, folder)) {
+                    let (source, top) = (source.display(), top.display());
+                    return Err(LibraryError::BadSource(format!("{source} lies inside its destination {top}")));
+                }
+            }
+            Ok(None)
+        };
+        self.cx.blocking(find).await
+    }
+}
+
+/// Whether `place` leads to the canonical path `source`, also through a link or another mount. Blocks.
+fn is_same(place: &Path, source: &Path) -> bool {
+    let number = |path: &Path| {
+        let found = identity(&path.metadata().ok()?);
+        (found.inode != 0).then_some((found.device, found.inode))
+    };
+    canonical(place).is_ok_and(|place| place == source) || number(place).is_some_and(|it| Some(it) == number(source))
+}
