@@ -12,7 +12,7 @@ use axum::{
 use banyan_proto::views::topics::{Batch, BatchRequest, NewMessage, Written};
 use banyan_runtime::{
     Node,
-    topics::{PutOptions, Receipts},
+    topics::{Marks, PutOptions, Receipts},
 };
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -44,6 +44,7 @@ struct Writing {
     ids: Ids,
     written: Vec<Written>,
     receipts: Vec<Receipts>,
+    marks: Marks,
 }
 
 /// `POST` and `DELETE /v1/topics/{topic}`.
@@ -68,6 +69,7 @@ pub(super) async fn write(
     let payload = if removes { Bytes::new() } else { body::payload(body).await? };
     let answer = async move {
         writing.put(topic, payload, retain).await?;
+        writing.commit().await?;
         writing.confirm().await?;
         Ok::<_, ApiError>(json_view(writing.written.remove(0)))
     };
@@ -93,7 +95,13 @@ pub(super) async fn write_batch(
         return Err(too_large());
     }
     let answer = async move {
-        if let Err(mut error) = writing.put_all(messages).await {
+        let refusal = writing.put_all(messages).await;
+        // The messages before a refused one count as written, so they must be stored too.
+        let mut result = writing.commit().await.and(refusal);
+        if result.is_ok() {
+            result = writing.confirm().await;
+        }
+        if let Err(mut error) = result {
             error.view.details.insert("written".to_owned(), writing.written.len().to_string());
             return Err(error);
         }
@@ -117,6 +125,7 @@ impl Writing {
             ids: Ids::default(),
             written: Vec::new(),
             receipts: Vec::new(),
+            marks: Marks::default(),
         }
     }
 
@@ -143,21 +152,28 @@ impl Writing {
             };
             self.put(topic, payload.into(), retain).await?;
         }
-        self.confirm().await
+        Ok(())
     }
 
     async fn put(&mut self, topic: String, payload: Bytes, retain: bool) -> Result<(), ApiError> {
         self.right.check_topic(&topic)?;
         let options = PutOptions::default().retain(retain);
-        let id = if self.wait == 0 {
-            self.node.put(&topic, payload, options).await?
-        } else {
-            let receipts = self.node.put_with_receipts(&topic, payload, options).await?;
-            let id = receipts.id();
-            self.receipts.push(receipts);
-            id
-        };
+        let id = self.node.hub().write(&topic, payload, options, self.wait > 0, &mut self.marks)?;
+        if self.wait > 0 {
+            self.receipts.push(self.node.hub().receipts(id));
+        }
         self.written.push(Written { topic, id: self.ids.text(id), receipts: Vec::new() });
+        // A long batch must not starve the tasks that send its messages.
+        tokio::task::coop::consume_budget().await;
+        Ok(())
+    }
+
+    /// Waits for the disk, once for all messages. If that fails, none counts as written.
+    async fn commit(&mut self) -> Result<(), ApiError> {
+        if let Err(error) = self.node.hub().commit(self.marks).await {
+            self.written.clear();
+            return Err(error.into());
+        }
         Ok(())
     }
 

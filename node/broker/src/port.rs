@@ -104,9 +104,7 @@ impl Port {
         if state.server.poll_timeout() != due {
             self.woken.notify_one();
         }
-        if state.server.awaits_disk() {
-            self.hub.request_save();
-        }
+        self.hub.request_sync(state.server.awaited_mark());
         result
     }
 

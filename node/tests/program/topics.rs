@@ -138,12 +138,12 @@ fn kill_while_writing_values(seed: u64) {
     assert!(code == 9 && values.lines().count() >= 3, "seed {seed}: {code}");
     assert_eq!(fs::read(file.with_extension("damaged")).ok(), Some(bytes));
 
-    fs::write(&file, "banyan-values 2\n").expect("it is written");
+    fs::write(&file, "banyan-values 3\n").expect("it is written");
     let (data, socket) = (folder.path().join("a"), folder.path().join("a.sock"));
     let output =
         banyan(&["run", "--no-mdns", "--data-dir"]).arg(data).arg("--socket").arg(socket).output().expect("it runs");
     assert!(String::from_utf8_lossy(&output.stderr).contains("a newer version") && !output.status.success());
-    assert_eq!(fs::read_to_string(&file).expect("it is there"), "banyan-values 2\n");
+    assert_eq!(fs::read_to_string(&file).expect("it is there"), "banyan-values 3\n");
 }
 
 #[test]

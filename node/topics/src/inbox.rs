@@ -149,7 +149,7 @@ pub(crate) enum Entry {
 pub(crate) struct Queue {
     pub(crate) entries: VecDeque<Entry>,
     pub(crate) bytes: usize,
-    /// The number of entries that were ever added, and of wills that were left out.
+    /// The number of entries that were ever added, and of wills and reliable messages that were left out.
     pub(crate) arrivals: u64,
     /// The number of entries at the front that the last copy of the queue has; 0 once the front has changed.
     pub(crate) copied: usize,
@@ -205,9 +205,13 @@ impl Inbox {
     ) {
         let (share, before) = ((listeners.len() > 1).then(Share::default), self.bytes);
         for (listener, reliable) in listeners {
-            if let Some(queue) = self.queues.get_mut(&listener).filter(|queue| queue.takes(message, reliable)) {
+            let Some(queue) = self.queues.get_mut(&listener) else { continue };
+            if queue.takes(message, reliable) {
                 queue.add(Entry::Message(Arc::clone(message), reliable, share.clone()), false);
                 self.bytes += ENTRY_BYTES;
+            } else if reliable {
+                // The copy must move past it, or a log could supply it later, when the scopes are wider.
+                queue.arrivals += 1;
             }
         }
         if self.bytes > before {

@@ -4,6 +4,8 @@
 //! place of the message's age stands its *lag*: how much older the stamp is than the message. With it the age follows from the
 //! wall clock, even if the writer's clock is slow.
 //!
+//! The highest bit of the length marks a record of the write-ahead log, which is no last value. Version 1 has no such records.
+//!
 //! A crash can only truncate the last record. If a topic has several records, the last one wins.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -11,14 +13,17 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{Message, Micros, wire::Field};
 
 /// The beginning of a file of this version.
-pub const HEADER: &[u8] = b"banyan-values 1\n";
+pub const HEADER: &[u8] = b"banyan-values 2\n";
+const HEADER_1: &[u8] = b"banyan-values 1\n";
 /// The beginning of a file of any version.
 const NAME: &[u8] = b"banyan-values ";
 const CHECKSUM_BYTES: usize = 8;
+/// The bit in the length of a record of the write-ahead log.
+const LOGGED: u32 = 1 << 31;
 
 /// The error for a file whose header names another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not a file of retained messages in version 1; a newer version of Banyan may have written it")]
+#[error("it is not a file of retained messages in version 1 or 2; a newer version of Banyan may have written it")]
 pub struct UnknownFormat;
 
 /// The contents of a file of last values.
@@ -26,16 +31,19 @@ pub struct UnknownFormat;
 pub struct Loaded {
     /// The last value of each topic.
     pub values: Vec<Arc<Message>>,
+    /// The write-ahead log, for [`Topics::restore_wal`](crate::Topics::restore_wal).
+    pub logged: Vec<Arc<Message>>,
     /// Whether the file has corrupt bytes, other than a truncated last record. The intact records are still in `values`.
     pub damaged: bool,
 }
 
-/// A last value that is to be saved, with its lag. It shares the value's memory.
+/// A last value or a message of the write-ahead log that is to be saved, with its lag. It shares the message's memory.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Record {
     pub(crate) message: Arc<Message>,
     pub(crate) lag: Micros,
+    pub(crate) is_logged: bool,
 }
 
 impl Record {
@@ -44,7 +52,7 @@ impl Record {
         let at = out.len();
         out.extend([0; 4]);
         self.message.put(out, self.message.born + self.lag);
-        let length = (out.len() - at - 4) as u32;
+        let length = (out.len() - at - 4) as u32 | if self.is_logged { LOGGED } else { 0 };
         out[at..at + 4].copy_from_slice(&length.to_be_bytes());
         let hash = blake3::hash(&out[at..]);
         out.extend(&hash.as_bytes()[..CHECKSUM_BYTES]);
@@ -53,7 +61,7 @@ impl Record {
 
 /// Appends a record.
 pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
-    Record { message: Arc::clone(message), lag: message.lag }.append(out);
+    Record { message: Arc::clone(message), lag: message.lag, is_logged: false }.append(out);
 }
 
 /// Reads a file.
@@ -73,7 +81,7 @@ pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
     if HEADER.starts_with(file) {
         return Ok((Loaded::default(), file != HEADER));
     }
-    let records = file.strip_prefix(HEADER);
+    let records = file.strip_prefix(HEADER).or_else(|| file.strip_prefix(HEADER_1));
     let version = file.strip_prefix(NAME).and_then(|rest| rest.split(|byte| *byte == b'\n').next());
     if records.is_none() && version.is_some_and(|version| !version.is_empty() && version.iter().all(u8::is_ascii_digit))
     {
@@ -81,10 +89,14 @@ pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
     }
     // Without a header the file is damaged. Its records are still found by their checksums.
     let (mut rest, mut skipping) = (records.unwrap_or(file), records.is_none());
-    let (mut values, mut damaged) = (BTreeMap::new(), false);
+    let (mut values, mut logged, mut damaged) = (BTreeMap::new(), Vec::new(), false);
     while !rest.is_empty() {
-        if let Some((message, after)) = record(rest) {
-            values.insert(message.topic().clone(), message);
+        if let Some((message, is_logged, after)) = record(rest) {
+            if is_logged {
+                logged.push(message);
+            } else {
+                values.insert(message.topic().clone(), message);
+            }
             (rest, damaged, skipping) = (after, damaged || skipping, false);
             continue;
         }
@@ -93,11 +105,13 @@ pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
         }
         (rest, skipping) = (&rest[1..], true);
     }
-    Ok((Loaded { values: values.into_values().collect(), damaged: damaged || skipping }, !rest.is_empty()))
+    Ok((Loaded { values: values.into_values().collect(), logged, damaged: damaged || skipping }, !rest.is_empty()))
 }
 
-fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
-    let length = u32::from_be_bytes(*bytes.first_chunk()?) as usize;
+/// The first record's message, whether it is of the write-ahead log, and the bytes behind it.
+fn record(bytes: &[u8]) -> Option<(Arc<Message>, bool, &[u8])> {
+    let head = u32::from_be_bytes(*bytes.first_chunk()?);
+    let length = (head & !LOGGED) as usize;
     let (hashed, rest) = bytes.split_at_checked(length.checked_add(4)?)?;
     let (checksum, rest) = rest.split_at_checked(CHECKSUM_BYTES)?;
     let mut body = &hashed[4..];
@@ -105,14 +119,14 @@ fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
     if !blake3::hash(hashed).as_bytes().starts_with(checksum) {
         return None;
     }
-    Some((Arc::new(Message { born: 0, lag: -message.born, ..Arc::unwrap_or_clone(message) }), rest))
+    Some((Arc::new(Message { born: 0, lag: -message.born, ..Arc::unwrap_or_clone(message) }), head & LOGGED != 0, rest))
 }
 
 /// Whether `bytes` is a truncated last record.
 /// Not so if it holds a whole message of another length: the length is then corrupt.
 fn is_cut_off(bytes: &[u8]) -> bool {
     let Some((length, body)) = bytes.split_first_chunk() else { return true };
-    let (length, mut rest) = (u32::from_be_bytes(*length) as usize, body);
+    let (length, mut rest) = ((u32::from_be_bytes(*length) & !LOGGED) as usize, body);
     length <= crate::wire::LARGE_FRAME_BYTES_MAX
         && body.len() < length + CHECKSUM_BYTES
         && (Arc::<Message>::take(&mut rest, 0).is_none() || body.len() - rest.len() == length)
@@ -171,6 +185,6 @@ mod tests {
 
     #[test]
     fn another_version_is_refused() {
-        assert_eq!(load(b"banyan-values 2\n").map(drop), Err(UnknownFormat));
+        assert_eq!(load(b"banyan-values 3\n").map(drop), Err(UnknownFormat));
     }
 }

@@ -198,7 +198,9 @@ impl Message {
         self.topic().is_record() && !self.stamp.is_multiple_of(STAMP_STEP)
     }
 
-    pub(crate) fn weight(&self) -> usize {
+    /// The memory that the message takes, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
         OVERHEAD_BYTES + self.draft.topic.as_str().len() + self.draft.payload.len() + self.draft.properties.len()
     }
 

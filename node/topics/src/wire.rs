@@ -101,7 +101,7 @@ frames! {
     44 Withheld { source: Source }
     /// Offers copies: the sender has every matching message in `start..end`. The range includes all messages written at
     /// or after `since`. The newest message was written at `newest`.
-    45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros, is_log: Added }
+    45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros, is_wal: bool, is_log: Added }
     /// Copies follow, beginning at message `from`. `unsure` has the same meaning as in [`Frame::Started`].
     46 Resumed { id: u64, source: Source, from: u64, unsure: bool }
     47 Copy { id: u64, message: Arc<Message> }

@@ -52,13 +52,15 @@ pub struct Server {
     policy: Policy,
     access: Access,
     disk: Disk,
+    /// The highest mark for which an acknowledgement has waited.
+    awaited: u64,
     connections: BTreeMap<ConnectionId, Connection>,
     /// The connections that have no session and wait for none.
     strangers: BTreeSet<ConnectionId>,
     waiting: BTreeMap<ConnectionId, Waiting>,
     /// The connections whose acknowledgements wait for the disk.
     unsaved: BTreeSet<ConnectionId>,
-    /// The connections whose SUBACK for a group waits for other nodes.
+    /// The connections whose SUBACK waits for other nodes.
     awaiting_peers: BTreeSet<ConnectionId>,
     shared: Shared,
     failover: Option<Failover>,
@@ -91,6 +93,7 @@ impl Server {
             policy: Policy::default(),
             access: Access::with_password(password),
             disk: Disk { saved: u64::MAX, is_failing: false },
+            awaited: 0,
             waiting: BTreeMap::new(),
             unsaved: BTreeSet::new(),
             awaiting_peers: BTreeSet::new(),
@@ -299,10 +302,11 @@ impl Server {
         self.review_groups(topics, now);
     }
 
-    /// Whether an acknowledgement waits for [`Server::handle_saved`].
+    /// The [mark](Topics::value_mark) up to which the disk must be synced at once, because acknowledgements wait for
+    /// [`Server::handle_saved`].
     #[must_use]
-    pub fn awaits_disk(&self) -> bool {
-        !self.unsaved.is_empty()
+    pub const fn awaited_mark(&self) -> u64 {
+        self.awaited
     }
 
     /// Handles the outcome of a save of last values.

@@ -1,5 +1,5 @@
-//! Acknowledgements of a client's messages. That of a retained message waits until the value is on disk; the client is read and
-//! answered meanwhile.
+//! Acknowledgements of a client's messages. That of a retained message, or of one that a persistent session needs, waits until the
+//! message is on disk; the client is read and answered meanwhile.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use mqtt_proto::{
 
 use super::{Connection, Session};
 
-/// How far the last values are on disk, as counted by [`Topics::value_mark`](banyan_topics::Topics::value_mark).
+/// How far the last values and the write-ahead log are on disk, as counted by [`Topics::value_mark`](banyan_topics::Topics::value_mark).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
     /// The changes up to this mark are saved. `u64::MAX` if acknowledgements do not wait for a disk.
@@ -41,6 +41,14 @@ pub(crate) struct Acks {
 impl Acks {
     pub(crate) fn len(&self) -> usize {
         self.waiting.len() + self.withheld.len()
+    }
+
+    /// The mark for which the newest acknowledgement waits; 0 if it waits for none.
+    pub(crate) fn newest_mark(&self) -> u64 {
+        match self.waiting.back() {
+            Some((_, Verdict::Accepted(mark))) => *mark,
+            _ => 0,
+        }
     }
 
     pub(crate) fn push(&mut self, message: QosPid, verdict: Verdict) {

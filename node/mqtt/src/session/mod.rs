@@ -195,6 +195,10 @@ pub(crate) struct Session {
     /// Counts the client's packets, its deliveries and the ends of its connections, each of which outdates the session's copy.
     pub(crate) edits: u64,
     pub(crate) copied: Option<Copied>,
+    /// Whether a subscription was added or changed since a SUBACK last had the copy written.
+    pub(crate) has_new_subscription: bool,
+    /// The mark at which that copy is on disk, and when the other servers were asked to confirm it.
+    pub(crate) subscribed: Option<(u64, Instant)>,
     /// Whether the session goes on from a copy that is older than the client's last connection, until the client is back.
     pub(crate) is_outdated: bool,
     /// When the client came back to such a session: a time, and how long before it. It may have got older messages already.
@@ -205,8 +209,8 @@ pub(crate) struct Session {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Copied {
     pub(crate) at: Instant,
-    /// The session's claim, its edits, and the version of its queue.
-    pub(crate) version: [u64; 3],
+    /// The session's claim, its edits, whether the copy is partial, and the version of its queue.
+    pub(crate) version: [u64; 4],
     /// How much of the queue the copy has, in bytes.
     pub(crate) queue_bytes: usize,
     /// When the whole copies so far are made up for.
@@ -270,6 +274,8 @@ impl Session {
             last_packet_id: 0,
             edits: 0,
             copied: None,
+            has_new_subscription: false,
+            subscribed: None,
             is_outdated: false,
             spent: None,
         }

@@ -251,22 +251,26 @@ fn a_session_that_has_ended_does_not_come_back_with_a_node_that_was_off_for_long
 }
 
 #[test]
-fn a_client_is_reported_if_the_copy_lacks_the_end_of_its_queue_or_what_waited_for_its_group() {
-    for (filters, delivered, loss) in [(DATA, 8, Mishap::Lost), (GROUP, 0, Mishap::MaybeLost)] {
-        let mut mesh = Mesh::new(1, 1, Config::default());
+fn the_log_supplies_the_end_of_a_queue_that_its_copy_lacks_or_else_the_client_is_reported() {
+    let cases = [(20_000_000, 10, None), (1_500_000, 9, Some(Mishap::Lost))];
+    for (filters, (copies_bytes, delivered, loss)) in
+        [DATA, GROUP].into_iter().flat_map(|it| cases.map(|case| (it, case)))
+    {
+        let log_age = std::time::Duration::from_secs(10);
+        let mut mesh = Mesh::new(1, 1, Config { copies_bytes, log_age, ..Config::default() });
         let (reader, writer) = (mesh.plug(0, true, &filters), mesh.plug(0, false, &[]));
         mesh.send_to(reader, None, true);
         for _ in 0..10 {
             mesh.publish(writer, "data/a", &"x".repeat(1_000_000), 1, false);
         }
-        mesh.run(50 * S);
+        mesh.run(100 * S);
         mesh.kill(0);
         mesh.start(0);
         mesh.send_to(reader, Some(0), true);
         mesh.run(15 * S);
         let device = &mesh.devices[reader];
         assert_eq!((device.payloads("data/").len(), device.began.len()), (delivered, 1));
-        assert_eq!(mesh.mishaps(reader).first(), Some(&loss));
+        assert_eq!(mesh.mishaps(reader).first(), loss.as_ref());
     }
 }
 

@@ -1,4 +1,5 @@
-//! A node crashes with acknowledged messages that another node has not read. Exactly the clients that lack one are reported.
+//! A node crashes with acknowledged messages that another node has not read. Persistent sessions get them when it returns, and
+//! exactly the clients that lack one are reported.
 
 use banyan_mqtt::unstable::Mishap;
 use banyan_topics::Config;
@@ -24,11 +25,11 @@ fn a_crash_behind_a_cut_names_the_clients_that_lack_a_message_and_no_others() {
     // With no pause the message is written before the cut is noticed.
     for (pause, is_away) in [(0, false), (0, true), (8 * S, false), (8 * S, true)] {
         let mut mesh = Mesh::new(1, 2, Config::default());
-        let reader = plug_without_copy(&mut mesh, "data/a");
+        let reader = plug_without_copy(&mut mesh, "data/c");
         let copied = mesh.plug(0, true, &DATA);
         let spared = [("data/b", QoS::Level1), ("data/a", QoS::Level0)].map(|filter| mesh.plug(0, true, &[filter]));
         let writer = mesh.plug(1, false, &[]);
-        for topic in ["data/a", "data/b"] {
+        for topic in ["data/a", "data/b", "data/c"] {
             mesh.publish(writer, topic, "first", 1, false);
             mesh.run(S);
         }
@@ -37,7 +38,8 @@ fn a_crash_behind_a_cut_names_the_clients_that_lack_a_message_and_no_others() {
         }
         mesh.isolate(0, 1);
         mesh.run(pause);
-        mesh.publish(writer, "data/a", "lost", 1, false);
+        mesh.publish(writer, "data/a", "kept", 1, false);
+        mesh.publish(writer, "data/c", "lost", 1, false);
         mesh.run(8 * S - pause + 1);
         mesh.kill(1);
         mesh.isolate(0, 0);
@@ -48,9 +50,8 @@ fn a_crash_behind_a_cut_names_the_clients_that_lack_a_message_and_no_others() {
         mesh.run(15 * S);
         assert_eq!(mesh.devices[reader].payloads("data/"), ["first"]);
         assert!(is_reported(&mesh, reader), "{pause} {is_away}");
-        let is_in_copy = pause == 0;
-        assert_eq!(mesh.devices[copied].payloads("data/").contains(&"lost"), is_in_copy, "{pause} {is_away}");
-        assert_eq!(is_reported(&mesh, copied), !is_in_copy, "{pause} {is_away}");
+        assert_eq!(mesh.devices[copied].payloads("data/"), ["first", "kept"], "{pause} {is_away}");
+        assert!(!is_reported(&mesh, copied), "{pause} {is_away}");
         assert_eq!(
             [spared[0], spared[1], late].map(|device| is_reported(&mesh, device)),
             [false; 3],
@@ -60,7 +61,7 @@ fn a_crash_behind_a_cut_names_the_clients_that_lack_a_message_and_no_others() {
 }
 
 #[test]
-fn a_client_is_reported_to_lack_an_epoch_that_began_and_ended_while_its_node_was_off() {
+fn a_client_gets_an_epoch_that_began_and_ended_while_its_node_was_off() {
     for crashes in [true, false] {
         let mut mesh = Mesh::new(1, 2, Config::default());
         let reader = mesh.plug(0, true, &DATA);
@@ -71,7 +72,7 @@ fn a_client_is_reported_to_lack_an_epoch_that_began_and_ended_while_its_node_was
         mesh.run(4 * S);
         let writer = mesh.plug(1, false, &[]);
         mesh.publish(writer, "data/a", "one", 1, false);
-        // Long enough for the note to be saved, and too short for a copy.
+        // Long enough for the message to be saved, and too short for a copy.
         mesh.run(1);
         if crashes {
             mesh.kill(1);
@@ -83,7 +84,7 @@ fn a_client_is_reported_to_lack_an_epoch_that_began_and_ended_while_its_node_was
         mesh.run(4 * S);
         mesh.send_to(reader, Some(0), true);
         mesh.run(10 * S);
-        assert_eq!((is_reported(&mesh, reader), mesh.devices[reader].payloads("data/").is_empty()), (crashes, crashes));
+        assert_eq!((is_reported(&mesh, reader), mesh.devices[reader].payloads("data/")), (false, vec!["one"]));
     }
 }
 
@@ -137,16 +138,18 @@ fn beyond_the_limit_of_topics_a_client_is_reported_by_the_first_level() {
 }
 
 #[test]
-fn a_crash_without_a_cut_is_only_a_doubt_for_the_sessions_elsewhere() {
-    let mut mesh = Mesh::new(1, 2, Config::default());
-    let (readers, writer) = ([(); 2].map(|()| mesh.plug(0, true, &DATA)), mesh.plug(1, false, &[]));
-    mesh.publish(writer, "data/a", "first", 1, false);
-    mesh.run(S);
-    mesh.kill(1);
-    mesh.start(1);
-    mesh.run(15 * S);
-    assert_eq!(readers.map(|reader| is_reported(&mesh, reader)), [false; 2]);
-    assert_eq!(readers.map(|reader| mesh.mishaps(reader)), [[Mishap::MaybeLost]; 2]);
+fn a_crash_without_a_cut_is_only_a_doubt_for_the_sessions_elsewhere_and_none_with_a_write_ahead_log() {
+    for (qos, mishaps) in [(0, vec![Mishap::MaybeLost]), (1, vec![])] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let (readers, writer) = ([(); 2].map(|()| mesh.plug(0, true, &DATA)), mesh.plug(1, false, &[]));
+        mesh.publish(writer, "data/a", "first", qos, false);
+        mesh.run(S);
+        mesh.kill(1);
+        mesh.start(1);
+        mesh.run(15 * S);
+        assert_eq!(readers.map(|reader| is_reported(&mesh, reader)), [false; 2]);
+        assert_eq!(readers.map(|reader| mesh.mishaps(reader)), [mishaps.clone(), mishaps]);
+    }
 }
 
 #[test]

@@ -56,6 +56,10 @@ pub(crate) struct Device {
     pub(crate) was_forgotten: bool,
     /// Its messages of QoS 1 and 2 that are not complete; `None` after PUBREC.
     sending: BTreeMap<u16, Option<v5::Publish>>,
+    /// The payloads among those that a node has acknowledged.
+    pub(crate) acknowledged: Vec<String>,
+    /// The number of SUBACKs that it has received.
+    pub(crate) subacks: usize,
     /// The payloads that it has given up without an acknowledgement, because its session was gone.
     pub(crate) given_up: Vec<String>,
     unreleased: BTreeSet<Pid>,
@@ -63,6 +67,10 @@ pub(crate) struct Device {
 }
 
 impl Device {
+    fn note_acknowledged(&mut self, sent: Option<v5::Publish>) {
+        self.acknowledged.extend(sent.map(|sent| String::from_utf8_lossy(&sent.payload).into_owned()));
+    }
+
     /// The payloads that it has received below `prefix`.
     pub(crate) fn payloads(&self, prefix: &str) -> Vec<&str> {
         self.got.iter().filter(|(topic, ..)| topic.starts_with(prefix)).map(|(_, payload, _)| &**payload).collect()
@@ -107,6 +115,8 @@ impl Mesh {
             had_copy: false,
             was_forgotten: false,
             sending,
+            acknowledged: Vec::new(),
+            subacks: 0,
             given_up: Vec::new(),
             unreleased,
             last_id: 0,
@@ -228,10 +238,15 @@ impl Mesh {
                 self.say(device, v5::Pubcomp::new_success(release.pid));
             }
             Packet::Pubrec(received) => {
-                own.sending.insert(received.pid.value(), None);
+                let sent = own.sending.insert(received.pid.value(), None);
+                own.note_acknowledged(sent.flatten());
                 self.say(device, v5::Pubrel::new_success(received.pid));
             }
-            Packet::Puback(ack) => drop(own.sending.remove(&ack.pid.value())),
+            Packet::Puback(ack) => {
+                let sent = own.sending.remove(&ack.pid.value());
+                own.note_acknowledged(sent.flatten());
+            }
+            Packet::Suback(_) => own.subacks += 1,
             Packet::Pubcomp(complete) => drop(own.sending.remove(&complete.pid.value())),
             _ => {}
         }

@@ -204,21 +204,22 @@ fn a_stale_session_that_returns_costs_the_newer_one_nothing() {
 }
 
 #[test]
-fn a_client_is_reported_if_a_writer_has_crashed_while_its_node_was_down() {
+fn a_client_loses_nothing_if_a_writer_has_crashed_while_its_node_was_down() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(1, false, &[]));
     mesh.publish(writer, "data/a", "first", 1, false);
     mesh.send_to(reader, None, true);
     mesh.run(S);
     mesh.stop_alone(0);
-    mesh.publish(writer, "data/a", "lost", 1, false);
+    mesh.publish(writer, "data/a", "acknowledged", 1, false);
+    mesh.run(1);
     mesh.kill(1);
     (0..2).for_each(|node| mesh.start(node));
     mesh.send_to(reader, Some(0), true);
     mesh.run(15 * S);
-    assert_eq!(mesh.devices[reader].payloads("data/"), ["first"]);
+    assert_eq!(mesh.devices[reader].payloads("data/"), ["first", "acknowledged"]);
     assert_eq!(mesh.devices[reader].resumed, [false, true]);
-    assert!(matches!(mesh.mishaps(reader)[..], [Mishap::Lost | Mishap::MaybeLost, ..]));
+    assert_eq!(mesh.mishaps(reader), []);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod crashes;
 mod device;
 #[cfg(unix)]
 mod differential;
+mod durability;
 mod failover;
 mod group_faults;
 mod groups;

@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_mqtt::{
     ConnectionId, Limits, Server,
-    unstable::{Access, Mishap, Policy},
+    unstable::{Access, Disk, Mishap, Policy},
 };
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
@@ -216,10 +216,12 @@ impl Mesh {
     pub(crate) fn start(&mut self, node: usize) {
         self.trace(format_args!("n{node} starts"));
         let (now, own) = (self.clock(node), &mut self.nodes[node]);
-        let stored = journal::load(&own.values).expect("the format is known").values;
+        let stored = journal::load(&own.values).expect("the format is known");
         (own.epoch, own.is_stopping, own.has_left) = (own.epoch + 1, false, false);
-        let mut topics = Topics::new(peer(node), own.epoch, self.config.clone(), stored, now);
+        let mut topics = Topics::new(peer(node), own.epoch, self.config.clone(), stored.values, now);
+        topics.restore_wal(now, stored.logged);
         let mut server = Server::with_settings(self.access.clone(), Limits::default(), Policy::default(), now);
+        server.handle_saved(Disk { saved: 0, is_failing: false });
         server.join(&mut topics, now, own.epoch > 1);
         own.sessions
             .take()
@@ -233,14 +235,15 @@ impl Mesh {
     fn save(&mut self, node: usize) {
         let Node { running: Some(own), values: file, written, .. } = &mut self.nodes[node] else { return };
         if own.topics.has_unsaved() {
-            let (values, is_all) = own.topics.take_unsaved(file.is_empty());
+            let (records, is_all) = own.topics.take_records(file.is_empty());
             if is_all {
                 *file = journal::HEADER.to_vec();
             }
             let before = file.len();
-            values.iter().for_each(|value| journal::append(value, file));
+            records.iter().for_each(|record| record.append(file));
             *written += file.len() - before;
         }
+        own.server.handle_saved(Disk { saved: own.topics.value_mark(), is_failing: false });
     }
 
     pub(crate) fn kill(&mut self, node: usize) {

@@ -42,16 +42,18 @@ impl ListenOptions {
 }
 
 /// The counts of changes that must be in the files before a message is acknowledged.
-struct Marks {
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Marks {
     /// Of the node's note on its own epoch.
     epoch: u64,
-    /// Of the last values, if the message is one.
+    /// Of the last values and the write-ahead log, if the message is in either.
     value: Option<u64>,
 }
 
 impl Node {
-    /// Writes a message to a topic without waiting for readers. A retained value is in the data directory when the call
-    /// returns. The first message below a first level waits up to 0.1 s for the disk, so that its loss by a crash is reported.
+    /// Writes a message to a topic without waiting for readers. A retained message, or one that a persistent MQTT session
+    /// needs, is on disk when the call returns; concurrent calls share one sync.
+    /// The first message below a first level waits up to 0.1 s for the disk, so that its loss by a crash is reported.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -61,8 +63,9 @@ impl Node {
         payload: impl Into<Bytes>,
         options: PutOptions,
     ) -> Result<MessageId, TopicError> {
-        let (id, marks) = self.write(topic, payload.into(), options, false)?;
-        self.saved(marks).await.map(|()| id)
+        let mut marks = Marks::default();
+        let id = self.topics.write(topic, payload.into(), options, false, &mut marks)?;
+        self.topics.commit(marks).await.map(|()| id)
     }
 
     /// Like [`Node::put`], but each node that receives the message acknowledges it.
@@ -75,36 +78,57 @@ impl Node {
         payload: impl Into<Bytes>,
         options: PutOptions,
     ) -> Result<Receipts, TopicError> {
-        let (id, marks) = self.write(topic, payload.into(), options, true)?;
-        let handle = self.topics.with(|topics, _| topics.receipts(id.number).map(|(handle, _)| handle));
-        let receipts = Receipts { waiter: Waiter::new(&self.topics, handle.unwrap_or_default()), id, taken: 0 };
-        self.saved(marks).await.map(|()| receipts)
+        let mut marks = Marks::default();
+        let id = self.topics.write(topic, payload.into(), options, true, &mut marks)?;
+        let receipts = self.topics.receipts(id);
+        self.topics.commit(marks).await.map(|()| receipts)
+    }
+}
+
+impl Hub {
+    /// The acknowledgements of the message `id`, which was written with `receipt`.
+    pub fn receipts(self: &Arc<Self>, id: MessageId) -> Receipts {
+        let handle = self.with(|topics, _| topics.receipts(id.number).map(|(handle, _)| handle));
+        Receipts { waiter: Waiter::new(self, handle.unwrap_or_default()), id, taken: 0 }
     }
 
-    /// Writes a message. Returns its id, and the marks to pass to `saved`.
-    fn write(
-        &self,
+    /// Writes a message, and raises `marks` to cover it. One [`Hub::commit`] can so serve many messages.
+    ///
+    /// # Errors
+    /// [`TopicError`].
+    pub fn write(
+        self: &Arc<Self>,
         topic: &str,
         payload: Bytes,
         options: PutOptions,
         receipt: bool,
-    ) -> Result<(MessageId, Marks), TopicError> {
+        marks: &mut Marks,
+    ) -> Result<MessageId, TopicError> {
         if payload.len() > banyan_topics::PAYLOAD_BYTES_MAX {
             return Err(TopicError::TooLarge);
         }
         // Copy a small payload. If it is a slice of a large buffer, the log would otherwise keep the whole buffer alive.
         let payload = if payload.len() < 64 * 1024 { Bytes::copy_from_slice(&payload) } else { payload };
         let draft = Draft { retain: options.retain, receipt, ..Draft::new(Topic::new(topic)?, payload) };
-        self.topics.with(|topics, now| {
+        self.with(|topics, now| {
+            let is_stored = options.retain || topics.is_durable(&draft.topic);
             let id = topics.put(now, draft)?;
-            Ok((id, Marks { epoch: topics.epoch_mark(), value: options.retain.then(|| topics.value_mark()) }))
+            marks.epoch = topics.epoch_mark();
+            if is_stored {
+                marks.value = Some(topics.value_mark());
+            }
+            Ok(id)
         })
     }
 
-    async fn saved(&self, marks: Marks) -> Result<(), TopicError> {
-        self.topics.noted(marks.epoch).await;
+    /// Waits until the messages that `marks` cover may be acknowledged.
+    ///
+    /// # Errors
+    /// [`TopicError`]: the disk fails, or the node has left.
+    pub async fn commit(&self, marks: Marks) -> Result<(), TopicError> {
+        self.noted(marks.epoch).await;
         match marks.value {
-            Some(mark) => self.topics.saved(mark).await,
+            Some(mark) => self.saved(mark).await,
             // Yield occasionally, so that a loop of writes does not starve the tasks that send the messages.
             None => {
                 tokio::task::coop::consume_budget().await;
@@ -112,7 +136,9 @@ impl Node {
             }
         }
     }
+}
 
+impl Node {
     /// Listens to all topics that match any of the filters, on whichever node they are written, now or later.
     ///
     /// # Errors

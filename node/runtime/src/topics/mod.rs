@@ -18,7 +18,7 @@ use std::{
     any::Any,
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, atomic::AtomicU64},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -28,7 +28,7 @@ use banyan_gossip::{
 };
 use banyan_proto::mesh;
 use banyan_system::{lock, logging, problems::Problems, spawn_blocking};
-use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
+use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal::Loaded};
 use banyan_transport::{host::Host, link::LinkReply};
 use futures::future::BoxFuture;
 use tokio::{
@@ -42,7 +42,7 @@ pub(crate) use problems::WRITER_ABSENT;
 
 pub use self::pulse::Pulse;
 pub use self::{
-    handles::{ListenOptions, Listener, PutOptions, Receipts},
+    handles::{ListenOptions, Listener, Marks, PutOptions, Receipts},
     questions::{Answers, AskOptions, Responder},
 };
 use self::{
@@ -82,6 +82,8 @@ pub struct Hub {
     unsaved: Notify,
     unsaved_writers: Notify,
     unsaved_epoch: Notify,
+    /// The highest [`Topics::value_mark`] for which an acknowledgement has waited.
+    awaited: AtomicU64,
     /// The outcome of the last save; `None` without a data directory.
     saved: Option<watch::Receiver<Saved>>,
     /// The [`Topics::epoch_mark`] up to which no writer needs to wait for the file of writers.
@@ -132,7 +134,7 @@ pub struct Settings {
 /// The files of topics, read before the node starts.
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
-    values: Option<(Store, Vec<Arc<banyan_topics::Message>>)>,
+    values: Option<(Store, Loaded)>,
     logs: Option<Vec<u8>>,
     writers: Option<Vec<u8>>,
     /// Whether the node has had a file of writers, and has lost it.
@@ -142,14 +144,14 @@ pub(crate) struct Stored {
 impl Stored {
     pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
         let Some(data_dir) = data_dir else { return Ok(Self::default()) };
-        let (store, values) = Store::open(data_dir)?;
+        let (store, loaded) = Store::open(data_dir)?;
         let (writers, has_lost_writers) = match writers::read(data_dir) {
             Ok(Some(body)) => (Some(body), false),
             // A node that stores values has noted that.
-            Ok(None) => (None, !values.is_empty()),
+            Ok(None) => (None, !loaded.values.is_empty()),
             Err(_) => (None, true),
         };
-        Ok(Self { values: Some((store, values)), logs: logs::read(data_dir), writers, has_lost_writers })
+        Ok(Self { values: Some((store, loaded)), logs: logs::read(data_dir), writers, has_lost_writers })
     }
 }
 
@@ -161,9 +163,11 @@ impl Hub {
         host: Host,
         problems: Problems,
     ) -> (Arc<Self>, mpsc::Receiver<TopicsRequest>) {
-        let (mut store, values) = stored.values.unzip();
+        let (mut store, loaded) = stored.values.unzip();
+        let Loaded { values, logged, .. } = loaded.unwrap_or_default();
         let copies_age = config.log_age.saturating_mul(2);
-        let mut topics = Topics::new(me.peer, me.incarnation, config, values.unwrap_or_default(), now());
+        let mut topics = Topics::new(me.peer, me.incarnation, config, values, now());
+        topics.restore_wal(now(), logged);
         topics.set_rules(Arc::clone(&mesh.tree.rules));
         topics.set_epoch_save_interval(save_interval.unwrap_or_default());
         let has_had_peers = mesh.address_book.contacts().next().is_some();
@@ -214,6 +218,7 @@ impl Hub {
             unsaved: Notify::new(),
             unsaved_writers: Notify::new(),
             unsaved_epoch: Notify::new(),
+            awaited: AtomicU64::new(0),
             saved: store.is_some().then_some(saved),
             noted: watch::Sender::new(0),
             runtime: tokio::runtime::Handle::current(),

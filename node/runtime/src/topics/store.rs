@@ -1,21 +1,22 @@
 //! The file of last values in the data directory; [`journal`] has its format.
 //!
-//! A value is written to the file before its `put` returns, so it survives a crash of the process. The file is synced
-//! within a second, to survive power cuts; writing goes on meanwhile. With a save interval nobody waits, and the file is
-//! written and synced once in each interval. When most of the file is outdated, a new one replaces it atomically.
+//! The file also has the write-ahead log. Changes are written at once. If an acknowledgement waits for them, the file is synced
+//! at once too, and what arrives meanwhile forms the next batch (group commit). Otherwise it is synced within a second, and
+//! writing goes on meanwhile. With a save interval nobody waits, and the file is written and synced once in each interval.
+//! When most of the file is outdated, a new one replaces it atomically.
 
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use banyan_system::{logging, platform::files::private, spawn_blocking, state_file::StateFile};
 use banyan_topics::{
-    Message, TopicError,
-    journal::{self, Record},
+    TopicError,
+    journal::{self, Loaded, Record},
 };
 use tokio::{
     sync::watch,
@@ -37,7 +38,7 @@ const SYNC_DELAY: Duration = Duration::from_secs(1);
 /// The outcome of the last save.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// The number of changes of last values that need not be waited for; see [`banyan_topics::Topics::value_mark`].
+    /// The number of changes that are synced, or need not be waited for; see [`banyan_topics::Topics::value_mark`].
     pub mark: u64,
     pub error: Option<String>,
 }
@@ -72,15 +73,15 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn open(data_dir: &Path) -> Result<(Self, Vec<Arc<Message>>), BuildError> {
+    pub(super) fn open(data_dir: &Path) -> Result<(Self, Loaded), BuildError> {
         let path = data_dir.join(NAME);
-        let (values, found) = Self::read(&path).map_err(|source| BuildError::DataDir { path: path.clone(), source })?;
-        Ok((Self { path, found, file: None, bytes: 0, rewrite_at: 0 }, values))
+        let (loaded, found) = Self::read(&path).map_err(|source| BuildError::DataDir { path: path.clone(), source })?;
+        Ok((Self { path, found, file: None, bytes: 0, rewrite_at: 0 }, loaded))
     }
 
-    fn read(path: &Path) -> io::Result<(Vec<Arc<Message>>, Found)> {
+    fn read(path: &Path) -> io::Result<(Loaded, Found)> {
         let file = match File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Found::Missing)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Loaded::default(), Found::Missing)),
             file => file?,
         };
         let metadata = file.metadata()?;
@@ -91,7 +92,7 @@ impl Store {
         if metadata.len() > FILE_BYTES_MAX {
             drop(file);
             state_file.set_aside(&"it is larger than 8 GiB");
-            return Ok((Vec::new(), Found::Damaged));
+            return Ok((Loaded::default(), Found::Damaged));
         }
         // A worn card may fail in the middle. What was read until then is used.
         let mut bytes = Vec::new();
@@ -101,11 +102,11 @@ impl Store {
             state_file
                 .set_copy_aside(&format!("only {} retained messages can be read, and are used", loaded.values.len()));
         } else if is_truncated {
-            return Ok((loaded.values, Found::Cut));
+            return Ok((loaded, Found::Cut));
         } else {
-            return Ok((loaded.values, Found::Whole));
+            return Ok((loaded, Found::Whole));
         }
-        Ok((loaded.values, Found::Damaged))
+        Ok((loaded, Found::Damaged))
     }
 
     /// What the file lacks. `noted_bytes` is its length in the [notes](super::writers) of the
@@ -124,7 +125,8 @@ impl Store {
         }
     }
 
-    fn save(&mut self, records: &[Record], is_all: bool) -> io::Result<()> {
+    /// Appends `records`, or replaces the file if they are all. A new file is always synced, and an old one if that `is_awaited`.
+    fn save(&mut self, records: &[Record], is_all: bool, is_awaited: bool) -> io::Result<()> {
         let mut bytes = if is_all { journal::HEADER.to_vec() } else { Vec::new() };
         for record in records {
             record.append(&mut bytes);
@@ -133,6 +135,9 @@ impl Store {
         if let Some(mut file) = self.file.take().filter(|_| !is_all) {
             // A part of a record would look like damage at the next start.
             file.write_all(&bytes).inspect_err(|_| drop(file.set_len(self.bytes)))?;
+            if is_awaited {
+                file.sync_data()?;
+            }
             (self.file, self.bytes) = (Some(file), self.bytes + bytes.len() as u64);
             return Ok(());
         }
@@ -176,15 +181,20 @@ impl Store {
             }
             let is_last = hub.stopped.is_cancelled();
             let rewrites = self.file.is_none() || self.bytes > self.rewrite_at;
+            let is_awaited = hub.awaited.load(Ordering::Relaxed) > saved.borrow().mark && interval.is_none();
             let (batch, mark) = hub.with(|topics, _| {
-                let is_due = result.is_ok() && (has_failed || topics.has_unsaved());
+                let is_due = result.is_ok() && (has_failed || is_awaited || topics.has_unsaved());
                 (is_due.then(|| topics.take_records(rewrites)), topics.value_mark())
             });
+            let mut is_synced = is_last;
             if let Some((records, is_all)) = batch {
-                let work = spawn_blocking(move || (self.save(&records, is_all), self));
+                let work = spawn_blocking(move || (self.save(&records, is_all, is_awaited), self));
                 let Ok(done) = work.await else { return };
                 (result, self) = done;
-                if !is_all {
+                if is_all || is_awaited {
+                    is_synced = true;
+                    sync_at = None;
+                } else {
                     sync_at
                         .get_or_insert(Instant::now() + if interval.is_some() { Duration::ZERO } else { SYNC_DELAY });
                 }
@@ -199,15 +209,18 @@ impl Store {
                     drop(hub.lost_at_stop.set(format!("retained messages are not stored: {error}")))
                 }
                 Some(error) if !has_failed => {
-                    logging::warn!(error, "cannot store retained messages; keeping them in memory and retrying");
+                    logging::warn!(
+                        error,
+                        "cannot store retained or queued messages; keeping them in memory and retrying"
+                    );
                 }
                 _ => {}
             }
             save_at = error.is_some().then(|| Instant::now() + SYNC_DELAY);
             let mark = match (&error, interval) {
-                (None, None) => mark,
+                (None, None) if is_synced => mark,
                 (None, Some(_)) => u64::MAX,
-                (Some(_), None) => saved.borrow().mark,
+                (_, None) => saved.borrow().mark,
                 (Some(_), Some(_)) => 0,
             };
             saved.send_replace(Saved { mark, error });
@@ -234,15 +247,18 @@ impl Hub {
         }
     }
 
-    /// Asks for an outcome that covers all changes so far.
-    pub fn request_save(&self) {
-        self.unsaved.notify_one();
+    /// Asks for the changes up to `mark` to be synced at once.
+    pub fn request_sync(&self, mark: u64) {
+        if self.awaited.load(Ordering::Relaxed) < mark {
+            self.awaited.fetch_max(mark, Ordering::Relaxed);
+            self.unsaved.notify_one();
+        }
     }
 
-    /// Waits until the last values up to `mark` are in the file. Returns at once without a data directory.
+    /// Waits until the changes up to `mark` are synced. Returns at once without a data directory.
     pub(crate) async fn saved(&self, mark: u64) -> Result<(), TopicError> {
         let Some(mut saved) = self.saves() else { return Ok(()) };
-        self.request_save();
+        self.request_sync(mark);
         let saved = saved.wait_for(|saved| saved.mark >= mark || saved.error.is_some()).await;
         saved.map_err(|_| TopicError::Shutdown)?.error.clone().map_or(Ok(()), |error| Err(TopicError::NotSaved(error)))
     }

@@ -42,7 +42,7 @@ pub(crate) struct TopicArgs {
     /// The memory limit for messages queued for listeners and MQTT sessions [default: 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, 1 << 20, 2 << 30))]
     topics_queue: Option<usize>,
-    /// Save retained messages to disk only at this interval, to reduce wear on an SD card. A crash loses the unsaved
+    /// Save retained and queued messages to disk only at this interval, to reduce wear on an SD card. A crash loses the unsaved
     /// ones unless another node has them [default: save each before acknowledging it]
     #[arg(long, value_name = "TIME", value_parser = time)]
     topics_save_interval: Option<Duration>,

@@ -39,7 +39,7 @@ impl Topics {
     pub(super) fn restore(&mut self, stored: Vec<Arc<Message>>) {
         let mut keeps = Levels::NONE;
         for message in stored {
-            let age = (self.age_of_stamp(&message) - message.lag).max(0);
+            let age = self.age_of_stored(&message);
             keeps = keeps.with(Levels::of(message.topic()));
             self.values.remove(message.topic());
             let entry =
@@ -58,9 +58,15 @@ impl Topics {
         self.unix_us.saturating_sub(message.stamp).min(TIME_MAX.unsigned_abs()) as Micros
     }
 
+    /// The age of a message from the file.
+    pub(super) fn age_of_stored(&self, message: &Message) -> Micros {
+        (self.age_of_stamp(message) - message.lag).max(0)
+    }
+
     /// `value` as it is saved: with its lag, so that its age outlasts a restart.
-    fn record_of(&self, value: &Arc<Message>) -> Record {
-        Record { message: Arc::clone(value), lag: (self.age_of_stamp(value) - (self.now - value.born)).max(0) }
+    pub(super) fn record_of(&self, value: &Arc<Message>) -> Record {
+        let lag = (self.age_of_stamp(value) - (self.now - value.born)).max(0);
+        Record { message: Arc::clone(value), lag, is_logged: false }
     }
 
     /// The last value of `topic`, which may be a removal.
@@ -79,40 +85,42 @@ impl Topics {
         if self.mqtt.is_keeper() { Levels::ALL } else { self.advert.keeps }
     }
 
-    /// The number of changes of last values so far.
+    /// The number of changes of last values and of the write-ahead log so far.
     /// All these changes are on disk once a save completes that began at this count or later.
     #[must_use]
     pub const fn value_mark(&self) -> u64 {
-        self.values.changes
+        self.values.changes + self.wal.appended()
     }
 
     /// Whether the file of last values is out of date.
     #[must_use]
     pub fn has_unsaved(&self) -> bool {
-        self.values.needs_rewrite || !self.values.unsaved.is_empty()
+        self.values.needs_rewrite || !self.values.unsaved.is_empty() || self.wal.has_unsaved()
     }
 
     /// Returns (values to save, whether they are the full set). The full set must replace the file; `all` forces it.
     pub fn take_unsaved(&mut self, all: bool) -> (Vec<Arc<Message>>, bool) {
         let (records, all) = self.take_records(all);
-        let with_lag = |Record { message, lag }| match lag {
+        let with_lag = |Record { message, lag, .. }| match lag {
             0 => message,
             _ => Arc::new(Message { lag, ..Arc::unwrap_or_clone(message) }),
         };
-        (records.into_iter().map(with_lag).collect(), all)
+        (records.into_iter().filter(|record| !record.is_logged).map(with_lag).collect(), all)
     }
 
-    /// Like [`Topics::take_unsaved`], but no value is copied.
+    /// Like [`Topics::take_unsaved`], but with the write-ahead log, and no value is copied.
     #[doc(hidden)]
     pub fn take_records(&mut self, all: bool) -> (Vec<Record>, bool) {
         let all = std::mem::take(&mut self.values.needs_rewrite) || all;
         let unsaved = std::mem::take(&mut self.values.unsaved);
+        let mut records = self.take_wal_records(all);
         let entries: Vec<_> = if all {
             self.values.below("", None).filter(|entry| entry.durable).collect()
         } else {
             unsaved.iter().filter_map(|topic| self.values.get(topic)).collect()
         };
-        (entries.into_iter().map(|entry| self.record_of(&entry.message)).collect(), all)
+        records.extend(entries.into_iter().map(|entry| self.record_of(&entry.message)));
+        (records, all)
     }
 
     pub(super) fn store_own(&mut self, message: &Arc<Message>) -> Result<(), TopicError> {

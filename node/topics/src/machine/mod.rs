@@ -40,7 +40,7 @@ pub use self::{
 };
 use self::{
     listeners::Interest,
-    mqtt::Mqtt,
+    mqtt::{Mqtt, Wal},
     offers::Copies,
     peers::{Client, Peer},
     questions::Questions,
@@ -95,6 +95,7 @@ pub struct Topics {
     /// By message number: (the handle that waits for acknowledgements, the nodes that have acknowledged the message).
     receipts: BTreeMap<u64, (Handle, Vec<PeerId>)>,
     values: Values,
+    wal: Wal,
     copies: Copies,
     advert: Advert,
     /// When a first level was last added to `advert.writes`.
@@ -176,6 +177,7 @@ impl Topics {
             head: 0,
             receipts: BTreeMap::new(),
             values: Values::default(),
+            wal: Wal::default(),
             copies: Copies::default(),
             advert: Advert { epoch, ..Advert::default() },
             advert_grew: -TIME_MAX,
@@ -260,6 +262,7 @@ impl Topics {
         }
         self.head += 1;
         self.log.insert(&message);
+        self.append_to_wal(&message);
         self.note_written(&message);
         if !message.topic().is_record() {
             self.stats.written += 1;

@@ -46,6 +46,8 @@ struct Copied {
     incomplete: bool,
     /// For an earlier epoch of this node, of which it has the whole log: the number of its messages.
     own_end: Option<u64>,
+    /// Whether that log is only the write-ahead log, and so has only the messages that durable filters have matched.
+    is_wal: bool,
     /// The number of the epoch's messages, if its writer has stopped in good order.
     end: Option<u64>,
 }
@@ -91,15 +93,18 @@ impl Copies {
         });
     }
 
-    /// Adds the whole `log` of an earlier epoch of this node, which has had `end` messages.
-    pub(super) fn add_own_past(&mut self, source: Source, config: &Config, log: Log, end: u64) {
+    /// Adds the `log` of an earlier epoch of this node, which ends before the number `end`.
+    pub(super) fn add_own_past(&mut self, source: Source, config: &Config, log: Log, end: u64, is_wal: bool) {
         self.change(source, config, |copied| *copied = log);
-        self.all.entry(source).or_default().own_end = Some(end);
+        let copied = self.all.entry(source).or_default();
+        copied.own_end = Some(end);
+        copied.is_wal = is_wal;
     }
 
-    /// What [`Copies::add_own_past`] has added, oldest first.
+    /// The whole logs that [`Copies::add_own_past`] has added, oldest first.
     pub(super) fn own_past(&self, me: PeerId) -> impl DoubleEndedIterator<Item = (Source, &Log, u64)> {
-        self.all.range(epochs(me)).filter_map(|(source, copied)| Some((*source, &copied.log, copied.own_end?)))
+        let whole = self.all.range(epochs(me)).filter(|(_, copied)| !copied.is_wal);
+        whole.filter_map(|(source, copied)| Some((*source, &copied.log, copied.own_end?)))
     }
 
     pub(super) fn note_end(&mut self, source: Source, end: u64) {
@@ -139,6 +144,11 @@ pub(super) struct Lending {
 impl Lending {
     pub(super) fn want(&mut self, id: u64) {
         self.due.insert(id);
+    }
+
+    /// Lets the copies of `source` be offered anew.
+    pub(super) fn forget_offers(&mut self, source: Source) {
+        self.offered.retain(|(_, of), _| *of != source);
     }
 
     pub(super) fn forget(&mut self, id: u64) {
@@ -228,6 +238,7 @@ impl Topics {
                 let Some(Span { start, next: end, since }) = self.coverage(source, &want.filters) else { continue };
                 let offered = &mut served.lending.offered;
                 if offered.len() < RECALLS_MAX && offered.insert((id, source), end) != Some(end) {
+                    let copied = &self.copies.all[&source];
                     served.out.push(Frame::Offer {
                         id,
                         source,
@@ -236,9 +247,8 @@ impl Topics {
                         since,
                         newest: log.newest,
                         clock: self.now,
-                        is_log: Added(
-                            self.copies.all.get(&source).is_some_and(|copied| copied.own_end.is_some()).into(),
-                        ),
+                        is_wal: copied.is_wal,
+                        is_log: Added(copied.own_end.is_some().into()),
                     });
                 }
             }
@@ -321,10 +331,12 @@ impl Topics {
     pub(super) fn sweep_copies(&mut self) {
         let (now, age) = (self.now, micros(self.config.log_age));
         let mut surplus = self.copies.all.len().saturating_sub(SOURCES_MAX);
-        for (source, lost) in self.copies.all.iter().map(|(source, copied)| (*source, copied.lost)).collect::<Vec<_>>()
-        {
+        let all: Vec<_> =
+            self.copies.all.iter().map(|(source, copied)| (*source, copied.lost, copied.is_wal)).collect();
+        for (source, lost, is_wal) in all {
             self.copies.change(source, &self.config, |log| {
-                while log.oldest().is_some_and(|born| now - born > age) {
+                // The sessions have had no chance to read a write-ahead log while this node was off.
+                while !is_wal && log.oldest().is_some_and(|born| now - born > age) {
                     log.evict();
                 }
             });
@@ -337,7 +349,7 @@ impl Topics {
             // The writer may still come back with this epoch.
             let places = self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source));
             places.filter_map(|place| place.span.as_mut()).for_each(|span| (span.start, span.since) = (span.next, now));
-            self.served.values_mut().for_each(|served| served.lending.offered.retain(|(_, of), _| *of != source));
+            self.served.values_mut().for_each(|served| served.lending.forget_offers(source));
             self.interests.values_mut().for_each(|interest| interest.offers.retain(|(of, _), _| *of != source));
             self.due.orphans = true;
         }

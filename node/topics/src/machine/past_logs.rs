@@ -17,7 +17,7 @@ const MESSAGE: u64 = 0;
 const LOST: u64 = 1;
 const LOST_OF_QOS_0: u64 = 2;
 /// Most epochs that are carried across a restart.
-const EPOCHS_MAX: usize = 8;
+pub(super) const EPOCHS_MAX: usize = 8;
 
 impl Topics {
     /// The logs of the last epochs that have had messages, each for [`Topics::unpack_log`].
@@ -79,12 +79,21 @@ impl Topics {
             }
         }
         if source.epoch < self.me.epoch {
-            self.copies.add_own_past(source, &self.config, log, end);
-            self.review_losses();
-            // At once: a reader that begins the new epoch first cannot go back to the old one.
-            self.review_orphans();
-            self.settle();
+            self.add_past_log(source, log, end, false);
         }
         Some(())
+    }
+
+    /// Offers `log`, which ends before the number `end`. It replaces any other of the epoch `source`.
+    pub(super) fn add_past_log(&mut self, source: Source, log: Log, end: u64, is_wal: bool) {
+        self.copies.add_own_past(source, &self.config, log, end, is_wal);
+        for served in self.served.values_mut() {
+            served.lending.forget_offers(source);
+        }
+        self.review_losses();
+        self.offer_again();
+        // At once: a reader that begins the new epoch first cannot go back to the old one.
+        self.review_orphans();
+        self.settle();
     }
 }

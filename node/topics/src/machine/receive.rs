@@ -108,7 +108,7 @@ impl Topics {
     fn on_holder_reply(&mut self, holder: PeerId, frame: Frame) {
         let recalling = State::Recalling { holder, untrusted: false };
         match frame {
-            Frame::Offer { id, source, start, end, since, newest, clock, is_log } => {
+            Frame::Offer { id, source, start, end, since, newest, clock, is_wal, is_log } => {
                 let offset = clock - self.now;
                 let since = if start == 0 { Micros::MIN } else { since - offset };
                 let is_log = is_log.0 != 0 && holder == source.writer;
@@ -120,7 +120,9 @@ impl Topics {
                     return;
                 };
                 let is_closed = interest.places.get(&source).is_some_and(|place| place.state == State::Closed);
-                if is_known && is_credible && !is_closed && interest.offers.len() < OFFERS_MAX {
+                // Any other subscription would take a write-ahead log for all that was written, and report no gap.
+                let is_enough = !is_wal || (interest.asked.reliable && self.wal.covers(&interest.asked.filters));
+                if is_known && is_credible && is_enough && !is_closed && interest.offers.len() < OFFERS_MAX {
                     self.peers.entry(source.writer).or_default();
                     interest.offers.insert((source, holder), offer);
                     self.due.interests.insert(id);

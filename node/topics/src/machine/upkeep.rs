@@ -53,7 +53,7 @@ impl Topics {
     pub(super) fn trim_log(&mut self) {
         let age = micros(self.config.log_age);
         self.log.shrink_to(self.config.log_bytes);
-        while self.log.oldest().is_some_and(|born| self.now - born > age) {
+        while !self.wal.keeps_old_messages() && self.log.oldest().is_some_and(|born| self.now - born > age) {
             self.log.evict();
         }
         while self.log.index_bytes() > self.config.index_bytes {
@@ -62,6 +62,7 @@ impl Topics {
     }
 
     fn sweep(&mut self) {
+        self.sweep_wal();
         self.trim_log();
         self.sweep_copies();
         self.inbox.sweep();

@@ -222,7 +222,7 @@ impl World {
 
     pub(crate) fn start(&mut self, node: usize) {
         let (now, config, own) = (self.clock(node), self.config.clone(), &mut self.nodes[node]);
-        let (Loaded { values: stored, damaged }, is_cut) = journal::load_with_end(&own.disk).expect("it is known");
+        let (Loaded { values: stored, damaged, .. }, is_cut) = journal::load_with_end(&own.disk).expect("it is known");
         own.disk = journal::HEADER.to_vec();
         stored.iter().for_each(|value| journal::append(value, &mut own.disk));
         (own.epoch, own.head, own.has_left, own.advert, own.timer) = (own.epoch + 1, 0, false, None, None);

@@ -24,6 +24,7 @@ impl Server {
         out: &mut Vec<u8>,
         enough: usize,
     ) {
+        let are_subscriptions_stored = self.store_subscriptions(topics, now, id);
         let Some(connection) = self.connections.get_mut(&id) else { return };
         let State::Connected(client) = connection.state.clone() else { return };
         let Some(session) = self.sessions.get_mut(&client) else { return };
@@ -37,7 +38,7 @@ impl Server {
                 self.awaiting_peers.insert(id);
                 return;
             }
-            if topics.is_holding(session.listener) {
+            if topics.is_holding(session.listener) || !are_subscriptions_stored {
                 return;
             }
             out.extend(std::mem::take(&mut connection.subacks));

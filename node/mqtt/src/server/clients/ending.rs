@@ -150,6 +150,7 @@ impl Server {
             self.close_with_will(topics, now, client);
         }
         self.write_copies(topics, now, true);
+        self.write_last_group_copies(topics, now);
         while self.drop_spare(topics, now) {}
         let saved = self.save(topics, now, &clients);
         for client in &clients {

@@ -70,7 +70,10 @@ impl Server {
         let may_repeat = publish.dup
             && request.connection.is_unconfirmed
             && matches!(publish.qos_pid, QosPid::Level2(pid) if !request.session.unreleased.contains(&pid.value()));
-        match request.publish(publish)? {
+        let refusal = request.publish(publish)?;
+        let mark = request.connection.acks.newest_mark();
+        self.awaited = self.awaited.max(mark);
+        match refusal {
             Some(refusal) => self.on_refused(id, client, &refusal),
             None if may_repeat => self.report(client, Mishap::MaybeRepublished),
             None => {}
@@ -216,6 +219,8 @@ impl Request<'_> {
             self.session.forget_exchange(message);
             return Err(Reason::ReceiveMaximumExceeded);
         }
+        let is_stored =
+            retain || (message != QosPid::Level0 && topic.as_ref().is_ok_and(|topic| self.topics.is_durable(topic)));
         let written = match topic {
             _ if is_repeated => Ok(()),
             Ok(topic) if !self.session.rights.may_write(&topic) => {
@@ -238,7 +243,7 @@ impl Request<'_> {
         // Version 3 has no negative acknowledgement. It gets a plain one: otherwise the message would come again for ever, and
         // block all that follow it.
         let (verdict, refusal) = match written {
-            Ok(()) => (Verdict::Accepted(if retain { self.topics.value_mark() } else { 0 }), None),
+            Ok(()) => (Verdict::Accepted(if is_stored { self.topics.value_mark() } else { 0 }), None),
             Err((verdict, why)) => (verdict, Some(why)),
         };
         self.connection.acks.push(message, verdict);
@@ -323,7 +328,8 @@ impl Request<'_> {
         if filter.as_str().starts_with("$SYS/") {
             self.connection.status_due = Some((self.now.at, true));
         }
-        self.session.subscriptions(filter.as_str()).insert(filter, Subscription { handle, ..asked });
+        let old = self.session.subscriptions(filter.as_str()).insert(filter, Subscription { handle, ..asked });
+        self.session.has_new_subscription |= old.is_none_or(|old| old.qos != asked.qos);
         Ok(())
     }
 

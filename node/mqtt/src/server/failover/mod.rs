@@ -165,6 +165,8 @@ impl Server {
         asides::write(topics, now);
         self.offer_sessions(topics, now);
         self.accept_handovers(topics, now);
+        copies::note_all_filters(topics);
+        self.recover_groups(topics, now, listener);
         self.forget_shares(topics, now);
     }
 
@@ -189,6 +191,7 @@ impl Server {
         }
         while let Some(topic) = topics.poll_changed() {
             if let Some(record) = copies::record_of(&topic) {
+                copies::note_filters(topics, &topic);
                 self.review_spare(topics, now, &record);
                 self.review_asides(topics, now, &record);
             } else {

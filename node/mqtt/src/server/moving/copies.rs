@@ -4,6 +4,9 @@
 //! the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each such session: it
 //! collects the messages and renews the copy. A spare claims nothing, since the session's node may only be cut off.
 //! Any server removes a copy whose session it knows to be over.
+//!
+//! A copy also names the session's *durable filters*. Every server keeps the messages that it writes for them in its write-ahead
+//! log, so they outlive a crash however old the copy is. A SUBACK therefore waits until the copy is on disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +16,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_topics::{
-    Handle, Message, Now, STAMP_STEP, Topic, Topics, Unpacker,
+    Filter, Handle, Message, Now, STAMP_STEP, Topic, Topics, Unpacker,
     unstable::{ADOPTED, SESSION_COPIES},
 };
 use bytes::Bytes;
@@ -24,15 +27,17 @@ use super::{
     parcel::Unpacked,
 };
 use crate::{
-    Server,
+    ConnectionId, Server,
     access::{Access, User},
     record::{self, Record, claim_of},
-    server::{Mishap, clients::FREE_SHARE},
-    session::Session,
+    server::{clients::FREE_SHARE, shared},
+    session::{Session, State},
 };
 
 /// The time between two rounds of copies, which leaves a change time to reach the other servers within a second.
 const ROUND: Duration = Duration::from_millis(800);
+/// Longest wait of a SUBACK for other servers, as for the last values of a subscription.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 /// The packet ids that a session skips when it goes on from a copy: 65,536 by the golden ratio, so that repeated leaps stay apart.
 const PACKET_ID_LEAP: u16 = 40_503;
 
@@ -102,6 +107,31 @@ pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: boo
     asides::remove(topics, now, &asides::values(topics, record));
 }
 
+/// Tells the topics of the durable filters in the copy `topic`, which has changed.
+pub(crate) fn note_filters(topics: &mut Topics, topic: &Topic) {
+    let Some(copy) = topics.value(topic) else { return };
+    let mut filters = Vec::new();
+    let mut is_partial = shared::is_partial_copy(copy);
+    // Asides, increments and the copies of groups have further levels.
+    if !topic.as_str()[SESSION_COPIES.len()..].contains('/')
+        && let Some(head) = Head::read(&mut Unpacker::new(copy.payload(), Duration::ZERO))
+    {
+        let mut names = Unpacker::new(head.filters, Duration::ZERO);
+        while let Some(name) = names.text() {
+            filters.extend(Filter::new(name).ok());
+        }
+        is_partial = head.is_partial;
+    }
+    topics.set_durable_filters(topic, filters, is_partial);
+}
+
+/// Tells the topics of the durable filters in all copies.
+pub(crate) fn note_all_filters(topics: &mut Topics) {
+    for topic in topics.values_below(SESSION_COPIES).map(|copy| copy.topic().clone()).collect::<Vec<_>>() {
+        note_filters(topics, &topic);
+    }
+}
+
 /// Whether the copy `topic` is removed, or `record` says that its session no longer lasts. A new session's copy may be ahead of its record.
 fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
     let (Some(value), Some(copy)) = (topics.value(record), topics.value(topic)) else { return false };
@@ -116,6 +146,48 @@ impl Server {
         self.set_timeout(due);
     }
 
+    /// Writes the copy for the SUBACKs that wait on a connection. Returns whether they need wait for it no longer.
+    pub(crate) fn store_subscriptions(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
+        let waiting = self.connections.get(&id).filter(|connection| !connection.subacks.is_empty());
+        let Some(State::Connected(client)) = waiting.map(|connection| connection.state.clone()) else { return true };
+        // The subscriptions that come while one copy is on its way share the next.
+        if self.awaits_copy(topics, now, id, &client) {
+            return false;
+        }
+        let Some(session) = self.sessions.get_mut(&client) else { return true };
+        if !std::mem::take(&mut session.has_new_subscription) || session.expiry_s == 0 || session.record.is_none() {
+            return true;
+        }
+        session.update_copy(topics, now, true);
+        self.write_group_copies_of(topics, now, &client);
+        // The writers must know the filters before the client counts on them. A roll call follows the copy.
+        topics.flush_values();
+        let subscribed = (topics.value_mark(), topics.call_roll(now));
+        self.sessions.entry(Arc::clone(&client)).and_modify(|session| session.subscribed = Some(subscribed));
+        self.awaited = self.awaited.max(subscribed.0);
+        !self.awaits_copy(topics, now, id, &client)
+    }
+
+    /// Whether the copy with the last subscription of `client` has yet to reach the disk or the other servers. If so, the
+    /// connection `id` is woken when that may have changed.
+    fn awaits_copy(&mut self, topics: &Topics, now: Now, id: ConnectionId, client: &str) -> bool {
+        let Some((mark, called)) = self.sessions.get(client).and_then(|session| session.subscribed) else {
+            return false;
+        };
+        // A client without its subscriptions is worse off than one that may lose them in a crash.
+        if mark > self.disk.saved && !self.disk.is_failing {
+            self.unsaved.insert(id);
+            return true;
+        }
+        let until = called + CONFIRMATION_WAIT;
+        if now.at < until && topics.is_roll_pending(called) {
+            self.awaiting_peers.insert(id);
+            self.set_timeout(until);
+            return true;
+        }
+        false
+    }
+
     /// Writes the copies that are out of date, if a round is due.
     pub(crate) fn review_copies(&mut self, topics: &mut Topics, now: Now) {
         if self.copies.due.take_if(|due| *due <= now.at).is_some() {
@@ -127,7 +199,10 @@ impl Server {
                 self.review_mishaps(topics, &client);
             }
             self.write_copies(topics, now, false);
-            let has_work = !self.copies.spares.is_empty() || self.sessions.values().any(|session| session.expiry_s > 0);
+            self.review_group_copies(topics, now);
+            let has_work = !self.copies.spares.is_empty()
+                || self.shared.has_copies()
+                || self.sessions.values().any(|session| session.expiry_s > 0);
             self.copies.due = has_work.then(|| now.at + ROUND);
         }
         if let Some(due) = self.copies.due {
@@ -209,14 +284,12 @@ impl Server {
     pub(crate) fn adopt_copy(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
         // Without failover no copy is kept current, or removed.
         self.failover.as_ref()?;
-        let Spare { unpacked, .. } =
+        let Spare { unpacked, holder, .. } =
             self.copies.spares.remove(record).or_else(|| self.read_copy(topics, now, record))?;
         let client = Arc::clone(&unpacked.session.client);
-        if !unpacked.shared.is_empty() {
-            // What waits for a group is not part of a session.
-            self.report(&client, Mishap::MaybeLost);
-        }
-        self.adopt(topics, now, unpacked, Duration::ZERO)?;
+        // The session's groups begin with what its node cannot have read. That node has the earlier messages when it returns.
+        let since = topics.unserved_for(holder);
+        self.adopt(topics, now, unpacked, since)?;
         self.inform(format!("the session of client {client:?} resumes from its replica"));
         Some(client)
     }
@@ -245,6 +318,32 @@ impl Server {
     }
 }
 
+/// The beginning of a copy.
+struct Head<'a> {
+    claimed: u64,
+    holder: PeerId,
+    was_connected: bool,
+    /// Whether the queue is longer than the copy, and the writers' logs must supply its end.
+    is_partial: bool,
+    /// The durable filters, as a sequence of byte strings.
+    filters: &'a [u8],
+}
+
+impl<'a> Head<'a> {
+    fn read(input: &mut Unpacker<'a>) -> Option<Self> {
+        let version: u64 = input.number().filter(|version| (2..=VERSION).contains(version))?;
+        let claimed = input.number()?;
+        let holder = PeerId::from_key_bytes(input.bytes()?.try_into().ok()?);
+        let mut head = Self { claimed, holder, was_connected: input.flag()?, is_partial: false, filters: &[] };
+        // Releases up to 0.5.0 have stored version 2.
+        if version > 2 {
+            head.is_partial = input.flag()?;
+            head.filters = input.bytes()?;
+        }
+        Some(head)
+    }
+}
+
 /// A copy of which only the beginning has been read.
 #[derive(Debug)]
 pub(super) struct Stored {
@@ -264,13 +363,8 @@ impl Stored {
 
     /// Reads what the node `writer` has packed `age` ago.
     pub(super) fn read(writer: PeerId, age: Duration, bytes: Bytes) -> Option<Self> {
-        let (claimed, holder, was_connected) = Self::read_head(&mut Unpacker::of_copy(&bytes, age, None))?;
+        let Head { claimed, holder, was_connected, .. } = Head::read(&mut Unpacker::of_copy(&bytes, age, None))?;
         Some(Self { writer, age, bytes, claimed, holder, was_connected })
-    }
-
-    fn read_head(input: &mut Unpacker<'_>) -> Option<(u64, PeerId, bool)> {
-        input.number().filter(|version: &u64| *version == VERSION)?;
-        Some((input.number()?, PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.flag()?))
     }
 
     /// The increments that follow this copy without a hole.
@@ -288,7 +382,7 @@ impl Stored {
     /// Reads up to the parcel. Returns that, whether deliveries are left out, the client and its user.
     fn open(&self, earlier: Option<Handle>) -> Option<(Unpacker<'_>, bool, Arc<str>, User)> {
         let mut input = Unpacker::of_copy(&self.bytes, self.age, earlier);
-        Self::read_head(&mut input)?;
+        Head::read(&mut input)?;
         let (lacks_deliveries, client, user) = (input.flag()?, input.text()?.into(), User::unpack(&mut input)?);
         Some((input, lacks_deliveries, client, user))
     }

@@ -12,24 +12,24 @@ use banyan_topics::{Message, Now, Packer, Topic, Topics};
 
 use super::{asides, copies};
 use crate::{
-    server::shared::Backlogs,
+    server::shared::{self, Backlogs},
     session::{Copied, Delivery, Session},
 };
 
 /// The version of the format, and its first number.
-pub(super) const VERSION: u64 = 2;
+pub(super) const VERSION: u64 = 3;
 /// The age at which an unchanged copy is renewed, so that the writers still know what has followed its positions.
-pub(super) const RENEWAL: Duration = Duration::from_secs(600);
+pub(crate) const RENEWAL: Duration = Duration::from_secs(600);
 /// A session may write whole copies at 500 bytes a second, after a burst of 2 MB. Older versions read only these.
 const WHOLE_COST_PER_BYTE: Duration = Duration::from_millis(2);
 const WHOLE_CREDIT: Duration = Duration::from_secs(4000);
 /// Beyond that, the pause for each byte of the queue: before an increment, and before a whole copy where none is possible.
 const INCREMENT_PAUSE_PER_BYTE: Duration = Duration::from_micros(5);
-const WHOLE_PAUSE_PER_BYTE: Duration = Duration::from_micros(50);
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(300);
+pub(crate) const WHOLE_PAUSE_PER_BYTE: Duration = Duration::from_micros(50);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// Most increments of one whole copy.
 const INCREMENTS_MAX: u64 = 512;
-/// The most bytes of a queue that a copy has: always, and if there is room. A session that goes on without the rest has lost it.
+/// The most bytes of a queue that a copy has: always, and if there is room. The writers' logs must supply the rest.
 const SHORT_QUEUE_BYTES: usize = 64 << 10;
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// An increment begins with these, which all versions read as an empty aside, and then its key.
@@ -43,6 +43,11 @@ pub(super) fn key_of(value: &Message) -> Option<u64> {
 
 pub(super) fn key_of_whole(copy: &[u8]) -> u64 {
     blake3::hash(copy).as_bytes().first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
+}
+
+/// The most bytes of a queue that a copy may have, in place of one with `former_bytes`.
+pub(crate) fn room(topics: &Topics, former_bytes: usize) -> usize {
+    (former_bytes + topics.room_for_long_copies()).clamp(SHORT_QUEUE_BYTES, QUEUE_BYTES_MAX)
 }
 
 impl Session {
@@ -73,14 +78,13 @@ impl Session {
     ) -> Option<u64> {
         let (topic, (me, epoch)) = (copies::topic_of(record)?, topics.me());
         let (arrivals, queued_bytes) = topics.queue_version(self.listener);
-        let version = [self.claimed, self.edits, arrivals];
+        let bytes_max = room(topics, self.copied.map_or(0, |last| last.queue_bytes));
+        let version = [self.claimed, self.edits, (queued_bytes > bytes_max).into(), arrivals];
         let is_replaced = holder.is_none() && topics.value(&topic).is_some_and(|copy| copy.id().writer != me);
         let last = self.copied.filter(|_| !is_replaced);
         if last.is_some_and(|last| last.version == version && now.at < last.at + RENEWAL) {
             return None;
         }
-        let room = self.copied.map_or(0, |last| last.queue_bytes) + topics.room_for_long_copies();
-        let bytes_max = room.clamp(SHORT_QUEUE_BYTES, QUEUE_BYTES_MAX);
         let queue_bytes = queued_bytes.min(bytes_max);
         let in_flight_bytes: usize = self.in_flight.iter().map(Delivery::bytes).sum();
         let size = |queue_bytes: usize| u32::try_from(queue_bytes + in_flight_bytes).unwrap_or(u32::MAX);
@@ -88,7 +92,7 @@ impl Session {
         let mut may_be_increment = false;
         if let Some(last) = last.filter(|_| paid > now.at + WHOLE_CREDIT) {
             may_be_increment =
-                self.connection.is_none() && last.version[..2] == version[..2] && last.increments < INCREMENTS_MAX;
+                self.connection.is_none() && last.version[..3] == version[..3] && last.increments < INCREMENTS_MAX;
             let pause = if may_be_increment { INCREMENT_PAUSE_PER_BYTE } else { WHOLE_PAUSE_PER_BYTE };
             // Neither a burst nor a queue that has been delivered waits for long.
             let pause = pause * size(queue_bytes.min(last.queue_bytes));
@@ -98,7 +102,8 @@ impl Session {
         }
         let paid = paid.clamp(now.at, now.at + WHOLE_CREDIT);
         for (bytes_max, may_be_increment) in [(bytes_max, may_be_increment), (SHORT_QUEUE_BYTES, false), (0, false)] {
-            let out = self.pack_copy(topics, now, holder.unwrap_or(me), Packer::for_copy(bytes_max, may_be_increment));
+            let out = Packer::for_copy(bytes_max, may_be_increment);
+            let out = self.pack_copy(topics, now, holder.unwrap_or(me), queued_bytes > bytes_max, out);
             let queue_bytes = queue_bytes.min(bytes_max);
             if let Some(last) = last.filter(|_| out.is_increment()) {
                 let increments = last.increments + 1;
@@ -125,12 +130,17 @@ impl Session {
         None
     }
 
-    fn pack_copy(&self, topics: &mut Topics, now: Now, holder: PeerId, mut out: Packer) -> Packer {
+    fn pack_copy(&self, topics: &mut Topics, now: Now, holder: PeerId, is_partial: bool, mut out: Packer) -> Packer {
         // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
         let nobody = PeerId::from_key_bytes([0; 32]);
         let lacks_deliveries = self.in_flight.iter().any(|sent| sent.qos > 0 && !sent.travels(topics, nobody));
         out.number(VERSION).number(self.claimed).bytes(holder.key_bytes());
-        out.number(self.connection.is_some()).number(lacks_deliveries).bytes(&*self.client);
+        let mut filters = Packer::default();
+        for (name, _) in self.all_subscriptions().filter(|(_, subscription)| subscription.qos > 0) {
+            filters.bytes(shared::split(name).unwrap_or(name));
+        }
+        out.number(self.connection.is_some()).number(is_partial).bytes(filters.finish());
+        out.number(lacks_deliveries).bytes(&*self.client);
         self.user.pack(&mut out);
         self.pack(topics, now, nobody, &Backlogs::new(), &mut out);
         out

@@ -6,7 +6,7 @@
 
 pub(super) mod asides;
 pub(super) mod copies;
-mod copying;
+pub(super) mod copying;
 mod handover;
 mod parcel;
 mod saved;
@@ -318,6 +318,7 @@ impl Server {
         session.claim_adopted(topics, now);
         // At once: the former holder's copy is no longer used.
         session.update_copy(topics, now, true);
+        self.write_group_copies_of(topics, now, client);
         self.expire(topics, now, client);
     }
 

@@ -3,12 +3,11 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Draft, Filter, Now, TopicError, Topics};
+use banyan_topics::{Draft, Now, TopicError, Topics};
 
 use super::{
     Backlogs, Choice, Group, STALL, Succession, has_room,
     seats::{GROWTH_DELAY, SHRINK_MAX, seat},
-    split,
 };
 use crate::{
     Server, record,
@@ -30,15 +29,7 @@ impl Server {
         since: Duration,
         succession: Option<Succession>,
     ) -> Result<(), TopicError> {
-        // The whole name is checked too, which bounds the name of the group.
-        let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
-        let asked = banyan_topics::Subscription {
-            since,
-            values: false,
-            synced: false,
-            reliable: true,
-            ..banyan_topics::Subscription::new(vec![filter])
-        };
+        let asked = super::subscription(name, since)?;
         if let Some(group) = self.shared.groups.get(name) {
             if let Some(succession) = &succession
                 && topics.subscribe_at(now, group.listener, &asked, succession.positions()).is_err()
@@ -52,7 +43,9 @@ impl Server {
         }
         if let Some((group, session)) = self.shared.groups.get_mut(name).zip(self.sessions.get_mut(client)) {
             group.members.insert(Arc::clone(client));
-            session.shared.insert(name.into(), subscription);
+            group.is_recovered = false;
+            let old = session.shared.insert(name.into(), subscription);
+            session.has_new_subscription |= old.is_none_or(|old| old.qos != subscription.qos);
             if let Some(succession) = succession {
                 if succession.has_lost {
                     topics.set_broken(group.listener);
@@ -131,9 +124,9 @@ impl Server {
         }
     }
 
-    fn count_members(&mut self, topics: &mut Topics, now: Now, name: &str) {
+    pub(super) fn count_members(&mut self, topics: &mut Topics, now: Now, name: &str) {
         let skipped_max = self.shared.skipped_max();
-        let Some(group) = self.shared.groups.get_mut(name) else { return };
+        let Some(group) = self.shared.groups.get_mut(name).filter(|group| !group.is_recovered) else { return };
         let members = group.members.iter().filter_map(|client| self.sessions.get(client));
         topics.set_scopes(group.listener, members.clone().map(|session| session.rights.read_scope()).collect());
         let is_away = members.clone().all(|session| session.connection.is_none());
@@ -216,6 +209,7 @@ impl Server {
     pub(crate) fn share_out(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
         let skipped_max = self.shared.skipped_max();
         if let Some(group) = self.shared.groups.get(name)
+            && !group.is_recovered
             && let Some(loss) = group.take_loss(topics)
         {
             group.members.clone().iter().for_each(|member| self.report(member, loss));

@@ -11,10 +11,12 @@
 //! | a member comes, goes, or has other rights | `review_groups_of`, `return_unsent`, `return_to_groups`, `leave_groups`, `review_all_members` |
 //! | a member has room, or the server is woken | `share_out`, `review_groups`, `review_leaving` |
 //! | a session moves, or is saved | `take_backlogs`, `add_backlogs`, [`Shared::revoke_cession`] |
+//! | a round of copies is due, or the server starts or stops | `review_group_copies`, `write_group_copies_of`, `recover_groups`, `write_last_group_copies` |
 //! | a pass arrives, or the other servers change | `take_pass`, [`review_losses`] |
 //! | filters run short | [`Shared::leaving_count`], `end_idlest_leaving` |
 //! | the server starts, stalls or stops | `forget_shares`, [`Shared::handle_stall`], `end_all_leaving` |
 
+mod copies;
 mod leaving;
 mod members;
 mod passing;
@@ -28,10 +30,13 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Handle, Item, Message, Now, TopicError, Topics};
+use banyan_topics::{Filter, Handle, Item, Message, Now, TopicError, Topics};
 
-pub(super) use self::seats::{losses::review as review_losses, succession::Succession};
-use self::{leaving::Leaving, seats::Seats};
+use self::{copies::Copied, leaving::Leaving, seats::Seats};
+pub(super) use self::{
+    copies::is_partial_copy,
+    seats::{losses::review as review_losses, succession::Succession},
+};
 use crate::{record, server::Mishap, session::Session};
 
 /// A member is passed over while this many messages for it are unsent.
@@ -48,6 +53,8 @@ pub(crate) struct Shared {
     groups: BTreeMap<Arc<str>, Group>,
     /// The groups that listen on without members, oldest first.
     leaving: Vec<Leaving>,
+    /// The groups that have a [copy](copies), by their whole names.
+    copied: BTreeMap<Arc<str>, Copied>,
 }
 
 /// The members on this node of one group with one filter.
@@ -72,6 +79,8 @@ struct Group {
     next_pass: Instant,
     /// Whether the session of the member that has left last was replaced. Its client is about to subscribe again.
     expects_member: bool,
+    /// Whether the group goes on from its [copy](copies) after a crash, and no member has joined it yet.
+    is_recovered: bool,
 }
 
 /// What waits for a group, and goes with the session of a member.
@@ -134,6 +143,14 @@ impl Shared {
     }
 }
 
+/// What a group with the whole `name` subscribes to.
+fn subscription(name: &str, since: Duration) -> Result<banyan_topics::Subscription, TopicError> {
+    // The whole name is checked too, which bounds the name of the group.
+    let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
+    let plain = banyan_topics::Subscription::new(vec![filter]);
+    Ok(banyan_topics::Subscription { since, values: false, synced: false, reliable: true, ..plain })
+}
+
 /// Whether a member is connected, and can be given another message.
 fn has_room(member: &Session) -> bool {
     member.connection.is_some()
@@ -179,6 +196,7 @@ impl Group {
             stuck: None,
             next_pass: now.at,
             expects_member: false,
+            is_recovered: false,
         })
     }
 
@@ -198,10 +216,11 @@ impl Group {
         let taking = if is_stalled { 0 } else { self.connected(sessions) };
         // Members without any right, such as those of a removed user, must not draw the messages of another node's members.
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
-        let has_seat = members.any(|member| self.seats.rivals.is_vacant() || member.rights.may_read_some(&self.filter));
+        let has_seat = self.is_recovered
+            || members.any(|member| self.seats.rivals.is_vacant() || member.rights.may_read_some(&self.filter));
         self.seats.set_own(topics, now, has_seat.then_some(taking));
         if has_failover {
-            self.seats.write_record(topics, now, &self.level, self.members.is_empty());
+            self.seats.write_record(topics, now, &self.level, self.members.is_empty() && !self.is_recovered);
         }
     }
 

@@ -2,10 +2,10 @@
 //!
 //! The pass is a message below the records, so it comes once, also across a cut.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Draft, Message, Now, Packer, RECORDS, Topic, Topics, Unpacker};
+use banyan_topics::{Draft, Filter, Handle, Message, Now, Packer, RECORDS, Subscription, Topic, Topics, Unpacker};
 
 use super::seats::rivals::Rivals;
 use crate::Server;
@@ -13,6 +13,14 @@ use crate::Server;
 /// The beginning of the topics of the passes to `node`. The level of the group follows.
 fn prefix(node: PeerId) -> String {
     format!("{RECORDS}passes/{node}/")
+}
+
+/// Lets `listener` get the passes to this node of the last `since`, which were meant for it before it has crashed.
+pub(super) fn replay(topics: &mut Topics, now: Now, listener: Handle, since: Duration) {
+    let Ok(filter) = Filter::new(&(prefix(topics.me().0) + "#")) else { return };
+    let asked = Subscription { since, values: false, synced: false, ..Subscription::new(vec![filter]) };
+    // Beyond the limit of writers no pass comes at all.
+    let _ = topics.subscribe(now, listener, asked);
 }
 
 /// Passes `message` of the group with this `level` to its [heir](Rivals::heir). Returns whether it is passed.

@@ -109,7 +109,7 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
         "autosave_interval" | "autosave_on_changes" | "persistence" | "retained_persistence" => (
             Broker,
             Differs(
-                "a node stores retained messages at once and sessions each second, unless topics-save-interval is set",
+                "a node stores retained and queued messages before it acknowledges them, unless topics-save-interval is set",
             ),
         ),
         "connection" => (Broker, Lacks("Banyan opens no bridge; configure the bridge on the other broker")),

@@ -6,6 +6,7 @@
 //! | [`wills`], [`outranked`] | the wills that are to be believed, in their right rank |
 //! | [`roll`] | whether the other servers have sent all their records |
 //! | [`unread`] | whether a crashed writer had messages for a session |
+//! | [`wal`] | the messages that sessions need, across a crash of their writer |
 //! | [`reach`] | when a peer was last heard, and whether its clock agrees |
 //! | [`queues`] | control of a session's queue |
 //! | [`parcel`], [`positions`] | listeners as bytes |
@@ -15,14 +16,14 @@
 //!
 //! | when | what |
 //! |---|---|
-//! | a message is written | `note_unread` |
+//! | a message is written | `append_to_wal`, `note_unread` |
 //! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
 //! | a last value arrives, is stored, or is owed to a listener | `sets_aside`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_readings` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
 //! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_keeper`, `on_peer_parted` |
 //! | a peer's stream ends | `on_peer_unserved` |
-//! | a timer expires | `mark_keeper`, `tick_keeper`, `review_absent_keepers`, `review_keeper` |
+//! | a timer expires | `sweep_wal`, `mark_keeper`, `tick_keeper`, `review_absent_keepers`, `review_keeper` |
 
 mod contact;
 mod keeper;
@@ -33,6 +34,7 @@ mod queues;
 mod reach;
 mod roll;
 mod unread;
+mod wal;
 mod wills;
 
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ use banyan_gossip::PeerId;
 pub(super) use self::{
     contact::{Contact, Listing},
     keeper::END_MARK,
+    wal::Wal,
 };
 use self::{keeper::Keeper, unread::Unread};
 pub use self::{

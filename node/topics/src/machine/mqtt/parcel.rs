@@ -35,7 +35,7 @@ const CORRECTION: u64 = 3;
 const FIRST_VALUE: u64 = 4;
 
 /// The states of a position in a parcel. Any other number means the first.
-const OPEN: u64 = 0;
+pub(super) const OPEN: u64 = 0;
 pub(super) const CLOSED: u64 = 1;
 
 /// The number of further times in a parcel that only older versions use, to drop messages of QoS 2 that might be duplicates.
@@ -67,7 +67,7 @@ impl Packer {
         Self { apart: Some(Vec::new()), ..Self::default() }
     }
 
-    /// A packer of the copy of a listener. The copy is broken if it lacks a reliable message, as beyond `queue_bytes_max`.
+    /// A packer of the copy of a listener. Its positions lie before the messages beyond `queue_bytes_max`, which logs must supply.
     /// If the queue has only grown since the last copy, and it `may_be_increment`, it has only the new part.
     #[doc(hidden)]
     #[must_use]
@@ -271,14 +271,21 @@ impl Topics {
         let queue = self.inbox.queues.get(&listener).unwrap_or(&empty);
         let is_copy = packer.copied_bytes_max.is_some();
         let (mut fitting, mut bytes, mut is_broken) = (0, 0, queue.broken);
+        // For each writer, the first message for which the copy has no room.
+        let mut left_out: BTreeMap<Source, &Message> = BTreeMap::new();
         for entry in &queue.entries {
             bytes += entry.weight();
             let fits = packer.copied_bytes_max.is_none_or(|max| bytes <= max);
             fitting += usize::from(fits);
             if is_copy && let Entry::Message(message, true, _) = entry {
-                is_broken |= !fits || !self.may_read(to, message.topic());
+                is_broken |= !self.may_read(to, message.topic());
+                if !fits {
+                    left_out.entry(message.id.source()).or_insert(message);
+                }
             }
         }
+        let has_position = |source| queue.subscriptions.iter().any(|id| self.interests[id].places.contains_key(source));
+        is_broken |= !left_out.keys().all(has_position);
         packer.number(is_broken).number(queue.stale);
         // For how long this node may have lacked the values of another.
         (if self.misses_keeper() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
@@ -311,8 +318,14 @@ impl Topics {
             packer.number(interest.places.len() as u64);
             for (source, place) in &interest.places {
                 source.put(&mut packer.out, 0);
-                packer.number(self.packed_state(*source, place, to));
-                packer.number(place.position(self.cursor(*source)).map_or(0, |next| next.saturating_add(1)));
+                let position = place.position(self.cursor(*source));
+                let (state, next) = match left_out.get(source) {
+                    None => (self.packed_state(*source, place, to), position),
+                    // Without a position the subscription begins at its own time.
+                    Some(first) if first.born < interest.since => (OPEN, None),
+                    Some(first) => (OPEN, position.map(|next| next.min(first.id.number))),
+                };
+                packer.number(state).number(next.map_or(0, |next| next.saturating_add(1)));
             }
         }
         // After a restart the node has the same values again, and another node may have newer ones.

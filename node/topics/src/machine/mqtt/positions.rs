@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 
-use super::parcel::{CLOSED, Packer, Unpacker};
+use super::parcel::{CLOSED, OPEN, Packer, Unpacker};
 use crate::{
     Message, MessageId, Micros, SECOND, TIME_MAX, Topic, TopicError,
     inbox::Entry,
@@ -103,6 +103,16 @@ impl Positions {
     #[must_use]
     pub const fn filters(&self) -> usize {
         self.0.len()
+    }
+
+    /// Moves the positions back, so that the message `id` is read again.
+    pub fn rewind(&mut self, id: MessageId) {
+        for mark in self.0.iter_mut().filter_map(|reading| reading.marks.get_mut(&id.source())) {
+            mark.state = OPEN;
+            if let Some(read) = &mut mark.read {
+                *read = read.start.min(id.number)..read.end.min(id.number);
+            }
+        }
     }
 
     /// Whether the former node has not read the message `id`, and leaves it to the next.

@@ -83,6 +83,12 @@ impl Topics {
         self.inbox.queues.get(&listener).map_or(0, |queue| queue.entries.len())
     }
 
+    /// The messages that wait for a listener, oldest first.
+    pub fn queued_messages(&self, listener: Handle) -> impl Iterator<Item = &Arc<Message>> {
+        let entries = self.inbox.queues.get(&listener).into_iter().flat_map(|queue| &queue.entries);
+        entries.filter_map(|entry| if let Entry::Message(message, ..) = entry { Some(message) } else { None })
+    }
+
     /// A number that grows whenever the queue of `listener` gets an item, and the size of that queue.
     #[doc(hidden)]
     #[must_use]

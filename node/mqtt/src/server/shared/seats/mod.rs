@@ -162,6 +162,16 @@ impl Seats {
         Succession::new(Predecessor::new(me, seat, positions), until, self.predecessors.clone())
     }
 
+    /// What this node needs to go on at `positions` after a crash. The seat has no end yet; see [`Succession::end_after_crash`].
+    pub(crate) fn snapshot(&self, me: PeerId, positions: Positions) -> Succession {
+        Succession::new(Predecessor::new(me, self.own.clone(), positions), 0, self.predecessors.clone())
+    }
+
+    /// The weight of this node's seat after its last change.
+    pub(crate) fn weight(&self) -> u32 {
+        self.own.last()
+    }
+
     /// Takes the unread messages of the nodes in `succession` from now on. Returns the skipped ones among them.
     pub(crate) fn succeed(&mut self, topics: &Topics, now: Now, succession: Succession) -> Vec<Arc<Message>> {
         self.listens_from = self.listens_from.min(succession.until);

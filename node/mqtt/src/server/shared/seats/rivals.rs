@@ -100,7 +100,18 @@ impl Rival {
             // The record of a node that has crashed says nothing about its former seat.
             let mut notes = Notes::default();
             notes.read(topics, now, read);
-            self.seat.shrink(now.unix_us.min(notes.latest(topics.me().0, self.written)), 0);
+            let mut end = now.unix_us.min(notes.latest(topics.me().0, self.written));
+            if self.loss.as_ref().map_or(self.seat.last(), |loss| loss.weight) > 0 {
+                // A group that goes on from its copy ends its former seat where its standby begins.
+                let mut next = Seat::default();
+                next.read(record.payload(), Clock::of(topics, now, record));
+                end = end.min(next.first_standby().unwrap_or(u64::MAX));
+                if self.seat.has_qos_1 {
+                    // As in `bids`, its last messages may not have been delivered. Its write-ahead log may bring them only now.
+                    end = end.saturating_sub(NOTICE_US);
+                }
+            }
+            self.seat.shrink(end, 0);
         }
         // A node that was cut off is back when its present record has come.
         let is_back = self.loss.is_some() && is_running && topics.has_values_of(id.writer);

@@ -170,6 +170,11 @@ impl Seat {
         Some(open.map(|standby| standby.times.start).min().unwrap_or(0))
     }
 
+    /// When the earliest of the remembered standbys begins.
+    pub(crate) fn first_standby(&self) -> Option<u64> {
+        self.standbys.iter().map(|standby| standby.times.start).min()
+    }
+
     /// The time from the first weight to the end of the seat.
     pub(crate) fn times(&self) -> Range<u64> {
         self.weights.first_key_value().map_or(u64::MAX, |(first, _)| *first)..self.last_end()

@@ -10,7 +10,7 @@ use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker, unstable:
 
 use super::{
     clock::Clock,
-    seat::{Bid, Seat},
+    seat::{self, Bid, Seat},
 };
 
 /// Most former seats that a group remembers; the oldest is forgotten first.
@@ -102,6 +102,15 @@ impl Predecessor {
 impl Succession {
     pub(crate) const fn new(last: Predecessor, until: u64, earlier: Predecessors) -> Self {
         Self { last, until, earlier, has_lost: false }
+    }
+
+    /// Ends the seat of this node, which has crashed, now. The others have gone by its last `record`, which may be newer.
+    pub(crate) fn end_after_crash(&mut self, topics: &Topics, now: Now, record: Option<&Message>) {
+        if let Some(record) = record.filter(|record| seat::is_open(record)) {
+            self.last.seat.read(record.payload(), Clock::of(topics, now, record));
+        }
+        self.last.seat.shrink(now.unix_us, 0);
+        self.until = now.unix_us;
     }
 
     /// Where the group goes on.
