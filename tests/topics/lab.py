@@ -115,11 +115,11 @@ class Lab:
         subprocess.run(["ip", "link", "set", f"port{host}", *(["master", "switch"] if is_in else ["nomaster"])], check=True)
         (self.unplugged.discard if is_in else self.unplugged.add)(host)
 
-    def broker(self, host, kind, port):
-        """Starts mosquitto or nats-server, which then queue as much as a node does."""
+    def broker(self, host, kind, port, more=""):
+        """Starts mosquitto or nats-server, which then queue as much as a node does. `more` is added to mosquitto's settings."""
         settings = f"{self.work}/{kind}.conf"
         with open(settings, "w") as file:
-            file.write(f"listener {port}\nallow_anonymous true\nuser root\nmax_queued_messages 300000\nset_tcp_nodelay true\n" if kind == "mosquitto"
+            file.write(f"listener {port}\nallow_anonymous true\nuser root\nmax_queued_messages 300000\nset_tcp_nodelay true\n{more}" if kind == "mosquitto"
                        else f'server_name: n\njetstream {{ store_dir: "{self.work}/nats" }}\nmqtt {{ port: {port} }}\n')
         process = self.spawn(host, kind, "-c", settings, stderr=subprocess.DEVNULL)
 

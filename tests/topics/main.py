@@ -1,12 +1,12 @@
 """Runs the cases of tests/topics/run.sh."""
 import os, sys, traceback
 
-import broker, faults, figures, partners
+import broker, durability, faults, figures, partners
 from lab import Lab, Skipped
 
 CASES = [figures.sensors, figures.many, figures.everybody, figures.questions, faults.cable, faults.killed, faults.show, faults.old,
          partners.user, partners.clients, partners.short, partners.rate, partners.conformance,
-         broker.home, broker.disk, broker.limits, broker.mixed]
+         durability.kills, durability.persistent, broker.home, broker.disk, broker.limits, broker.mixed]
 
 banyan, work, *names = sys.argv[1:]
 known = {case.__name__: case for case in CASES}
