@@ -18,7 +18,7 @@
 //! # #[cfg(feature = "embed")]
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     use banyan_node::{Item, Mode, Node, PublishOptions, SubscribeOptions, TrackName};
+//!     use banyan_node::{Item, Node, PublishOptions, SubscribeOptions, TrackName};
 //!
 //!     let local = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
 //!     let source = local.clone().start().await?;
@@ -28,7 +28,7 @@
 //!     let mut subscriber = sink.subscribe(track.clone(), SubscribeOptions::default()).await?;
 //!
 //!     // Wait for one receiver, then publish.
-//!     let options = PublishOptions { mode: Mode::Reliable, ..PublishOptions::default() };
+//!     let options = PublishOptions::default();
 //!     let mut publisher = source.publish_to(track, options, 1).await?;
 //!     for word in ["one", "two", "three"] {
 //!         publisher.send(word.into()).await?;
@@ -125,7 +125,7 @@ pub use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName};
 #[doc(inline)]
 pub use banyan_library::push::{Accept, Targets};
 #[doc(inline)]
-pub use banyan_proto::relay::{Integrity, Mark, Mode};
+pub use banyan_proto::relay::{Framing, Integrity, Mark, Mode};
 pub use banyan_proto::unstable::history::{Keep, Position, PositionError};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};
 #[cfg(feature = "video")]

@@ -23,7 +23,7 @@ clock() { while date +%s%N; do sleep 0.2; done; }
 
 # pass FROM TO…: a track and a topic of the first host reach the others.
 pass() {
-    clock 2>/dev/null | ask "$1" publish "clock/$1" --framing lines 2>/dev/null &
+    clock 2>/dev/null | ask "$1" publish "clock/$1" --framing lines --mode live 2>/dev/null &
     disown
     ask "$1" put "door/$1" open --retain >/dev/null
     for host in "${@:2}"; do

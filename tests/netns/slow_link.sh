@@ -35,7 +35,7 @@ write() {
         echo "$line $now $filling"
     done
 }
-write | inside 1 "$banyan" publish feed --framing lines "${@:3}" 2>"$work/publish.log" &
+write | inside 1 "$banyan" publish feed --framing lines --mode live "${@:3}" 2>"$work/publish.log" &
 inside 2 "$banyan" subscribe feed --framing lines >"$work/lines" 2>"$work/subscribe.log" &
 
 lag_ms() {

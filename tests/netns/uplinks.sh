@@ -62,5 +62,5 @@ on 1 tree first
 on 1 status
 
 on 3 subscribe third >/dev/null 2>&1 &
-flood | on 2 publish third 2>"$work/third.log" &
+flood | on 2 publish third --mode live 2>"$work/third.log" &
 wait_for 90 "the publisher to be told what fits" grep -E 'third: .* to every subscriber; it could deliver [0-9.]+ [kM]bit/s' "$work/third.log"

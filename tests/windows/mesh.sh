@@ -53,7 +53,7 @@ for from in linux windows; do
     to=$([[ $from == linux ]] && echo windows || echo linux)
     "$to" subscribe "lines/$from" --framing lines --timeout 60 >"$work/lines" &
     reader=$!
-    { sleep 3; seq 100; } | "$from" publish "lines/$from" --framing lines
+    { sleep 3; seq 100; } | "$from" publish "lines/$from" --framing lines --mode live
     wait "$reader" || fail "lines from $from"
     [[ $(tr -d '\r' <"$work/lines" | tail -n 1) == 100 ]] || fail "the last line from $from"
     "$to" subscribe "data/$from" --from oldest --timeout 60 >"$work/copy" &

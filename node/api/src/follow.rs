@@ -19,13 +19,14 @@ use banyan_system::lock;
 use bytes::{BufMut, Bytes};
 use futures::{Stream, StreamExt, stream};
 use http_body_util::BodyExt;
+use hyper::body::Body as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     batch::Batch,
     error::ApiError,
-    framing,
+    framing::{self, Framing},
     pace::Pace,
     query,
     records::{MEDIA_TYPE, Notice, NoticeKind},
@@ -36,6 +37,9 @@ use super::{
 
 /// The format in which a follower gets objects and notices.
 pub(super) trait Format: Send + 'static {
+    /// Whether the format is for browsers. No publisher waits for them, and they restore no byte stream.
+    const IS_FOR_BROWSERS: bool = false;
+
     fn put_object(&mut self, batch: &mut Batch, id: u64, payload: Rope);
     /// `position` is the follower's position after the notice.
     fn put_notice(&mut self, batch: &mut Batch, kind: NoticeKind, position: Position);
@@ -101,6 +105,9 @@ pub(super) async fn chunks<F: Format>(
         Naming::Nameless => None,
     };
     let mut follower = node.follow(track, from).await?;
+    if F::IS_FOR_BROWSERS {
+        follower.set_passive();
+    }
     if matches!(naming, Naming::Named { begins_in_store: true, .. }) {
         follower.begin_in_store();
     }
@@ -120,6 +127,10 @@ pub(super) async fn default_name(node: &Node) -> Result<Label, ApiError> {
 
 /// Passes on each chunk of `request` as a confirmation. Cancels `gone` if the body breaks off.
 async fn read_confirmations(mut request: Body, receipts: Receipts, confirm: mpsc::Sender<()>, gone: CancellationToken) {
+    if request.is_end_stream() {
+        // Such a client has a whole publication even if it leaves before the notice of its end.
+        return receipts.set_written(u64::MAX);
+    }
     while let Some(frame) = request.frame().await {
         let Ok(frame) = frame else { return gone.cancel() };
         match written_objects(&frame) {
@@ -193,6 +204,11 @@ pub(super) struct Feed<F> {
     is_at_end: bool,
     /// The number of objects in all batches so far.
     given: u64,
+    /// The position after the last item.
+    position: Position,
+    /// The publication of the last object, and the framing of its source.
+    epoch: Option<u64>,
+    source_framing: Option<Framing>,
 }
 
 impl<F: Format> Feed<F> {
@@ -215,7 +231,22 @@ impl<F: Format> Feed<F> {
         let mut batch = Batch::default();
         format.put_notice(&mut batch, NoticeKind::Start, follower.position());
         let gone = CancellationToken::new();
-        Self { format, batch, follower, pace, progress, digest, confirmations, gone, is_at_end: false, given: 0 }
+        let position = follower.position();
+        Self {
+            position,
+            epoch: None,
+            source_framing: None,
+            format,
+            batch,
+            follower,
+            pace,
+            progress,
+            digest,
+            confirmations,
+            gone,
+            is_at_end: false,
+            given: 0,
+        }
     }
 
     pub(super) fn receipts(&self) -> Receipts {
@@ -275,6 +306,9 @@ impl<F: Format> Feed<F> {
                 if self.progress.is_some() {
                     self.digest.add_pieces(position.epoch(), id, payload.pieces());
                 }
+                if self.epoch.replace(position.epoch()) != Some(position.epoch()) && !F::IS_FOR_BROWSERS {
+                    self.put_framing();
+                }
                 self.format.put_object(&mut self.batch, id, payload);
                 Some(id)
             }
@@ -283,8 +317,17 @@ impl<F: Format> Feed<F> {
                 None
             }
         };
+        self.position = position;
         if let Some(progress) = &self.progress {
             progress.change(|unwritten| unwritten.give(object, position));
+        }
+    }
+
+    /// Tells the framing of the object that was just taken, if it has changed. A publication's notice may come before its ring.
+    fn put_framing(&mut self) {
+        let framing = self.follower.framing();
+        if std::mem::replace(&mut self.source_framing, framing) != framing {
+            self.format.put_notice(&mut self.batch, NoticeKind::Framing { framing }, self.position);
         }
     }
 

@@ -3,6 +3,8 @@
 //! The body is read no faster than the track accepts it, which gives the client backpressure. The track ends with the
 //! body. If the body was live video or audio, as from a camera, the track is only paused, because the source may restart.
 //!
+//! Unless the client names a mode, a body of bytes is live if it is audio or video. Its publication begins with its first bytes.
+//!
 //! The publication is interrupted if the body breaks off or cannot be cut into objects. Subscribers are then told that the
 //! rest is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused.
 //! With `banyan-end: paused` the client says that its source was stopped in order. An unfinished line is dropped in all cases.
@@ -40,6 +42,7 @@ use banyan_runtime::{
 };
 use banyan_system::logging;
 use banyan_video::ingest::cutting::{Cut, Inlet};
+use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http_body_util::BodyExt;
 
@@ -164,9 +167,14 @@ async fn accept(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Begun, ApiError> {
-    let report = Report::new(arguments, headers);
-    let mut source = Source::new(arguments, body);
-    let publisher = match begin(node, &track, arguments, report, &mut source).await {
+    let mut arguments = arguments.clone();
+    let mut source = Source::new(&arguments, body);
+    if arguments.detects_mode && source.begins_with_media().await? {
+        arguments.mode = Mode::Live;
+        source.live = true;
+    }
+    let report = Report::new(&arguments, headers);
+    let publisher = match begin(node, &track, &arguments, report, &mut source).await {
         // Interrupt the track even if this task is dropped because the client disconnected during a blocked send.
         Ok(publisher) => publisher.interrupt_on_drop(),
         Err(mut error) => {
@@ -228,7 +236,7 @@ async fn begin(
     source: &mut Source,
 ) -> Result<Publisher, ApiError> {
     let mut publishing = Publishing {
-        terms: Terms { mode: arguments.mode, integrity: arguments.integrity },
+        terms: Terms { mode: arguments.mode, integrity: arguments.integrity, framing: arguments.source_framing },
         keep: arguments.keep,
         is_resumable: arguments.reconnect,
         resumption: None,
@@ -362,6 +370,18 @@ impl Source {
         }
     }
 
+    /// Reads as much of the body as is needed to tell whether it is audio or video.
+    async fn begins_with_media(&mut self) -> Result<bool, ApiError> {
+        let mut head = Vec::new();
+        let mut is_media = None;
+        while is_media.is_none() && !self.has_ended {
+            head.extend_from_slice(&self.read_chunk().await?);
+            is_media = banyan_media::is_media(&head);
+        }
+        self.cutter.push(head.into());
+        Ok(is_media == Some(true))
+    }
+
     /// Whether the body was live video or audio, whose source may restart. A body counts as live if the node spent at least
     /// half of the time waiting for data.
     fn may_come_back(&self) -> bool {
@@ -398,13 +418,20 @@ impl Source {
     }
 
     async fn read(&mut self) -> Result<(), ApiError> {
+        let chunk = self.read_chunk().await?;
+        self.cutter.push(chunk);
+        Ok(())
+    }
+
+    /// The data of the body's next frame, which may have none.
+    async fn read_chunk(&mut self) -> Result<Bytes, ApiError> {
         let since = Instant::now();
         self.started_at.get_or_insert(since);
         let frame = self.body.frame().await;
         self.waited += since.elapsed();
         match frame.map(|frame| frame.map(hyper::body::Frame::into_data)) {
             None => self.has_ended = true,
-            Some(Ok(Ok(chunk))) => self.cutter.push(chunk),
+            Some(Ok(Ok(chunk))) => return Ok(chunk),
             Some(Ok(Err(last))) => {
                 let is_stopped = last.trailers_ref().is_some_and(|trailers| trailers.contains_key(STOPPED_TRAILER));
                 self.end = match last.trailers_ref().and_then(|trailers| trailers.get(END_TRAILER)) {
@@ -422,7 +449,7 @@ impl Source {
                 return Err(ApiError::bad_argument("the stream broke off", "end it cleanly"));
             }
         }
-        Ok(())
+        Ok(Bytes::new())
     }
 }
 
@@ -430,7 +457,10 @@ impl Cut for Source {
     type Error = ApiError;
 
     fn next_piece(&mut self) -> Result<Option<Piece>, ApiError> {
-        let object = if self.has_ended { self.cutter.finish()? } else { self.cutter.next_object()? };
+        let object = match self.cutter.next_object()? {
+            None if self.has_ended => self.cutter.finish()?,
+            object => object,
+        };
         let Some((payload, mark)) = object else { return Ok(None) };
         self.is_cut_video |= self.reconnects && mark == Mark::Start;
         Ok(Some(Piece { payload, mark }))

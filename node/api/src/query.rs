@@ -36,7 +36,11 @@ const NAME_BYTES_MAX: usize = 512;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Publish {
     pub(super) framing: Framing,
+    /// The framing that the publication carries. It differs from `framing` if the client has split its source itself.
+    pub(super) source_framing: Option<Framing>,
     pub(super) mode: Mode,
+    /// Whether the body's first bytes may still make the mode live, because the client has named none.
+    pub(super) detects_mode: bool,
     pub(super) integrity: Integrity,
     /// The maximum object size for `bytes` framing, if given.
     pub(super) object_bytes: Option<usize>,
@@ -76,8 +80,11 @@ impl Resume {
 /// The query parameters of a subscribe request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subscribe {
-    pub(super) from: From,
-    pub(super) framing: Framing,
+    pub(super) from: Option<From>,
+    /// `None` for the framing of the publication's source.
+    pub(super) framing: Option<Framing>,
+    /// Whether the subscriber would rather skip objects than hold up a publisher.
+    pub(super) is_passive: bool,
     /// Ends the subscription after this long without an object.
     pub(super) timeout: Option<Duration>,
 }
@@ -89,15 +96,15 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
     let mut stretches = None;
     let mut age = RESUMED_AGE;
     let mut is_stored = false;
-    let pairs = pairs(uri)?;
-    if pairs.iter().any(|(key, _)| key == "receivers") {
-        publish.mode = Mode::Reliable;
-    }
-    for (key, value) in pairs {
+    let mut mode = None;
+    let mut source_framing = None;
+    for (key, value) in pairs(uri)? {
         match key.as_str() {
             "framing" => publish.framing = framing(&value)?,
+            "source_framing" if value == "none" => source_framing = Some(None),
+            "source_framing" => source_framing = Some(Some(framing(&value)?)),
             "mode" => {
-                publish.mode = parse_mode(&value).map_err(|error| invalid_value(error, "mode=live or mode=reliable"))?
+                mode = Some(parse_mode(&value).map_err(|error| invalid_value(error, "mode=live or mode=reliable"))?);
             }
             "integrity" => {
                 publish.integrity = parse_integrity(&value)
@@ -140,11 +147,16 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             }
             "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
             _ => {
-                let known = "framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, stored, parts, resume, replay and age";
+                let known = "framing, source_framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, stored, parts, resume, replay and age";
                 return Err(unknown_parameter(&key, known));
             }
         }
     }
+    publish.source_framing = source_framing.unwrap_or(Some(publish.framing));
+    publish.mode = mode.unwrap_or_default();
+    // The client of an upload may wait for the publication's beginning before it sends anything.
+    publish.detects_mode =
+        mode.is_none() && publish.framing == Framing::Bytes && publish.receivers.is_none() && !publish.in_parts;
     publish.resume = match (epoch, stretches) {
         (Some(epoch), Some(stretches)) => Some(Resume { epoch, age, stretches }),
         (None, None) => None,
@@ -265,19 +277,23 @@ pub fn parse_keep(text: &str) -> Result<Keep, String> {
 
 /// Parses the arguments of a subscription.
 pub(super) fn subscribe(uri: &Uri) -> Result<Subscribe, ApiError> {
-    let mut subscribe = Subscribe { from: From::default(), framing: Framing::default(), timeout: None };
+    let mut subscribe = Subscribe { from: None, framing: None, is_passive: false, timeout: None };
     for (key, value) in pairs(uri)? {
         match key.as_str() {
-            "framing" => subscribe.framing = framing(&value)?,
+            "framing" => subscribe.framing = Some(framing(&value)?),
+            "passive" => {
+                let wrong = |_| invalid_value(format!("passive is no {}", quoted(&value)), "passive=true");
+                subscribe.is_passive = value.parse().map_err(wrong)?;
+            }
             "from" => {
-                subscribe.from = parse_from(&value)
-                    .map_err(|error| invalid_value(error, "from=latest, from=newest, from=oldest or from=42"))?;
+                let wrong = |error| invalid_value(error, "from=latest, from=newest, from=oldest or from=42");
+                subscribe.from = Some(parse_from(&value).map_err(wrong)?);
             }
             "timeout" => {
                 subscribe.timeout =
                     Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
             }
-            _ => return Err(unknown_parameter(&key, "from, framing and timeout")),
+            _ => return Err(unknown_parameter(&key, "from, framing, passive and timeout")),
         }
     }
     Ok(subscribe)
@@ -504,21 +520,39 @@ mod tests {
 
     #[test]
     fn arguments_have_defaults() {
-        let (mode, integrity) = (Mode::Live, Integrity::None);
-        let expected = Publish { framing: Framing::Bytes, mode, integrity, ..Publish::default() };
+        let (mode, integrity) = (Mode::Reliable, Integrity::None);
+        let source_framing = Some(Framing::Bytes);
+        let expected = Publish {
+            framing: Framing::Bytes,
+            source_framing,
+            mode,
+            detects_mode: true,
+            integrity,
+            ..Publish::default()
+        };
         assert_eq!(publish(&"/v1/tracks/a/publish".parse().expect("it is a URI")), Ok(expected));
-        let expected = Subscribe { from: From::Latest, framing: Framing::Bytes, timeout: None };
+        let expected = Subscribe { from: None, framing: None, is_passive: false, timeout: None };
         assert_eq!(subscribe(&uri("")), Ok(expected));
     }
 
     #[test]
     fn arguments_are_understood() {
         let (mode, integrity) = (Mode::Reliable, Integrity::Signed);
-        let expected =
-            Publish { framing: Framing::Lines, mode, integrity, object_bytes: Some(1), ..Publish::default() };
+        let expected = Publish {
+            framing: Framing::Lines,
+            source_framing: Some(Framing::Lines),
+            mode,
+            integrity,
+            object_bytes: Some(1),
+            ..Publish::default()
+        };
         assert_eq!(publish(&uri("framing=lines&mode=reliable&integrity=signed&object_size=1")), Ok(expected));
-        let expected =
-            Subscribe { from: From::Id(7), framing: Framing::Length, timeout: Some(Duration::from_millis(1500)) };
+        let expected = Subscribe {
+            from: Some(From::Id(7)),
+            framing: Some(Framing::Length),
+            is_passive: false,
+            timeout: Some(Duration::from_millis(1500)),
+        };
         for timeout in ["1.5", "1500ms", "1.5s"] {
             let query = format!("from=7&framing=length&timeout={timeout}");
             assert_eq!(subscribe(&uri(&query)).as_ref(), Ok(&expected), "{timeout}");

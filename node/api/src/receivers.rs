@@ -22,7 +22,7 @@ pub const PREFER_RECEIVERS: &str = "receivers";
 
 /// The default timeout for receivers to subscribe. The server may not notice if the client disconnects during this wait.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for a receiver that makes no progress. Applies if the request has no `receivers` parameter.
+/// How long to wait for a receiver that makes no progress. Applies to a feed, whose receivers can catch up later.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of receivers named in a message.
 const NAMES_MAX: usize = 10;
@@ -46,7 +46,9 @@ impl Report {
         match (arguments.receivers, super::header_contains(headers, PREFER, PREFER_RECEIVERS)) {
             (Some(_), false) => Self::RequireComplete,
             (Some(_), true) => Self::List(DELIVERY_PATIENCE),
-            (None, true) if arguments.mode == Mode::Reliable => Self::List(STALL_TIMEOUT),
+            (None, true) if arguments.mode == Mode::Reliable => {
+                Self::List(if arguments.keep.is_some() { STALL_TIMEOUT } else { DELIVERY_PATIENCE })
+            }
             (None, _) => Self::None,
         }
     }

@@ -7,7 +7,7 @@ use banyan_proto::{relay::OBJECT_BYTES_MAX, views::problems::Severity};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::framing::{self, FramingError, HEAD_BYTES};
+use super::framing::{self, Framing, FramingError, HEAD_BYTES};
 
 /// The media type of a stream of records.
 pub const MEDIA_TYPE: &str = "application/vnd.banyan.records";
@@ -43,6 +43,11 @@ pub enum NoticeKind {
         /// The id in it that corresponds to the new publication's first object.
         from: u64,
     },
+    /// The source of the next objects was split by this framing. Until the first such notice, they have none.
+    Framing {
+        /// `None` if a program has sent the objects one by one.
+        framing: Option<Framing>,
+    },
     /// The objects `from..to` are missing.
     Gap {
         /// The first missing id.
@@ -76,6 +81,7 @@ impl NoticeKind {
             Self::Start
             | Self::Publication
             | Self::Repeats { .. }
+            | Self::Framing { .. }
             | Self::Complete
             | Self::OriginBack
             | Self::Unknown => None,

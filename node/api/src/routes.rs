@@ -144,7 +144,6 @@ const fn undescribed(path: &'static str) -> Route {
     Route::new("get", path, None, Answer::Bytes)
 }
 
-const FRAMING: (&str, &str) = ("framing", "how the body is split into objects: bytes, lines or length");
 const WAIT: (&str, &str) =
     ("wait", "respond when this many other nodes have the message; otherwise fail with the error partial");
 const RECEIPTS_TIMEOUT: (&str, &str) = ("timeout", "how long to wait for them; the default is 10s");
@@ -169,8 +168,12 @@ pub(crate) const ROUTES: &[Route] = &[
         View("banyan.published/v1"),
     )
     .query(&[
-        FRAMING,
-        ("mode", "live or reliable"),
+        ("framing", "how the body is split into objects: bytes, lines or length"),
+        (
+            "source_framing",
+            "the framing that subscribers restore, if it is not that of the body: bytes, lines, length or none",
+        ),
+        ("mode", "live or reliable; the default is reliable, and live for audio and video"),
         ("integrity", "signed or none"),
         ("object_size", "largest object of bytes framing, in bytes"),
         (
@@ -214,7 +217,8 @@ pub(crate) const ROUTES: &[Route] = &[
         Answer::Bytes,
     )
     .query(&[
-        FRAMING,
+        ("framing", "how objects are delimited: bytes, lines or length; the default is as they were published"),
+        ("passive", "true: skip objects instead of holding up the publisher, and do not count as a receiver"),
         ("from", "latest, newest, oldest or an object id"),
         ("timeout", "end when no object has arrived for this long: 5 or 5s, 500ms, 2m"),
     ])

@@ -117,6 +117,8 @@ struct Events {
 }
 
 impl Format for Events {
+    const IS_FOR_BROWSERS: bool = true;
+
     fn put_object(&mut self, batch: &mut Batch, id: u64, payload: Rope) {
         // The header of a video has smaller ids than the position.
         self.position = self.position.max(Position::new(self.position.epoch(), id.saturating_add(1)));

@@ -9,8 +9,9 @@
 //!
 //! A client that accepts records gets each gap as a notice between the objects, when it happens.
 //!
-//! Without a timeout, the subscription ends with the track, or when an interrupted publisher does not return. If the source
-//! of a live stream stops, the subscription continues provided that the track is published again within a minute.
+//! Without a timeout, the subscription ends with the track, or when it is interrupted. Only a live track waits for its
+//! publisher to return. If the source of a live stream stops, the subscription continues provided that the track is published
+//! again within a minute.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -26,7 +27,7 @@ use banyan_runtime::{
     delivery::ledger::{Account, Written},
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
 };
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Frame};
@@ -37,7 +38,7 @@ use super::{
     batch::Batch,
     cut,
     error::ApiError,
-    framing::{self, Framing},
+    framing::{Delimiter, Framing},
     pace::Pace,
     query,
     records::{self, Notice, NoticeKind},
@@ -85,8 +86,11 @@ pub(super) async fn subscribe(
     request: Body,
     pace: Pace,
 ) -> Result<Response, ApiError> {
-    let query::Subscribe { from, framing, timeout } = query::subscribe(uri)?;
-    let mut subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
+    let query::Subscribe { from, framing, is_passive, timeout } = query::subscribe(uri)?;
+    let mut subscriber = node.subscribe(track, SubscribeOptions { from: from.unwrap_or_default() }).await?;
+    if is_passive {
+        subscriber.set_passive();
+    }
     subscriber.need_confirmation();
     let (gone, (account_sender, account)) = (CancellationToken::new(), oneshot::channel());
     banyan_system::spawn(confirm(request, subscriber.written(), account, gone.clone()));
@@ -96,12 +100,15 @@ pub(super) async fn subscribe(
         from,
         account_sender,
         framing,
+        is_passive,
+        epoch: None,
+        source_framing: None,
         has_records,
         cut_short: 0,
         interruptions: 0,
         timeout,
         last_object_at: Instant::now(),
-        awaits_first_item: from == From::Latest,
+        awaits_first_item: from.unwrap_or_default() == From::Latest,
         batch: Batch::default(),
         publisher_lost_at: None,
         has_told_loss: false,
@@ -157,11 +164,17 @@ impl Part {
 struct Feed {
     subscriber: Subscriber,
     pace: Pace,
-    from: From,
+    /// The start, if the client has named one.
+    from: Option<From>,
     /// When the subscription ends, this sends the subscriber's delivery record to the task that runs `confirm`.
     account_sender: oneshot::Sender<Account>,
-    /// The framing of the client's output. With `has_records` the client applies it.
-    framing: Framing,
+    /// The framing of the client's output, if it has named one. With `has_records` the client applies it.
+    framing: Option<Framing>,
+    /// Whether the client has agreed to skip objects.
+    is_passive: bool,
+    /// The publication of the last object, and the framing of its source.
+    epoch: Option<u64>,
+    source_framing: Option<Framing>,
     has_records: bool,
     /// The number of publications that were left before their end, as far as the client was told.
     cut_short: u64,
@@ -291,28 +304,40 @@ impl Feed {
         self.last_object_at = Instant::now();
         self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
         self.pace.count();
-        let framing = if self.has_records { Framing::Length } else { self.framing };
-        if framing == Framing::Length {
-            self.batch.bytes.put_slice(&framing::head(id, payload.bytes()));
+        let epoch = self.subscriber.epoch();
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            let framing = self.subscriber.framing();
+            if std::mem::replace(&mut self.source_framing, framing) != framing {
+                self.notify(NoticeKind::Framing { framing });
+            }
         }
-        self.batch.put_payload(payload, if framing == Framing::Lines { b"\n" } else { b"" });
+        let delimiter = match self.framing {
+            _ if self.has_records => Delimiter::IdAndLength,
+            Some(framing) => Delimiter::of(framing),
+            None => Delimiter::of_source(self.source_framing),
+        };
+        delimiter.put_before(&mut self.batch.bytes, id, payload.bytes());
+        self.batch.put_payload(payload, delimiter.after());
     }
 
     fn finish(self) -> Part {
         let (end, subscriber) = (self.end.unwrap_or("shutdown"), self.subscriber);
-        let (is_bytes, is_reliable) = (self.framing == Framing::Bytes, subscriber.is_reliable());
+        let is_bytes = self.framing.or(subscriber.framing()).unwrap_or_default() == Framing::Bytes;
+        let is_reliable = subscriber.is_reliable();
         // A reliable track in `bytes` framing is treated as a file, which is useless without its beginning.
-        let is_file = is_bytes && is_reliable && self.from != From::Newest;
+        let is_file = is_bytes && is_reliable && self.from != Some(From::Newest);
+        // A track that has come to its end was no endless feed, and the client has not asked for only a part of it.
+        let needs_beginning = is_file || is_reliable && self.from.is_none() && !subscriber.is_paused();
         let may_be_file = is_reliable || is_bytes && !subscriber.has_start_points();
-        let skipped = if matches!(self.from, From::Latest | From::Oldest) && end == "complete" && may_be_file {
-            subscriber.skipped()
+        let may_skip = matches!(self.from, None | Some(From::Latest | From::Oldest));
+        let skipped = if may_skip && end == "complete" && may_be_file { subscriber.skipped() } else { 0 };
+        let missing = self.missing.saturating_add(subscriber.cut_short()).saturating_add(if needs_beginning {
+            skipped
         } else {
             0
-        };
-        let missing =
-            self.missing.saturating_add(subscriber.cut_short()).saturating_add(if is_file { skipped } else { 0 });
+        });
         // The client requested the timeout, so it counts as a normal end, except for a file.
-        let is_whole = missing == 0 && (end == "complete" || end == "timeout" && !is_file);
+        let is_whole = (missing == 0 || self.is_passive) && (end == "complete" || end == "timeout" && !is_file);
         let mut trailers =
             HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end)), (MISSING_TRAILER, missing.into())]);
         trailers.extend((skipped > 0).then(|| (SKIPPED_TRAILER, HeaderValue::from(skipped))));

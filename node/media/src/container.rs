@@ -11,6 +11,7 @@ use super::{
     mp4::Mp4,
     nal::Codec,
     ogg::Ogg,
+    packets::{self, PROBE_BYTES},
     ts::{self, Ts},
     wav::Wav,
 };
@@ -80,6 +81,21 @@ pub(super) fn guess(bytes: &[u8]) -> Guess {
         }
     }
     Guess::Unknown
+}
+
+/// Whether a stream that begins with `bytes` is audio or video. `None` if more bytes are needed, which is never so for 2 KiB.
+///
+/// The answer does not wait for MPEG-TS that begins within a packet, since a slow source of lines would have to wait too.
+#[must_use]
+pub fn is_media(bytes: &[u8]) -> Option<bool> {
+    let probe = &bytes[..bytes.len().min(PROBE_BYTES)];
+    match guess(probe) {
+        Guess::More if probe.len() < PROBE_BYTES => None,
+        // Two sync bytes are enough to try cutting, but one GIF in 256 has them too.
+        Guess::Known(Container::MpegTs) => Some(probe.iter().step_by(ts::PACKET_BYTES).all(|byte| *byte == ts::SYNC)),
+        Guess::Known(_) => Some(true),
+        Guess::More | Guess::Unknown => Some(probe.len() == PROBE_BYTES && packets::stride(probe).is_some()),
+    }
 }
 
 /// Whether `bytes` begins with `magic`. `None` if more bytes are needed.

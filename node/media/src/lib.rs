@@ -56,7 +56,7 @@ use std::fmt;
 use banyan_proto::relay::{Mark, marks::HEADER_BYTES_MAX};
 use bytes::Bytes;
 
-pub use container::Container;
+pub use container::{Container, is_media};
 pub use cutter::Cutter;
 
 /// Items for the other crates of this workspace only. They may change in any release.

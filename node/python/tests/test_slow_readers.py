@@ -50,7 +50,7 @@ def test_each_kind_of_slow_reader_skips_long_before_its_buffers_are_full(mesh: M
     with (
         banyan.Node(a.socket) as node,
         banyan.Node(a.url, token=READ_ONLY) as remote,
-        node.publish("pose") as publisher,
+        node.publish("pose", mode="live") as publisher,
     ):
         readers = {
             "subscribe": raw_ids(a, "subscribe?framing=length"),

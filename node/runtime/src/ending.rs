@@ -6,13 +6,14 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{End, Subscriber};
 
-/// How long a subscription waits for an interrupted publisher to publish the track again.
+/// How long a subscription waits for an interrupted live publisher to publish the track again.
 const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The value of the trailer `banyan-end` for `end`.
 pub const fn end_name(end: End) -> &'static str {
     match end {
         End::Complete => "complete",
+        End::Interrupted => "origin-lost",
         End::TooSlow => "too-slow",
         End::Shutdown => "shutdown",
     }

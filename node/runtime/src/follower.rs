@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::Label;
 use banyan_proto::{
-    relay::epochs::PlaceId,
+    relay::{Framing, epochs::PlaceId},
     unstable::history::{self, Digest, Follow, Position},
 };
 use banyan_system::now_ms;
@@ -88,6 +88,7 @@ pub struct Follower {
     resumed_at: Option<Position>,
     /// Whether the follower was last told that the origin is lost.
     reported_lost: bool,
+    is_passive: bool,
 }
 
 impl Follower {
@@ -100,7 +101,20 @@ impl Follower {
             Follow::join(Instant::now(), now_ms(), &mut shared.lock().epochs, resumed_at, start.in_ring(), published);
         let account = ledger.open(Arc::clone(&shared), follow.place());
         account.set_follows();
-        Self { shared, follow, account, resumed_at, reported_lost: false }
+        Self { shared, follow, account, resumed_at, reported_lost: false, is_passive: false }
+    }
+
+    /// As [`Subscriber::set_passive`](crate::Subscriber::set_passive). The follower still fetches what the members keep.
+    pub fn set_passive(&mut self) {
+        self.is_passive = true;
+        self.account.withdraw();
+        self.shared.lock().epochs.set_passive(self.follow.place());
+    }
+
+    /// The framing by which the source of the last object was split, if it was a byte stream.
+    #[must_use]
+    pub fn framing(&self) -> Option<Framing> {
+        self.follow.line()?.lock().framing()
     }
 
     /// The place after the last item that was returned. A new follower that begins there gets each further object once.
@@ -251,7 +265,10 @@ impl Follower {
             }
             history::Followed::Gap(from, to) => {
                 self.account.pass(from, to);
-                self.shared.note_gap(self.position().epoch(), from, to);
+                // Unless every subscriber of the track skips, a passive one does so by its own choice.
+                if !self.is_passive || self.max_delay().is_some() {
+                    self.shared.note_gap(self.position().epoch(), from, to);
+                }
                 Followed::Gap { from, to }
             }
             history::Followed::Complete => {

@@ -31,7 +31,7 @@ const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
 /// [`Publisher::interrupt_on_drop`] or during a panic.
 ///
-/// On a [reliable](banyan_proto::relay::Mode::Reliable) track, [`Publisher::send`] waits while the slowest subscriber is a window behind. On a
+/// On a [reliable](banyan_proto::relay::Mode::Reliable) track, which is the default, [`Publisher::send`] waits while the slowest subscriber is a window behind. On a
 /// [live](banyan_proto::relay::Mode::Live) track it never waits, and a slow subscriber skips objects.
 ///
 /// If readers cannot begin at every object, as with video, use [`Publisher::send_marked`]. A late subscriber then gets the header and the
@@ -301,8 +301,9 @@ impl Publisher {
     }
 
     /// Ends the publication before the track is complete. Subscribers still get what was sent; then they get an
-    /// [`Item::Gap`](crate::Item::Gap) of one object and [`Item::OriginLost`](crate::Item::OriginLost), and continue when
-    /// the track is published again.
+    /// [`Item::Gap`](crate::Item::Gap) of one object. On a reliable track they end with
+    /// [`End::Interrupted`](crate::End::Interrupted). On a live one they get [`Item::OriginLost`](crate::Item::OriginLost), and
+    /// continue when the track is published again.
     pub fn interrupt(mut self) {
         self.end(Ending::Interrupted);
     }

@@ -32,7 +32,7 @@ pub struct Publishing {
 impl Publishing {
     /// A resumable publication. It is unsigned: a restarted node would seal other groups than the members have verified.
     pub(crate) const fn resumable(mode: Mode, keep: Option<Keep>, resumption: Option<Box<Resumption>>) -> Self {
-        Self { terms: Terms { mode, integrity: Integrity::None }, keep, is_resumable: true, resumption }
+        Self { terms: Terms { mode, integrity: Integrity::None, framing: None }, keep, is_resumable: true, resumption }
     }
 }
 

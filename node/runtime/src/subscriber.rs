@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_proto::relay::{
-    Frame, Mode,
+    Frame, Framing, Mode,
     epochs::PlaceId,
     track::{Assembler, Read, ReaderId},
 };
@@ -67,6 +67,10 @@ pub struct Subscriber {
     place: Place,
     /// Whether the subscriber has begun to read its first epoch.
     started: bool,
+    /// Whether the subscriber was given any object.
+    has_objects: bool,
+    /// See [`Subscriber::set_passive`].
+    is_passive: bool,
     /// Whether the subscriber was last told that the origin is lost.
     reported_lost: bool,
     /// The node's runtime, which provides timers even if the subscriber is polled elsewhere.
@@ -100,6 +104,8 @@ impl Subscriber {
             account: ledger.open(Arc::clone(&shared), place),
             place: Place { shared, id: place },
             started: false,
+            has_objects: false,
+            is_passive: false,
             reported_lost: false,
             runtime: Handle::current(),
             pause_deadline: None,
@@ -111,6 +117,20 @@ impl Subscriber {
             last_ack: Instant::now(),
             ended: None,
         }
+    }
+
+    /// Makes this subscriber a viewer, for which every track is live: no publisher waits for it or counts it as a receiver,
+    /// and it gets a gap if it falls behind the node's buffer. Call it before the first item is read.
+    pub fn set_passive(&mut self) {
+        self.is_passive = true;
+        self.account.withdraw();
+        self.place.shared.lock().epochs.set_passive(self.place.id);
+    }
+
+    /// The framing by which the source of the current publication was split into objects, if it was a byte stream.
+    #[must_use]
+    pub fn framing(&self) -> Option<Framing> {
+        self.current.as_ref()?.0.lock().framing()
     }
 
     /// The line that this subscriber reads.
@@ -131,6 +151,7 @@ impl Subscriber {
     pub fn await_next(&mut self) {
         self.leave_line();
         self.account.resume();
+        self.has_objects = false;
         self.ended = None;
     }
 
@@ -269,11 +290,15 @@ impl Subscriber {
         self.last_returned = match &item {
             Taken::Object(id, _) => {
                 self.account.take(*id);
+                self.has_objects = true;
                 Some(*id)
             }
             Taken::Other(Item::Gap { from, to }) => {
                 self.account.pass(*from, *to);
-                if let Some((line, _)) = &self.current {
+                // A passive subscriber of a reliable track skips by its own choice, so the node has lost nothing.
+                if let Some((line, _)) = &self.current
+                    && !(self.is_passive && self.is_reliable())
+                {
                     // The id that marks an interruption is no object.
                     self.place.shared.note_gap(line.epoch, *from, *to - u64::from(self.is_interrupted_at(*to)));
                 }
@@ -297,8 +322,14 @@ impl Subscriber {
             Some(Read::Frame(_)) => None,
             // A newer epoch has begun, and the current one has nothing more to read.
             Some(Read::Wait | Read::Ended) if !self.is_last_line() => {
+                if let Some(end) = self.end_before_next() {
+                    return Some(Taken::Other(self.end(end)));
+                }
                 self.leave_line();
                 return self.step();
+            }
+            Some(Read::Ended) if self.is_interrupted() && self.is_reliable() && !self.is_passive => {
+                Some(self.end(End::Interrupted))
             }
             Some(Read::Ended) if !self.is_interrupted() && !self.may_come_back() => Some(self.end(End::Complete)),
             Some(Read::Ended) => {
@@ -308,6 +339,23 @@ impl Subscriber {
             Some(Read::Wait) => self.status_change(false),
         };
         item.map(Taken::Other)
+    }
+
+    /// How the subscription ends if the next publication does not continue the current one, which has nothing more to read.
+    fn end_before_next(&self) -> Option<End> {
+        let (line, _) = self.current.as_ref().filter(|_| self.has_objects && !self.is_passive)?;
+        let next = Arc::clone(self.place.shared.lock().epochs.newer(self.place.id)?);
+        let is_next_live = next.lock().mode() == Mode::Live;
+        let track = line.lock();
+        let is_live = track.mode() == Mode::Live;
+        if is_live && is_next_live {
+            return None;
+        }
+        if track.is_interrupted() || track.is_cut_short() {
+            return Some(End::Interrupted);
+        }
+        // Two files in one output would pass for one.
+        if track.end().is_some() && track.framing() == Some(Framing::Bytes) { Some(End::Complete) } else { None }
     }
 
     /// Acknowledges the consumed objects and prefetches more. If nothing was prefetched, returns the reason.

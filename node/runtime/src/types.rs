@@ -42,7 +42,7 @@ pub use Start as From;
 /// How to publish a track.
 #[derive(Debug, Clone, Default)]
 pub struct PublishOptions {
-    /// Whether subscribers that cannot keep up skip objects, or the publisher waits for them.
+    /// Whether subscribers that cannot keep up skip objects, or the publisher waits for them, as it does by default.
     pub mode: Mode,
     /// Whether the objects are signed, so that no relay can change them.
     pub integrity: Integrity,
@@ -50,7 +50,7 @@ pub struct PublishOptions {
 
 impl PublishOptions {
     pub(crate) const fn terms(&self) -> Terms {
-        Terms { mode: self.mode, integrity: self.integrity }
+        Terms { mode: self.mode, integrity: self.integrity, framing: None }
     }
 }
 
@@ -84,7 +84,7 @@ pub enum Item {
         /// The new publishing epoch.
         epoch: u64,
     },
-    /// `true` if the publisher was interrupted, its node is gone, or its source has paused. `false` when the track
+    /// `true` if a live publisher was interrupted, the publisher's node is gone, or its source has paused. `false` when the track
     /// continues. The subscription stays open meanwhile. If a paused source does not come back within a minute, the track
     /// ends.
     OriginLost(bool),
@@ -97,6 +97,9 @@ pub enum Item {
 pub enum End {
     /// The publisher ended the track normally, and everything from the subscription's start on was delivered.
     Complete,
+    /// The publication broke off before its end. The next one would begin again, so it is not appended. Only a live
+    /// publication continues a live one that has broken off.
+    Interrupted,
     /// This subscriber held up a reliable track for too long and was cut off.
     TooSlow,
     /// The node shuts down.

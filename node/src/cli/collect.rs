@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use banyan_api::framing::Framing;
 use banyan_gossip::{TrackName, unstable::sort};
 use banyan_runtime::logfile::track_of_position;
 use banyan_system::platform::{
@@ -33,7 +32,7 @@ use super::{
     },
     exit::{Exit, Failure, Outcome},
     follow::{Follower, Stops},
-    output::{FileOptions, FileTarget, Output, Pool, StdoutTarget, Work, file_stem, no_thread},
+    output::{FileOptions, FileTarget, Layout, Output, Pool, StdoutTarget, Work, file_stem, no_thread},
     position::{PositionFile, cannot_use},
     reconnect::Absence,
     subscribe::Subscribe,
@@ -226,11 +225,11 @@ impl Shared<'_> {
                     FileTarget::open(&output_path(&folder, &stem)?, position.as_deref(), &track, options, &troubles)
                 };
                 let (target, position) = pool.turn(Work::Sync).await.run(open).await?;
-                (Output::pooled(args.framing(), target, pool)?, position)
+                (Output::pooled(args.layout(), target, pool)?, position)
             }
             None => {
                 let (file, position) = PositionFile::open_if_named(position.as_deref(), track, troubles)?;
-                let output = Output::pooled(Framing::Lines, StdoutTarget::new(file, true)?, pool)?;
+                let output = Output::pooled(Layout::Lines, StdoutTarget::new(file, true)?, pool)?;
                 (output.labelled(format!("{track} ")), position)
             }
         };
@@ -285,7 +284,7 @@ fn check(args: &Subscribe) -> Outcome {
         let what = if args.program.is_empty() { "--timeout is for" } else { "a program takes" };
         return Err(Failure::usage(format!("{what} one track"), "give one track, without a trailing slash"));
     }
-    if args.output.is_none() && args.framing() != Framing::Lines {
+    if args.output.is_none() && !args.may_write_lines() {
         return Err(Failure::usage(
             "several tracks can share one output only with lines framing",
             "leave out --framing, or add --output FOLDER",

@@ -174,7 +174,7 @@ mod tests {
         let Ok(Command::Publish(publish)) = parsed("banyan publish cam/1 --framing lines --mode reliable") else {
             panic!("it is a publication");
         };
-        assert_eq!((publish.framing, publish.mode, publish.object_size), (Framing::Lines, Mode::Reliable, None));
+        assert_eq!((publish.framing, publish.mode, publish.object_size), (Framing::Lines, Some(Mode::Reliable), None));
         let Ok(Command::Subscribe(subscribe)) = parsed("banyan subscribe cam/1 --from 7 --timeout 0.5") else {
             panic!("it is a subscription");
         };

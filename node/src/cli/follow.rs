@@ -40,19 +40,19 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Writes a track to its output until a signal, the timeout, or the end of the output's reader.
 pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
     let stops = Stops::new(args, &CancellationToken::new())?;
-    let framing = args.framing();
+    let layout = args.layout();
     let troubles = Troubles::new(client);
     let (output, position) = match &args.output {
         Some(path) => {
             let (target, position) =
                 FileTarget::open(path, args.position.as_deref(), track, FileOptions::of(args), &troubles)?;
-            (Output::new(framing, target)?, position)
+            (Output::new(layout, target)?, position)
         }
         None => {
             let (file, position) = PositionFile::open_if_named(args.position.as_deref(), track, &troubles)?;
             let output = match args.program.split_first() {
-                Some((name, arguments)) => Output::new(framing, ProgramTarget::start(name, arguments, file)?)?,
-                None => Output::new(framing, StdoutTarget::new(file, false)?)?,
+                Some((name, arguments)) => Output::new(layout, ProgramTarget::start(name, arguments, file)?)?,
+                None => Output::new(layout, StdoutTarget::new(file, false)?)?,
             };
             (output, position)
         }
@@ -276,6 +276,8 @@ impl Follower<'_> {
             Chunks::Own(self.request(&query, confirmations).await?)
         };
         self.absence.end();
+        // Each response tells the framing anew.
+        self.output.set_source(None);
         let mut records = RecordReader::default();
         loop {
             let deadline = self.deadline();
@@ -344,6 +346,12 @@ impl Follower<'_> {
             }
             Record::Notice(Notice { kind, position }) => {
                 self.notices.tell(kind);
+                match kind {
+                    NoticeKind::Framing { framing } => self.output.set_source(framing),
+                    NoticeKind::Complete => self.output.close_line(true).await,
+                    NoticeKind::Gap { .. } | NoticeKind::BrokenOff => self.output.close_line(false).await,
+                    _ => {}
+                }
                 let former = self.reached.map(|reached| reached.epoch());
                 self.reached = position.and_then(|position| position.parse().ok()).or(self.reached);
                 if self.reached.map(|reached| reached.epoch()) != former {

@@ -85,6 +85,7 @@ impl Notices {
             NoticeKind::Start
             | NoticeKind::Publication
             | NoticeKind::Repeats { .. }
+            | NoticeKind::Framing { .. }
             | NoticeKind::Complete
             | NoticeKind::Unknown => {}
         }

@@ -10,14 +10,14 @@ use std::{
 use banyan_api::{framing::Framing, logs, query};
 use banyan_gossip::TrackName;
 use banyan_system::lock;
-use clap::{Args, builder::ArgPredicate};
+use clap::Args;
 
 use super::{
     args::NodeSelector,
     client::{
         Client,
         reconnect::{News, Tell},
-        runs::{Plan, run_until_ended},
+        runs::{Plan, mode_name, run_until_ended},
     },
     exit::{Failure, Outcome},
     play::Play,
@@ -30,7 +30,7 @@ use super::{
 use crate::{
     Keep,
     relay::{Integrity, Mode, memory::RINGS_BYTES_MAX},
-    views::Published,
+    views::delivery::Delivered,
 };
 
 #[derive(Debug, Args)]
@@ -42,8 +42,8 @@ pub(crate) struct Publish {
     /// [default: -]
     #[arg(value_name = "SOURCE", conflicts_with = "program")]
     pub(crate) source: Option<OsString>,
-    /// A program whose output is published. It is restarted if it fails; with --receivers, only if it has written
-    /// nothing yet
+    /// A program whose output is published. It is restarted if it fails before it has written anything; on a live
+    /// track or a feed without --receivers, also later
     #[arg(last = true, value_name = "PROGRAM")]
     pub(crate) program: Vec<OsString>,
     #[command(flatten)]
@@ -58,9 +58,9 @@ pub(crate) struct Publish {
     )]
     pub(crate) framing: Framing,
     /// What happens when a subscriber is too slow: it skips ahead (live), or backpressure makes the publisher wait
-    /// (reliable)
-    #[arg(long, value_name = "live|reliable", default_value = "live", default_value_if("receivers", ArgPredicate::IsPresent, "reliable"), default_value_if("follow", "true", "reliable"), value_parser = query::parse_mode)]
-    pub(crate) mode: Mode,
+    /// (reliable) [default: reliable; live for cameras, audio and video, except with --receivers]
+    #[arg(long, value_name = "live|reliable", value_parser = query::parse_mode)]
+    pub(crate) mode: Option<Mode>,
     /// Whether objects are signed, so that subscribers detect tampering by a relay
     #[arg(long, value_name = "signed|none", default_value = "none", value_parser = query::parse_integrity)]
     pub(crate) integrity: Integrity,
@@ -84,7 +84,7 @@ pub(crate) struct Publish {
     /// Wait while the track has another publisher, then take over; implies --reconnect
     #[arg(long, conflicts_with = "receivers")]
     pub(crate) standby: bool,
-    /// Also exit with code 9 if objects might be missing, or if a subscriber has not confirmed all of them
+    /// Also exit with code 9 if objects might be missing, or if a subscriber of a feed, or a late one, lacks some
     #[arg(long)]
     pub(crate) strict: bool,
     #[command(flatten)]
@@ -97,6 +97,21 @@ impl Publish {
     const fn reconnects(&self) -> bool {
         self.reconnect || self.standby || self.follow
     }
+
+    /// The mode, unless it depends on the first bytes of `source`.
+    fn mode(&self, source: &Source) -> Option<Mode> {
+        if self.mode.is_some() {
+            self.mode
+        } else if self.delivery.receivers.is_some() {
+            Some(Mode::Reliable)
+        } else if source.is_live() {
+            Some(Mode::Live)
+        } else if self.framing == Framing::Bytes {
+            None
+        } else {
+            Some(Mode::Reliable)
+        }
+    }
 }
 
 const PUBLISH_EXAMPLES: &str = "EXAMPLES:
@@ -106,8 +121,9 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish cam/front 'rtsp://user:password@camera/1'
   banyan publish cam/front -- ffmpeg -f v4l2 -i /dev/video0 -c:v libx264 -f mpegts -
   banyan publish logs/app --follow /var/log/app.log
-  ./prices | banyan publish prices --framing lines --mode reliable --keep 10m --reconnect
-  banyan publish models/new --mode reliable < model.bin
+  ./prices | banyan publish prices --framing lines --keep 10m --reconnect
+  banyan publish models/new < model.bin
+  ./sensor | banyan publish speed --framing lines --mode live
   banyan publish images/new disk.img --receivers 20
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
 
@@ -117,6 +133,7 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     let client = Client::new(args.at.path())?;
     let source = args.play.apply(Source::new(args.source.as_ref(), &args.program)?)?;
     let track = &args.track;
+    let mode = args.mode(&source);
     if args.reconnects() && args.integrity == Integrity::Signed {
         return Err(Failure::usage(
             "a signed publication cannot be resumed",
@@ -133,17 +150,18 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
                 "for other sources, use --keep and --reconnect",
             ));
         };
-        let target = format!("{}&framing=lines&stored=true", request_target(&args));
+        let target =
+            format!("{}&mode={}&framing=lines&stored=true", request_target(&args), mode_name(mode.unwrap_or_default()));
         return tokio::select! {
             outcome = tail::publish_log(&client, &args, path, target) => outcome,
-            never = super::lag::warn_of_holdups(&client, track, args.mode) => match never {},
+            never = super::lag::warn_of_holdups(&client, track, mode.unwrap_or_default()) => match never {},
         };
     }
     source.check_exists()?;
     args.delivery.wait(&client, track).await?;
     let plan = Plan {
         target: request_target(&args),
-        mode: args.mode,
+        mode,
         keep: args.keep,
         framing: args.framing,
         object_bytes: args.object_size,
@@ -155,24 +173,20 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
         say: |text| eprintln!("{text}"),
     };
     tokio::select! {
-        delivered = run_until_ended(&client, &plan, &source) => {
+        delivered = run_until_ended(&client, plan, &source) => {
             let Some(delivered) = delivered? else { return Ok(()) };
-            print_summary(&delivered.published);
-            if args.reconnects() && args.mode == Mode::Live {
-                // Subscribers of a live track come and go, and none is owed the whole of it.
-                return Ok(());
-            }
-            args.delivery.report(&delivered, args.strict)
+            print_summary(&delivered);
+            args.delivery.report(&delivered, args.reconnects() || args.keep.is_some(), args.strict)
         }
         never = uplink::warn_publisher(&client, track) => match never {},
-        never = super::lag::warn_of_holdups(&client, track, args.mode) => match never {},
+        never = super::lag::warn_of_holdups(&client, track, mode.unwrap_or_default()) => match never {},
     }
 }
 
-/// The path of a request, with the terms of the track as its query.
+/// The path of a request, with the integrity and the retention as its query.
 fn request_target(args: &Publish) -> String {
     let integrity = if args.integrity == Integrity::Signed { "signed" } else { "none" };
-    let mut path = format!("/v1/tracks/{}/publish?mode={}&integrity={integrity}", args.track, mode_name(args.mode));
+    let mut path = format!("/v1/tracks/{}/publish?integrity={integrity}", args.track);
     match args.keep.map(|keep| (keep.time(), keep.bytes())) {
         Some((Some(time), _)) => path += &format!("&keep={}ms", time.as_millis()),
         Some((None, Some(bytes))) => path += &format!("&keep={bytes}B"),
@@ -201,17 +215,12 @@ fn print_news() -> Tell {
     })
 }
 
-fn print_summary(published: &Published) {
+fn print_summary(Delivered { published, receivers, .. }: &Delivered) {
     if io::stderr().is_terminal() {
         let amount = render::amount(published.bytes);
         eprintln!("published {} objects, {amount}, on {}", published.objects, published.track);
-    }
-}
-
-/// The name of a mode.
-pub(crate) const fn mode_name(mode: Mode) -> &'static str {
-    match mode {
-        Mode::Live => "live",
-        Mode::Reliable => "reliable",
+        if receivers.as_ref().is_some_and(Vec::is_empty) {
+            eprintln!("nobody was subscribed; --receivers N waits for subscribers");
+        }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     mesh::unstable::RECEIVERS_MAX,
     views::{
         checkup::Waited,
-        delivery::{Delivered, Receiver},
+        delivery::{Delivered, Receiver, ReceiverState},
     },
 };
 
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 #[group(skip)]
 pub(crate) struct Receivers {
     /// Start when this many nodes have a subscriber. At the end, wait for them to finish, list them, and exit with code
-    /// 9 if any is incomplete. The default mode becomes reliable
+    /// 9 if any is incomplete. Audio and video become reliable too
     #[arg(long, value_name = "N", value_parser = query::parse_receivers)]
     pub(super) receivers: Option<usize>,
     /// Exit with code 6 if the receivers do not appear within this time: 10s, 2m [default: no limit]
@@ -61,15 +61,16 @@ impl Receivers {
         }
     }
 
-    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only warns, unless
-    /// it `is_strict`.
-    pub(super) fn report(&self, delivered: &Delivered, is_strict: bool) -> Outcome {
+    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only those count that
+    /// were owed all of it, unless it `is_strict`: not a late one, and none of a feed, where it can catch up.
+    pub(super) fn report(&self, delivered: &Delivered, is_feed: bool, is_strict: bool) -> Outcome {
         let receivers = delivered.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {
             eprintln!("warning: only {RECEIVERS_MAX} receivers are tracked; the results of any others are unknown");
         }
         let shortfall = shortfall(receivers);
-        if self.receivers.is_none() && (!is_strict || shortfall.is_none()) {
+        let is_loss = |it: &Receiver| it.state != ReceiverState::Complete && (is_strict || !is_feed && !it.late);
+        if self.receivers.is_none() && !receivers.iter().any(is_loss) {
             shortfall.inspect(|shortfall| eprintln!("warning: {}", one_line(shortfall)));
             return Ok(());
         }

@@ -1,13 +1,14 @@
 //! `banyan subscribe`: track → standard output, a file, a program, or an [address](crate::client::cast).
 
-use std::{ffi::OsString, fmt::Write as _, path::PathBuf, str::FromStr, time::Duration};
+use std::{ffi::OsString, path::PathBuf, str::FromStr, time::Duration};
 
 use banyan_api::{
     framing::Framing,
     query,
-    records::{Record, RecordReader},
+    records::{NoticeKind, Record, RecordReader},
 };
 use banyan_gossip::{Label, TrackName};
+use banyan_system::platform::console;
 use clap::Args;
 use http_body_util::BodyExt;
 use tokio::{sync::oneshot, task::yield_now};
@@ -21,7 +22,7 @@ use super::{
     exit::{Failure, Outcome},
     follow,
     notices::Notices,
-    output::{Output, StdoutTarget},
+    output::{Layout, Output, StdoutTarget},
     waiting,
 };
 use crate::From;
@@ -43,7 +44,7 @@ pub(crate) struct Subscribe {
     #[arg(long, value_name = "latest|newest|oldest|ID", value_parser = query::parse_from)]
     pub(crate) from: Option<From>,
     /// How to write objects: payloads only (bytes), one per line (lines), or 8-byte id + 4-byte length + payload
-    /// (length) [default: bytes; lines with --output, a prefix or a program]
+    /// (length) [default: as they were published; lines for a program, or a prefix without --output]
     #[arg(long, value_name = "bytes|lines|length")]
     pub(crate) framing: Option<Framing>,
     /// Exit if no object arrives for this long: 10s, 500ms, 2m [default: no limit]
@@ -52,7 +53,8 @@ pub(crate) struct Subscribe {
     /// Keep following the track when the node restarts, or when the publisher disconnects or ends
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Follow the track, and save the offset in this checkpoint file; the next run resumes from it and ignores --from
+    /// Follow the track, and save the offset in this checkpoint file; the next run resumes from it and ignores --from.
+    /// Standard output must not be a pipe: name the program after --
     #[arg(long, value_name = "FILE")]
     pub(crate) position: Option<PathBuf>,
     /// Follow the track and append to this file, writing each line once even across crashes; for a prefix, write into
@@ -66,8 +68,8 @@ pub(crate) struct Subscribe {
     /// Also exit with code 9 if objects might be missing
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Follow the track and pipe it to a program, which acknowledges each object by writing a line; only acknowledged
-    /// objects advance --position
+    /// Follow the track and pipe it to a program, which acknowledges each line by writing a line; only acknowledged
+    /// lines advance --position
     #[arg(last = true, value_name = "PROGRAM", conflicts_with = "output")]
     pub(crate) program: Vec<OsString>,
 }
@@ -91,7 +93,7 @@ impl FromStr for Wanted {
 }
 
 impl Subscribe {
-    /// Whether the subscriber collects logs, which changes two defaults.
+    /// Whether the subscriber collects logs, which changes where it starts.
     const fn collects(&self) -> bool {
         self.output.is_some() || matches!(self.track, Wanted::Below(_))
     }
@@ -100,12 +102,17 @@ impl Subscribe {
         self.from.unwrap_or(if self.collects() { From::Oldest } else { From::Latest })
     }
 
-    pub(super) fn framing(&self) -> Framing {
-        self.framing.unwrap_or(if self.collects() || !self.program.is_empty() {
-            Framing::Lines
-        } else {
-            Framing::Bytes
-        })
+    pub(super) const fn layout(&self) -> Layout {
+        match (self.framing, &self.track) {
+            (Some(framing), _) => Layout::Framed(framing),
+            (None, Wanted::Below(_)) => Layout::Log,
+            (None, Wanted::One(_)) if self.program.is_empty() => Layout::Source,
+            (None, Wanted::One(_)) => Layout::Lines,
+        }
+    }
+
+    pub(super) const fn may_write_lines(&self) -> bool {
+        matches!(self.framing, None | Some(Framing::Lines))
     }
 
     fn follows(&self) -> bool {
@@ -119,7 +126,7 @@ impl Subscribe {
 
 const SUBSCRIBE_EXAMPLES: &str = "EXAMPLES:
   banyan subscribe cam/front > video.ts
-  banyan subscribe logs/app --framing lines | grep error
+  banyan subscribe logs/app | grep error
   banyan subscribe logs/app --output app.log
   banyan subscribe logs/ --output /var/log/hosts
   banyan subscribe orders --position orders.pos -- ./book-orders
@@ -129,10 +136,9 @@ const SUBSCRIBE_EXAMPLES: &str = "EXAMPLES:
 EXIT CODES:
   0 the publisher came to the end of the track and all was delivered,
   6 no object came within --timeout, 9 objects are missing (of a reliable
-  track in bytes framing, also its beginning), or the publisher was
-  interrupted and did not come back. With --follow a signal ends the
-  command: 0 the output has no known gap up to where it stops (newer objects
-  may exist), 9 it has one, or with --strict may have";
+  track, also its beginning), or the publisher was interrupted. With --follow
+  a signal ends the command: 0 the output has no known gap up to where it
+  stops (newer objects may exist), 9 it has one, or with --strict may have";
 
 /// Writes a track until it ends, or follows it.
 pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
@@ -147,6 +153,13 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         let client = Client::new(args.at.path())?;
         let hint = waiting::print_hint(client.clone(), track.to_string());
         return super::cast::cast(&client, track, args.timeout, target, hint).await;
+    }
+    // Nothing tells how much of a pipe its reader has dealt with.
+    if args.position.is_some() && args.output.is_none() && args.program.is_empty() && console::is_output_piped() {
+        return Err(Failure::usage(
+            "with a pipe, --position would pass lines that its reader has not handled",
+            "put the program after --, where it acknowledges each line; or write a file with --output",
+        ));
     }
     let client = Client::new(args.at.path())?;
     let track = match &args.track {
@@ -166,14 +179,9 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
 async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
     let waiting = AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string())));
     let (written, confirmation) = oneshot::channel();
-    let mut output = Output::new(args.framing(), StdoutTarget::new(None, false)?)?;
+    let mut output = Output::new(args.layout(), StdoutTarget::new(None, false)?)?;
     let mut stream =
         client.stream_confirmed(&path(args, track), confirmation, Progress::new(output.progress())).await?;
-    // A node of an earlier version sends no records. Its chunks are in the framing already.
-    let has_records = stream.has_records();
-    if !has_records {
-        output = Output::new(Framing::Bytes, StdoutTarget::new(None, false)?)?;
-    }
     let mut notices = Notices::new(track.clone());
     let mut records = RecordReader::default();
     let mut trailers = None;
@@ -194,22 +202,26 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
             output.written().await;
         }
         match frame.map_err(|error| client.connection_lost(&error))?.into_data() {
-            Ok(chunk) if has_records => records.push(chunk),
-            Ok(chunk) => output.write(0, chunk).await,
+            Ok(chunk) => records.push(chunk),
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
         waiting.abort();
         while let Some(record) = records.next_record().map_err(|_| client.not_understood())? {
             match record {
                 Record::Object { id, payload } => output.write(id, payload).await,
-                Record::Notice(notice) => notices.tell(notice.kind),
+                Record::Notice(notice) => match notice.kind {
+                    NoticeKind::Framing { framing } => output.set_source(framing),
+                    kind => notices.tell(kind),
+                },
             }
         }
     }
+    let verdict = notices.verdict(args.strict);
     drop(notices);
     output.flush().await;
     if !output.finish().await? {
-        return Ok(());
+        // The reader wants no more, but what it has got may have holes.
+        return verdict;
     }
     let _ = written.send(());
     stream.closed().await;
@@ -232,10 +244,9 @@ pub(super) fn from_name(from: From) -> String {
 }
 
 fn path(args: &Subscribe, track: &TrackName) -> String {
-    let from = from_name(args.start());
-    let mut path = format!("/v1/tracks/{track}/subscribe?from={from}&framing={}", args.framing());
-    if let Some(timeout) = args.timeout {
-        write!(path, "&timeout={}", timeout.as_secs_f64()).expect("a string takes everything");
-    }
-    path
+    let from = args.from.map(|from| format!("from={}", from_name(from)));
+    let framing = args.framing.map(|framing| format!("framing={framing}"));
+    let timeout = args.timeout.map(|timeout| format!("timeout={}", timeout.as_secs_f64()));
+    let query: Vec<String> = [from, framing, timeout].into_iter().flatten().collect();
+    format!("/v1/tracks/{track}/subscribe?{}", query.join("&"))
 }

@@ -56,11 +56,6 @@ pub(crate) struct Streamed {
 }
 
 impl Streamed {
-    /// Whether the body consists of [records]. A node of an earlier version sends none.
-    pub(crate) fn has_records(&self) -> bool {
-        self.headers.get(header::CONTENT_TYPE).is_some_and(|media_type| media_type == records::MEDIA_TYPE)
-    }
-
     /// Waits until the rest of the request is sent and the connection closes, for at most `CONFIRM_TIMEOUT`.
     pub(crate) async fn closed(self) {
         let _ = timeout(CONFIRM_TIMEOUT, self.connection).await;

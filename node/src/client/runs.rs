@@ -16,7 +16,11 @@ use super::{
     signals::Signals,
     source::Source,
 };
-use crate::{Keep, relay::Mode, views::delivery::Delivered};
+use crate::{
+    Keep,
+    relay::Mode,
+    views::{Status, delivery::Delivered},
+};
 
 /// The hint for a publication that has not ended normally.
 const INCOMPLETE: &str =
@@ -35,9 +39,10 @@ const LAST_LINE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How a source is published.
 pub(crate) struct Plan {
-    /// The path of the request, with the terms of the track as its query.
+    /// The path of the request, with the integrity and the retention as its query.
     pub(crate) target: String,
-    pub(crate) mode: Mode,
+    /// `None` until the first bytes have shown whether the source is audio or video.
+    pub(crate) mode: Option<Mode>,
     pub(crate) keep: Option<Keep>,
     pub(crate) framing: Framing,
     pub(crate) object_bytes: Option<usize>,
@@ -60,7 +65,7 @@ impl Plan {
 
     /// Whether the track has no end of its own, so that a stop leaves nothing unfinished. Any other may be a file.
     fn is_endless(&self) -> bool {
-        (self.is_feed() || self.mode == Mode::Live) && self.receivers.is_none()
+        (self.is_feed() || self.mode == Some(Mode::Live)) && self.receivers.is_none()
     }
 }
 
@@ -83,10 +88,8 @@ enum Stop {
 /// The runs of the command's source.
 struct Runs<'a> {
     client: &'a Client,
-    plan: &'a Plan,
+    plan: Plan,
     source: &'a Source,
-    /// Unless this is set, a failure after the first data is final.
-    may_resume: bool,
     signals: Signals,
     /// Whether any run has produced data.
     has_run: bool,
@@ -94,10 +97,11 @@ struct Runs<'a> {
 
 /// Begins one publication of the data from `chunks`.
 fn begin(client: &Client, plan: &Plan, source: &Source, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
-    let Plan { target, framing, .. } = plan;
+    let framing = &plan.framing;
+    let target = format!("{}&mode={}", plan.target, mode_name(plan.mode.unwrap_or_default()));
     if plan.reconnects {
         let cutter = Cutter::new(*framing, plan.object_bytes).for_feed();
-        let path = format!("{target}&framing=length&reconnect=true");
+        let path = format!("{target}&framing=length&source_framing={framing}&reconnect=true");
         let tell = Arc::clone(&plan.tell);
         return reconnect::publish(client.clone(), path, (cutter, plan.keep), plan.is_standby, chunks, tell);
     }
@@ -109,18 +113,16 @@ fn begin(client: &Client, plan: &Plan, source: &Source, chunks: mpsc::Receiver<B
 
 /// Publishes a source, restarting it after each failure if it is restartable. Returns `None` if it was stopped in order, and no
 /// node has answered.
-pub(crate) async fn run_until_ended(client: &Client, plan: &Plan, source: &Source) -> Outcome<Option<Delivered>> {
-    // A second run would begin from the start, and receivers would append it to the first.
-    let may_resume = !(plan.receivers.is_some() && source.is_program());
+pub(crate) async fn run_until_ended(client: &Client, plan: Plan, source: &Source) -> Outcome<Option<Delivered>> {
     let signals = if plan.reconnects { Signals::listen_for_end()? } else { Signals::listen()? };
-    keep_running(Runs { client, plan, source, may_resume, signals, has_run: false }, source.backoff()).await
+    keep_running(Runs { client, plan, source, signals, has_run: false }, source.backoff()).await
 }
 
 impl Restart for Runs<'_> {
     type Output = Outcome<Option<Delivered>>;
 
     async fn run_once(&mut self) -> ControlFlow<Self::Output, FailedRun> {
-        let failed = match run(self.client, self.plan, self.source, self.may_resume, &mut self.signals).await {
+        let failed = match run(self.client, &mut self.plan, self.source, &mut self.signals).await {
             Ok(Err(failed)) => failed,
             Ok(Ok(delivered)) => return ControlFlow::Break(Ok(delivered)),
             Err(failure) => return ControlFlow::Break(Err(failure)),
@@ -138,7 +140,7 @@ impl Restart for Runs<'_> {
         }
         tokio::select! {
             () = sleep(pause) => ControlFlow::Continue(()),
-            () = self.signals.next() => ControlFlow::Break(stopped_between_runs(self.plan)),
+            () = self.signals.next() => ControlFlow::Break(stopped_between_runs(&self.plan)),
         }
     }
 }
@@ -160,26 +162,30 @@ fn cannot_read(error: &io::Error) -> Failure {
 /// Publishes one run of a source. The inner error means that the source should be restarted.
 async fn run(
     client: &Client,
-    plan: &Plan,
+    plan: &mut Plan,
     source: &Source,
-    may_resume: bool,
     signals: &mut Signals,
 ) -> Outcome<Result<Option<Delivered>, FailedRun>> {
     let is_restartable = source.is_restartable();
     let (mut input, mut failed) = source.open(plan.say).await?;
     let mut first = None;
-    if is_restartable {
+    if is_restartable || plan.mode.is_none() {
         // Do not start the publication until the source produces data.
         first = tokio::select! {
-            chunk = input.recv() => chunk,
+            head = read_head(client, plan, &mut input) => head?,
             () = signals.next() => return stopped_between_runs(plan).map(Ok),
         };
         if first.is_none()
+            && is_restartable
             && let Ok(error) = failed.try_recv()
         {
             return Ok(Err(FailedRun { error, had_begun: false }));
         }
     }
+    let is_media = first.as_deref().and_then(banyan_media::is_media) == Some(true);
+    let mode = *plan.mode.get_or_insert(if is_media { Mode::Live } else { Mode::Reliable });
+    // A second run would begin from the start, after the subscribers of the first have ended.
+    let may_resume = plan.is_endless() || !source.is_program();
     let (begun, (chunks, queue)) = (Instant::now(), mpsc::channel(1));
     let mut publication = begin(client, plan, source, queue);
     let has_lines = plan.framing == Framing::Lines && plan.is_feed() && plan.is_endless();
@@ -190,7 +196,7 @@ async fn run(
     };
     let may_come_back = is_restartable && may_resume && begun.elapsed() >= LIVE_DURATION_MIN;
     // Only the node knows whether the bytes are live video, which pauses too.
-    let may_be_video = plan.mode == Mode::Live && plan.framing == Framing::Bytes && plan.is_endless();
+    let may_be_video = mode == Mode::Live && plan.framing == Framing::Bytes && plan.is_endless();
     match stop {
         // An aborted request would drop the objects that wait for the node.
         Stop::Failed(_) if may_come_back || plan.reconnects => publication.fail(),
@@ -207,7 +213,7 @@ async fn run(
         publication.stop();
     }
     drop(pump);
-    let answer = loop {
+    let mut answer = loop {
         tokio::select! {
             answer = publication.answer() => break answer,
             () = signals.next() => {
@@ -219,6 +225,10 @@ async fn run(
             }
         }
     };
+    if let (Ok(delivered), Mode::Live, None) = (&mut answer, mode, plan.receivers) {
+        // Subscribers of a live track come and go, and none is owed the whole of it.
+        delivered.receivers = None;
+    }
     match (stop, answer) {
         (Stop::Paused | Stop::Ended, Err(failure)) if failure.exit == Exit::Unreachable && publication.is_stopped() => {
             let message = "the node is away, and may not have passed on the last objects";
@@ -236,6 +246,24 @@ async fn run(
         (Stop::Failed(error), _) if is_restartable => Ok(Err(FailedRun { error, had_begun: true })),
         (Stop::Failed(error), _) => Err(Failure::internal(format!("cannot read the source: {error}"), INCOMPLETE)),
     }
+}
+
+/// The first bytes of a source: enough to recognise audio and video, if the mode depends on that. `None` if it has none.
+async fn read_head(client: &Client, plan: &Plan, input: &mut mpsc::Receiver<Bytes>) -> Outcome<Option<Bytes>> {
+    if plan.mode.is_some() {
+        return Ok(input.recv().await);
+    }
+    if !plan.reconnects {
+        // The source may be silent for long, and the user should hear of a missing node at once.
+        client.view::<Status>("/v1/status").await?;
+    }
+    let mut head = Vec::new();
+    while banyan_media::is_media(&head).is_none()
+        && let Some(chunk) = input.recv().await
+    {
+        head.extend_from_slice(&chunk);
+    }
+    Ok(if head.is_empty() { None } else { Some(head.into()) })
 }
 
 /// Passes the chunks of a source to a publication.
@@ -307,4 +335,12 @@ fn stopped_between_runs(plan: &Plan) -> Outcome<Option<Delivered>> {
 
 fn interrupted() -> Failure {
     Failure::new(Exit::Partial, "interrupted before everything was published", INCOMPLETE)
+}
+
+/// The name of a mode.
+pub(crate) const fn mode_name(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Live => "live",
+        Mode::Reliable => "reliable",
+    }
 }

@@ -75,6 +75,11 @@ impl Source {
         }
     }
 
+    /// Whether the source is audio or video in real time, whatever its first bytes are.
+    pub(crate) const fn is_live(&self) -> bool {
+        matches!(self, Self::Udp(_) | Self::Rtsp(_) | Self::Play(_) | Self::Service(..))
+    }
+
     /// Whether the source is a program's output.
     pub(crate) fn is_program(&self) -> bool {
         match self {

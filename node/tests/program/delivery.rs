@@ -271,7 +271,7 @@ fn has(file: &Path, bytes: u64) {
 }
 
 #[test]
-fn publish_names_receivers_that_fail_or_die_and_exits_with_9_if_it_has_demanded_them() {
+fn publish_names_receivers_that_fail_or_die_and_exits_with_9() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let sender = Process::start(folder.path(), "sender", &[]);
     let [good, mut unlucky] =
@@ -296,12 +296,12 @@ fn publish_names_receivers_that_fail_or_die_and_exits_with_9_if_it_has_demanded_
 
     let _reader = Piped::start(&unlucky, &["subscribe", "d"], File::create(&got).expect("it is made"));
     assert!(sender.run(&["wait", "receivers=1@d"]).status.success());
-    let mut publisher = Piped::start(&sender, &["publish", "d", "--mode", "reliable"], Stdio::null());
+    let mut publisher = Piped::start(&sender, &["publish", "d"], Stdio::null());
     publisher.write(&[7; 1_000]);
     has(&got, 1_000);
     unlucky.child.kill().expect("it runs");
     let (code, text) = publisher.end();
-    assert!(code == Some(0) && text.contains("warning") && text.contains("unlucky"), "{code:?} {text}");
+    assert!(code == Some(9) && text.contains("unlucky"), "{code:?} {text}");
 }
 
 /// Sends a request with these headers, and returns the connection.
@@ -322,7 +322,7 @@ fn answer(mut stream: UnixStream) -> String {
 fn a_receiver_that_lacks_the_beginning_is_told_whichever_client_it_is() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let node = Process::start(folder.path(), "alone", &[]);
-    for (mode, framing, code) in [("reliable", "bytes", 9), ("reliable", "lines", 0), ("live", "bytes", 0)] {
+    for (mode, framing, code) in [("reliable", "bytes", 9), ("reliable", "lines", 9), ("live", "bytes", 0)] {
         let (track, got) = (format!("{mode}/{framing}"), folder.path().join(format!("{mode}-{framing}")));
         let subscribers = |count: u64| {
             until("the subscribers are there", || {
@@ -367,7 +367,7 @@ fn of_two_live_publications_that_begin_together_over_http_one_is_refused_unless_
         let subscription = ask(&reader.socket, &format!("GET /v1/tracks/{round}/subscribe"), "te: trailers\r\n\r\n");
         assert!(senders.iter().all(|sender| sender.run(&["wait", &format!("receivers=1@{round}")]).status.success()));
         let (line, rest) =
-            (format!("PUT /v1/tracks/{round}/publish"), "expect: 100-continue\r\ncontent-length: 5\r\n\r\n");
+            (format!("PUT /v1/tracks/{round}/publish?mode=live"), "expect: 100-continue\r\ncontent-length: 5\r\n\r\n");
         let mut requests = senders.each_ref().map(|sender| ask(&sender.socket, &line, rest));
         for request in &mut requests {
             request.read_exact(&mut [0]).expect("it has begun, or is refused");

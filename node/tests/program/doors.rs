@@ -259,7 +259,8 @@ fn a_program_that_fails_has_not_come_to_the_end_of_its_track() {
     // A stream that breaks off sooner counts as interrupted anyway.
     let socket = node.socket.to_str().expect("is text");
     let program = "echo one; sleep 3.2; exit 1";
-    let words = ["publish", "log", "--socket", socket, "--framing", "lines", "--", "sh", "-c", program];
+    let words =
+        ["publish", "log", "--socket", socket, "--framing", "lines", "--mode", "live", "--", "sh", "-c", program];
     let _running = start(&node, folder.path(), &words);
     let (mut subscriber, lines) = node.follow(&["subscribe", "log", "--framing", "lines", "--from", "oldest"]);
     let lines: Vec<String> = lines.lines().map_while(Result::ok).take(2).collect();

@@ -44,7 +44,7 @@ fn who_waits_in_the_wrong_place_is_told_the_right_one() {
         command.env("BANYAN_SOCKET", &a.socket).stdin(Stdio::piped()).stderr(Stdio::piped());
         Running(command.spawn().expect("it runs"))
     };
-    let _publisher = start(&["publish", "cam/1"]);
+    let _publisher = start(&["publish", "cam/1", "--mode", "live"]);
     assert!(a.run(&["wait", "track=cam/1", "--timeout", "30"]).status.success());
     assert!(a.run(&["put", "room/light", "on"]).status.success());
     for (command, name, wanted) in [

@@ -77,6 +77,10 @@ async fn a_publisher_that_waits_is_told_that_the_node_shuts_down() {
 
 #[tokio::test]
 async fn of_two_origins_one_is_told_and_follows_the_other() {
+    // Only on a live track does a subscriber go from an unfinished publication to another.
+    let publish = async |node: &Node| {
+        node.publish(track(), PublishOptions { mode: Mode::Live, ..PublishOptions::default() }).await
+    };
     let first = node(None).await;
     let mut lesser = publish(&first).await.expect("it publishes");
     let mut subscriber = subscribe(&first).await;

@@ -107,7 +107,7 @@ fn a_viewer_that_loses_objects_is_named_at_the_publisher() {
     let source = Process::start(folder.path(), "source", &[]);
     let pupil = Process::start(folder.path(), "pupil", &["--bootstrap", &source.address()]);
     let mut viewer = start(&pupil, &["subscribe", "feed"], Stdio::piped(), Stdio::null());
-    let words = ["publish", "feed", "--framing", "lines"];
+    let words = ["publish", "feed", "--framing", "lines", "--mode", "live"];
     let mut publisher = start(&source, &words, Stdio::null(), Stdio::null());
     let mut input = publisher.0.stdin.take().expect("it is piped");
     let mut output = viewer.0.stdout.take().expect("it is piped");
@@ -139,7 +139,8 @@ fn what_a_viewer_has_slept_through_is_no_problem() {
     let source = Process::start(folder.path(), "source", &[]);
     let laptop = Process::start(folder.path(), "laptop", &["--bootstrap", &source.address()]);
     let _viewer = start(&laptop, &["subscribe", "feed"], Stdio::null(), Stdio::null());
-    let mut publisher = start(&source, &["publish", "feed", "--framing", "lines"], Stdio::null(), Stdio::null());
+    let mut publisher =
+        start(&source, &["publish", "feed", "--framing", "lines", "--mode", "live"], Stdio::null(), Stdio::null());
     let mut input = publisher.0.stdin.take().expect("it is piped");
     let mut write = |lines: usize| {
         let line = "x".repeat(60_000) + "\n";

@@ -107,7 +107,7 @@ fn viewers_who_come_late_begin_with_the_header_and_the_newest_key_frame_and_go_o
 #[test]
 fn the_newest_value_is_there_at_once_also_after_a_relay_was_killed() {
     let mut fleet = Fleet::quiet(6);
-    let (mut publisher, mut input) = publisher(&fleet, "publish weather --framing lines");
+    let (mut publisher, mut input) = publisher(&fleet, "publish weather --framing lines --mode live");
     input.write_all(b"rain\nsun\n").expect("it is taken");
     // Whoever is there before the track begins gets all of it.
     Reader::new(&fleet, 0, "subscribe weather --framing lines --from oldest").expect("both values", b"rain\nsun\n");

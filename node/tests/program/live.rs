@@ -1,7 +1,7 @@
 //! Tracks as players get them: other containers, HLS, pages for viewers.
 
 use banyan_node::{
-    Mark, PublishOptions,
+    Mark, Mode, PublishOptions,
     media::remux::{Codec, Event, Kind, Reader, Streams},
 };
 use banyan_testkit::{LIMIT, asynchronous::until};
@@ -91,7 +91,8 @@ async fn new_viewer_gets_the_last_pictures_of_a_stopped_source_and_none_of_a_fai
     for (has_failed, status) in [(false, 200), (true, 404)] {
         let served = Served::start().await;
         let track = "cam".parse().expect("a name");
-        let mut camera = served.node.publish(track, PublishOptions::default()).await.expect("it is free");
+        let options = PublishOptions { mode: Mode::Live, ..PublishOptions::default() };
+        let mut camera = served.node.publish(track, options).await.expect("it is free");
         camera.send_marked(CAMERA.into(), Mark::Start).await.expect("it is taken");
         if has_failed {
             camera.send(Vec::<u8>::new().into()).await.expect("it is taken");

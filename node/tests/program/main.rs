@@ -65,3 +65,4 @@ mod topics_examples;
 mod trust;
 mod watch;
 mod weeks;
+mod whole_streams;

@@ -163,6 +163,6 @@ fn paused_readers_of_a_large_object_share_its_memory() {
         let grown = memory_kib().saturating_sub(before);
         assert!(grown <= READERS * CONNECTION_KIB_MAX, "{action} {headers}: {grown} KiB");
     }
-    assert!(request(&node, "GET /v1/tracks/a/subscribe?from=oldest", "", b"").bytes(object.len()) == object);
+    assert!(request(&node, "GET /v1/tracks/a/subscribe?from=oldest", "", b"").bytes(body.len()) == body);
     assert!(next_object(&mut request(&node, "GET /v1/tracks/a/follow?from=oldest", "", b"")).0 == object);
 }

@@ -114,6 +114,7 @@ impl Source {
     /// Subscribes to `track` for a viewer. If its source has failed, the viewer gets nothing until that is back.
     pub(crate) async fn open_for_viewer(node: &Node, track: TrackName, from: Start) -> Result<Self, NodeError> {
         let mut source = Self::open(node, track.clone(), from).await?;
+        source.subscriber.set_passive();
         source.failed_epoch = timeout(LOOK_TIMEOUT, failed_epoch(node, track)).await.unwrap_or(None);
         Ok(source)
     }
@@ -266,6 +267,7 @@ async fn failed_epoch(node: &Node, track: TrackName) -> Option<u64> {
     // The mark comes after the pictures, so the viewer's own subscription would find it too late.
     let _reading = node.video().add_reader(&track);
     let mut subscriber = node.subscribe(track, SubscribeOptions { from: Start::Newest }).await.ok()?;
+    subscriber.set_passive();
     loop {
         let item = subscriber.next().await;
         let current = subscriber.epoch()?;

@@ -30,7 +30,11 @@ impl World {
     pub(crate) fn publish_kept(&mut self, host: u32, track: &TrackName, mode: Mode, keep: Option<Keep>) -> Option<u64> {
         self.tend_ended(host, track);
         let now = self.instant();
-        let epoch = self.process(host)?.mesh.publish(now, track, Terms { mode, integrity: Integrity::None }).ok()?;
+        let epoch = self
+            .process(host)?
+            .mesh
+            .publish(now, track, Terms { mode, integrity: Integrity::None, framing: None })
+            .ok()?;
         self.begin_publication(host, track, epoch, mode);
         self.track(host, track)?.epochs.line()?.lock().set_keep(keep);
         self.after(host);
@@ -50,7 +54,10 @@ impl World {
         }
         let now = self.instant();
         let age = Duration::from_nanos(self.now - began);
-        self.process(host)?.mesh.resume(now, track, epoch, Terms { mode, integrity: Integrity::None }, age).ok()?;
+        self.process(host)?
+            .mesh
+            .resume(now, track, epoch, Terms { mode, integrity: Integrity::None, framing: None }, age)
+            .ok()?;
         let first = replay.sent().next().map_or(replay.sent_end(), |(id, ..)| id);
         let mut ours = Track::new_resumed_origin(TrackConfig::default(), mode, first);
         ours.set_keep(keep);

@@ -200,8 +200,9 @@ impl World {
 
     /// Publishes a track.
     pub fn publish(&mut self, host: u32, track: &TrackName, mode: Mode) -> bool {
-        let epoch = self
-            .with_mesh_quiet(host, |mesh, now| mesh.publish(now, track, Terms { mode, integrity: Integrity::None }));
+        let epoch = self.with_mesh_quiet(host, |mesh, now| {
+            mesh.publish(now, track, Terms { mode, integrity: Integrity::None, framing: None })
+        });
         let Some(Ok(epoch)) = epoch else {
             self.after(host);
             return false;

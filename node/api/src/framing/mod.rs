@@ -9,13 +9,14 @@
 //! When a client publishes with `length` framing, the two highest bits of the length mark the object: [`START_BIT`],
 //! [`HEADER_BIT`]. Streams of video and sound in `bytes` framing are cut by [`banyan_media`] instead.
 //!
+//! A subscriber that names no framing gets the objects as the publication's source had them; see [`Delimiter::of_source`].
+//!
 //! `lines` and `length` give the same objects however the stream is cut into chunks.
 
-use std::{fmt, str::FromStr};
-
+pub use banyan_proto::relay::{Framing, UnknownFraming};
 use banyan_proto::relay::{Mark, OBJECT_BYTES_MAX};
 use banyan_runtime::logfile::{CUT_LINE_BYTES, CUT_MARK};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The default maximum size of an object in `bytes` framing.
 pub const OBJECT_BYTES_DEFAULT: usize = 64 * 1024;
@@ -28,54 +29,6 @@ const LENGTH_BYTES: usize = 4;
 pub const START_BIT: u32 = 1 << 31;
 /// The bit in the length field that marks an object as part of the header that late readers get first.
 pub const HEADER_BIT: u32 = 1 << 30;
-
-/// How objects are delimited in a byte stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Framing {
-    /// No delimiters: the payloads are concatenated.
-    #[default]
-    Bytes,
-    /// Each object ends with a newline.
-    Lines,
-    /// Each object has a length prefix.
-    Length,
-}
-
-/// The error for an unknown framing name.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown framing {0:?}: it is bytes, lines or length")]
-pub struct UnknownFraming(String);
-
-impl Framing {
-    /// The framing's name, as used in queries and on the command line.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Bytes => "bytes",
-            Self::Lines => "lines",
-            Self::Length => "length",
-        }
-    }
-}
-
-impl fmt::Display for Framing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for Framing {
-    type Err = UnknownFraming;
-
-    fn from_str(text: &str) -> Result<Self, UnknownFraming> {
-        match text {
-            "bytes" => Ok(Self::Bytes),
-            "lines" => Ok(Self::Lines),
-            "length" => Ok(Self::Length),
-            _ => Err(UnknownFraming(text.chars().take(64).collect())),
-        }
-    }
-}
 
 /// The stream cannot be cut into objects. The objects before the error remain valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -257,6 +210,59 @@ impl Cutter {
             _ => return Some((usize::MAX - LENGTH_BYTES, Mark::Plain)),
         };
         Some((length, mark))
+    }
+}
+
+/// What a subscriber's output has around each payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delimiter {
+    /// Nothing.
+    None,
+    /// A newline after it.
+    Newline,
+    /// Its length before it.
+    Length,
+    /// The object's id and its length before it.
+    IdAndLength,
+}
+
+impl Delimiter {
+    /// The delimiter for a subscriber that asks for `framing`.
+    #[must_use]
+    pub const fn of(framing: Framing) -> Self {
+        match framing {
+            Framing::Bytes => Self::None,
+            Framing::Lines => Self::Newline,
+            Framing::Length => Self::IdAndLength,
+        }
+    }
+
+    /// The delimiter that restores a source which was split by `framing`.
+    #[must_use]
+    pub const fn of_source(framing: Option<Framing>) -> Self {
+        match framing {
+            None | Some(Framing::Bytes) => Self::None,
+            Some(Framing::Lines) => Self::Newline,
+            Some(Framing::Length) => Self::Length,
+        }
+    }
+
+    /// Appends what precedes a payload of `length` bytes.
+    pub fn put_before(self, out: &mut BytesMut, id: u64, length: usize) {
+        match self {
+            Self::None | Self::Newline => {}
+            Self::Length => out.put_u32(marked_length(length, Mark::Plain)),
+            Self::IdAndLength => out.put_slice(&head(id, length)),
+        }
+    }
+
+    /// What follows a payload.
+    #[must_use]
+    pub const fn after(self) -> &'static [u8] {
+        match self {
+            Self::Newline => b"\n",
+            Self::None | Self::Length | Self::IdAndLength => b"",
+        }
     }
 }
 

@@ -14,7 +14,7 @@ async function epochOf(track) {
 export class DirectPlayer {
   constructor(screen, track) {
     this.track = track;
-    const src = `${PREFIX}${trackPath(track, 'subscribe')}?from=newest`;
+    const src = `${PREFIX}${trackPath(track, 'subscribe')}?framing=bytes&passive=true&from=newest`;
     this.video = element('video', { controls: '', playsinline: '', src });
     this.video.muted = true; // or the browser would not start it by itself
     // `autoplay` would wait for more than a live stream has. If this is refused, the viewer has the button.

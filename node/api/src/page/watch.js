@@ -89,7 +89,7 @@ async function request(url, signal) {
 
 /** Whether a browser can show a track, by its newest object. Throws if none comes before `signal` aborts. */
 export async function canShow(track, signal) {
-  const response = await request(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&from=newest`, signal);
+  const response = await request(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&passive=true&from=newest`, signal);
   for await (const object of objects(response.body)) if (object.length) return kindOf(object).show !== 'other';
   return false;
 }
@@ -128,7 +128,7 @@ export class Watch {
     this.reports = setInterval(() => this.report(), REPORT_MS);
     try {
       let [take, kind] = [null, this.knownKind()];
-      const response = kind ? null : await request(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&from=${from}`, signal);
+      const response = kind ? null : await request(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&passive=true&from=${from}`, signal);
       for await (const object of response ? objects(response.body) : []) {
         if (signal.aborted) return;
         if (object.length === 0) continue;

@@ -171,7 +171,7 @@ impl Tree {
             Answer::Receipt { is_late } => {
                 let consumed = Some(if *is_late { 0 } else { gauge.consumed });
                 let held = gauge.received >= self.nodes[0].track.newest();
-                let receipts = [(0, Receipt { open: true, consumed, held, progress: 1 })].into();
+                let receipts = [(0, Receipt { open: true, consumed, held, progress: 1, late: false })].into();
                 Some(Statement { receipts, ..Statement::default() })
             }
             Answer::Nothing => None,

@@ -11,6 +11,7 @@ mod delays;
 pub mod epochs;
 pub mod feed;
 pub mod frame;
+mod framing;
 pub(crate) mod history;
 pub mod marks;
 pub mod memory;
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 pub use epochs::Epochs;
 pub use feed::Feed;
 pub use frame::{Decoder, Frame, FrameError};
+pub use framing::{Framing, UnknownFraming};
 pub use marks::Mark;
 pub use opening::{Opening, OpeningFrom};
 pub use pull::Pull;
@@ -56,6 +58,8 @@ pub struct Terms {
     pub mode: Mode,
     /// Whether the objects are signed.
     pub integrity: Integrity,
+    /// How the source was split into objects; `None` if a program sends them one by one.
+    pub framing: Option<Framing>,
 }
 
 impl Terms {
@@ -63,7 +67,13 @@ impl Terms {
     #[must_use]
     pub const fn bits(self) -> u8 {
         let signed = matches!(self.integrity, Integrity::Signed) as u8;
-        matches!(self.mode, Mode::Reliable) as u8 | signed << 1
+        let framing = match self.framing {
+            None => 0,
+            Some(Framing::Bytes) => 1,
+            Some(Framing::Lines) => 2,
+            Some(Framing::Length) => 3,
+        };
+        matches!(self.mode, Mode::Reliable) as u8 | signed << 1 | framing << 2
     }
 
     /// Decodes the terms in a deed; `None` if this version does not know them.
@@ -71,7 +81,14 @@ impl Terms {
     pub const fn from_bits(bits: u8) -> Option<Self> {
         let mode = if bits & 1 == 0 { Mode::Live } else { Mode::Reliable };
         let integrity = if bits & 2 == 0 { Integrity::None } else { Integrity::Signed };
-        if bits & !3 == 0 { Some(Self { mode, integrity }) } else { None }
+        let framing = match bits >> 2 {
+            0 => None,
+            1 => Some(Framing::Bytes),
+            2 => Some(Framing::Lines),
+            3 => Some(Framing::Length),
+            _ => return None,
+        };
+        Some(Self { mode, integrity, framing })
     }
 }
 
@@ -80,8 +97,8 @@ impl Terms {
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
     /// The subscriber skips ahead and is notified which objects it missed.
-    #[default]
     Live,
     /// Nothing is lost: the publisher waits for the subscriber once the buffer of recent objects is full.
+    #[default]
     Reliable,
 }

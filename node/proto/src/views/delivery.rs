@@ -35,6 +35,9 @@ pub struct Receiver {
     pub state: ReceiverState,
     /// The number of consecutive objects that the node has confirmed, counted from the first object.
     pub objects: u64,
+    /// Whether the node lacks objects only because a subscriber came after the publication had begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
 }
 
 /// The outcome of a publication at one receiver.

@@ -142,9 +142,9 @@ class Node:
     ) -> Publisher:
         """Starts a publication, which survives restarts of the node.
 
-        In the default `mode`, "live", a slow subscriber skips ahead. In "reliable", backpressure makes `send` wait.
+        In the default `mode`, "reliable", a slow subscriber makes `send` wait (backpressure). In "live", it skips ahead.
         `keep` is the retention for subscribers that reconnect, such as "10m" or "100MB". With `receivers`, the publication
-        waits up to `timeout` (by default 30 s) for that many subscribing nodes, is reliable, fails unless they receive
+        waits up to `timeout` (by default 30 s) for that many subscribing nodes, fails unless they receive
         everything, and does not survive a restart of its node.
         """
         refuse_message(_)

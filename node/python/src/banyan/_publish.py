@@ -20,7 +20,7 @@ from ._outbox import Outbox
 from ._resume import Resume
 from ._sizes import REQUEST_BYTES_MAX
 from ._types import Error, Json, Mode, Payload, Published, Unreachable, explained, name_of, to_bytes
-from ._upload import Body, End, Upload
+from ._upload import OBJECTS, Body, End, Upload
 
 OBJECT_BYTES_MAX = 16 * 1024 * 1024
 CHUNK_BYTES = 256 * 1024
@@ -58,7 +58,7 @@ class Terms:
         self, track: str, mode: Mode | None, keep: Duration | None, receivers: int, timeout: Duration | None
     ) -> None:
         self.track, self.receivers, self.timeout_s = track, receivers, to_limit(timeout)
-        self.mode = mode or ("reliable" if receivers else "live")
+        self.mode = mode or "reliable"
         self.keep = keep if keep is None or (isinstance(keep, str) and SIZE.fullmatch(keep)) else for_node(keep)
 
 
@@ -272,7 +272,7 @@ class Publication:
 
     def _query(self) -> list[tuple[str, object]]:
         terms, now = self._terms, time.monotonic()
-        query: list[tuple[str, object]] = [("framing", "length"), ("mode", terms.mode), ("keep", terms.keep)]
+        query: list[tuple[str, object]] = [*OBJECTS, ("mode", terms.mode), ("keep", terms.keep)]
         if not self._is_resumable:
             left_s = RECEIVERS_TIMEOUT_S if terms.timeout_s is None else max(self._asked_at + terms.timeout_s - now, 0)
             return [*query, ("receivers", terms.receivers), ("timeout", for_node(left_s + 0.001))]

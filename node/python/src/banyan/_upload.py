@@ -22,6 +22,9 @@ End = Literal["complete", "paused", "interrupted"]
 Body = AsyncIterator[bytes | End]
 """The chunks of a body, and then how it ends. A chunk has left when the next item is asked for."""
 
+# The lengths in a body only carry the objects to the node, so a subscriber does not write them.
+OBJECTS = (("framing", "length"), ("source_framing", "none"))
+
 REQUEST_BUFFERING = (
     "upgrade the node; or set `proxy_request_buffering off`, `proxy_buffering off` and `proxy_http_version 1.1` in nginx, "
     "or `enable_full_duplex` in Caddy"

@@ -19,7 +19,7 @@ from ._resume import Resume
 from ._sizes import REQUEST_BYTES_MAX
 from ._source import Source
 from ._types import Error, Gap, Json, Object, Published, Timeout, Unreachable, Value, name_of
-from ._upload import Body, Upload
+from ._upload import OBJECTS, Body, Upload
 
 HEADER = re.compile(rb"banyan-value/1 (\d{1,19})\n")
 # With its length, a part is half of a request.
@@ -61,7 +61,7 @@ async def _publish(connection: Connection, track: str, value: memoryview) -> Jso
     """A node that has restarted lacks the beginning, so each attempt publishes all of the value."""
     values = 2 if len(value) <= PAIRED_BYTES_MAX else 1
     query = [
-        ("framing", "length"),
+        *OBJECTS,
         ("mode", "reliable"),
         ("keep", f"{values * (len(value) + PART_BYTES)}B"),
         ("reconnect", "true"),

@@ -100,7 +100,11 @@ async fn try_pull(
     if begin.mode != wanted.terms.mode {
         return Err(DataError::OtherTerms);
     }
-    let line = shared.line_of(Instant::now(), epoch, begin.late(), || begin.track(config, integrity));
+    let line = shared.line_of(Instant::now(), epoch, begin.late(), || {
+        let mut track = begin.track(config, integrity);
+        track.set_framing(wanted.terms.framing);
+        track
+    });
     let line = line.ok_or(DataError::OtherEpoch)?;
     line.lock().wake();
     events.opened(begin).await;

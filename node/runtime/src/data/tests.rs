@@ -45,7 +45,7 @@ fn wanted(shared: &SharedTrack) -> Wanted {
     let keys = Ed25519Keys::from_seed(&[1; 32]);
     let (mesh, origin) = (MeshName::new("home").expect("valid"), keys.peer_id());
     let scope = Scope { mesh, track: shared.name.clone(), epoch: EPOCH, origin };
-    let terms = Terms { mode: Mode::Reliable, integrity: Integrity::None };
+    let terms = Terms { mode: Mode::Reliable, integrity: Integrity::None, framing: None };
     Wanted { ticket: 1, scope, terms, depth: 1, keys: Arc::new(keys) }
 }
 

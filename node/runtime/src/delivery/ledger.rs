@@ -44,6 +44,8 @@ struct Reading {
     joined: Instant,
     counts: Arc<Counts>,
     epoch: Option<u64>,
+    /// Whether the subscriber came after the publication `epoch` had begun.
+    is_late: bool,
     /// Whether the subscription has ended, and only its confirmation is pending.
     is_ending: bool,
     /// Whether an origin will ask for the final receipt.
@@ -82,6 +84,7 @@ struct Record {
     epoch: u64,
     joined: Instant,
     closed: Instant,
+    is_late: bool,
     consumed: u64,
     /// How many of the consumed objects are known to have reached their destination; `None` if nothing is known.
     confirmed: Option<u64>,
@@ -103,6 +106,7 @@ impl Ledger {
             joined,
             counts: Arc::clone(&counts),
             epoch: None,
+            is_late: false,
             is_ending: false,
             is_watched: false,
             follows: false,
@@ -122,7 +126,10 @@ impl Ledger {
             }
             first_closed.get_or_insert(record.closed);
             accounts.push(record.account);
-            found.push((record.joined, Receipt { open: false, consumed: record.confirmed, held: true, progress: 0 }));
+            found.push((
+                record.joined,
+                Receipt { open: false, consumed: record.confirmed, held: true, progress: 0, late: record.is_late },
+            ));
         }
         let open = books.open.iter_mut().filter(|(id, it)| it.shared.name == subject.track && !accounts.contains(id));
         for (_, reading) in open {
@@ -134,7 +141,10 @@ impl Ledger {
         let ended = subject.ended_ms.and_then(|ms| now.checked_sub(Duration::from_millis(ms)));
         let is_in_time = |joined: Instant| ended.into_iter().chain(first_closed).all(|at| joined <= at);
         let counted = found.into_iter().filter(|(joined, receipt)| is_in_time(*joined) || receipt.consumed > Some(0));
-        counted.map(|(_, receipt)| receipt).reduce(|a, b| Receipt {
+        let is_short = |receipt: &Receipt| receipt.consumed < Some(subject.objects);
+        let counted = counted.map(|(_, receipt)| Receipt { late: receipt.late && is_short(&receipt), ..receipt });
+        counted.reduce(|a, b| Receipt {
+            late: (a.late || b.late) && a.late == is_short(&a) && b.late == is_short(&b),
             open: a.open || b.open,
             consumed: a.consumed.min(b.consumed),
             held: a.held && b.held,
@@ -185,7 +195,7 @@ impl Reading {
         }
         if may_miss && line.is_some() && current.is_none() {
             // The publication had ended when this node found it, and the subscriber waits for the next one.
-            return Some(Receipt { open: false, consumed: None, held: true, progress: 0 });
+            return Some(Receipt { open: false, consumed: None, held: true, progress: 0, late: true });
         }
         let (held, bytes) = line.map_or((self.is_ending, 0), |line| {
             let track = line.lock();
@@ -194,7 +204,13 @@ impl Reading {
         });
         let count = |count: &AtomicU64| if is_read { count.load(Relaxed) } else { 0 };
         let progress = bytes.wrapping_add(count(&self.counts.next));
-        Some(Receipt { open: true, consumed: Some(count(&self.counts.consumed)), held, progress })
+        Some(Receipt {
+            open: true,
+            consumed: Some(count(&self.counts.consumed)),
+            held,
+            progress,
+            late: is_read && self.is_late,
+        })
     }
 }
 
@@ -228,10 +244,18 @@ impl Account {
     /// Records that the subscriber begins to read the publication `epoch`.
     pub fn begin(&self, epoch: u64) {
         if let Some(reading) = lock(&self.ledger.0).open.get_mut(&self.id) {
+            let now = Instant::now();
+            let age = reading.shared.lock().epochs.age(now);
+            reading.is_late = age.is_some_and(|age| now.saturating_duration_since(reading.joined) < age);
             reading.epoch = Some(epoch);
             self.counts.consumed.store(0, Relaxed);
             self.counts.next.store(0, Relaxed);
         }
+    }
+
+    /// Takes the subscriber out of all receipts.
+    pub(crate) fn withdraw(&self) {
+        lock(&self.ledger.0).open.remove(&self.id);
     }
 
     /// Records that the subscriber is a follower.
@@ -320,6 +344,7 @@ impl Account {
             epoch,
             joined: reading.joined,
             closed,
+            is_late: reading.is_late,
             consumed,
             confirmed,
             follows: reading.follows,

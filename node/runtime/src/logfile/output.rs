@@ -52,7 +52,7 @@ pub struct OutputFile<D: Folder> {
 }
 
 impl<D: Folder> OutputFile<D> {
-    /// Opens the output `name` with its `position` file, and removes a torn end. With `has_lines` each object ends with a newline.
+    /// Opens the output `name` with its `position` file, and removes a torn end. Set `has_lines` if objects may be lines.
     pub fn open(folder: D, name: &str, position: D::File, track: &TrackName, has_lines: bool) -> io::Result<Self> {
         Self::open_with(folder, name, position, track, has_lines, true)
     }
@@ -93,11 +93,13 @@ impl<D: Folder> OutputFile<D> {
             drift: None,
             damaged_copy: None,
         };
+        let mut is_end_noted = false;
         match found {
             Found::Note(note) => {
                 output.position = note.position.as_ref().and_then(|position| position.parse().ok());
                 output.digest = note.digest;
                 output.recover(&note, has_lines)?;
+                is_end_noted = output.length == note.end.end() && note.end.is_in(&mut output.file);
             }
             Found::Plain(position) => output.position = Some(position),
             Found::Nothing | Found::Damage(_) => {
@@ -109,8 +111,8 @@ impl<D: Folder> OutputFile<D> {
                 }
             }
         }
-        // Somebody else's unfinished line stays, but nothing is glued to it.
-        if has_lines && output.length > 0 && output.file.read_at(output.length - 1, 1)? != b"\n" {
+        // Somebody else's unfinished line stays, but nothing is glued to it. A track of bytes may stop anywhere.
+        if has_lines && !is_end_noted && output.length > 0 && output.file.read_at(output.length - 1, 1)? != b"\n" {
             output.write(b"\n")?;
         }
         output.note()?;

@@ -18,9 +18,9 @@ use crate::{
     cli::{
         client::Client,
         exit::{Exit, Failure, Outcome},
-        publish::mode_name,
         signals::Signals,
     },
+    client::runs::mode_name,
     views::reports::{BenchResults, Publish},
 };
 

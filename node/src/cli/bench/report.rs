@@ -2,10 +2,8 @@
 
 use super::{histogram::Histogram, tally::Tally};
 use crate::{
-    cli::{
-        publish::mode_name,
-        render::{amount, milliseconds, style::Style, table::pairs},
-    },
+    cli::render::{amount, milliseconds, style::Style, table::pairs},
+    client::runs::mode_name,
     relay::Mode,
     views::reports::{BenchReport, BenchResults, Delivery, Fanout, LatencyMs, Publish, Subscribe},
 };

@@ -5,7 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_api::framing::Framing;
 use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::Digest;
 use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile, Overlap};
@@ -32,7 +31,7 @@ pub(in crate::cli) struct FileOptions {
 
 impl FileOptions {
     pub(in crate::cli) fn of(args: &Subscribe) -> Self {
-        Self { has_lines: args.framing() == Framing::Lines, start: args.start(), may_be_rotated: true }
+        Self { has_lines: args.may_write_lines(), start: args.start(), may_be_rotated: true }
     }
 }
 

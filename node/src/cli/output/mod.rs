@@ -9,5 +9,5 @@ pub(super) use self::{
     program::ProgramTarget,
     stdout::StdoutTarget,
 };
-use crate::client::output::{Batch, Reports, Target, Writes};
-pub(super) use crate::client::output::{Output, Pool, Reopener, Work, no_thread};
+use crate::client::output::{Batch, Reached, Reports, Target, Writes};
+pub(super) use crate::client::output::{Layout, Output, Pool, Reopener, Work, no_thread};

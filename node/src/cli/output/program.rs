@@ -1,4 +1,5 @@
-//! A program as a target. It gets the objects on its standard input, and answers each one that it is done with by a line.
+//! A program as a target. It gets the objects on its standard input, and answers each line that it is done with by a line.
+//! In another framing it answers each object.
 
 use std::{
     collections::VecDeque,
@@ -11,13 +12,10 @@ use std::{
 
 use banyan_system::lock;
 
-use super::{Batch, Reports, Target, Writes};
-use crate::{
-    Position,
-    cli::{
-        exit::{Exit, Failure, Outcome},
-        position::PositionFile,
-    },
+use super::{Batch, Reached, Reports, Target, Writes};
+use crate::cli::{
+    exit::{Exit, Failure, Outcome},
+    position::PositionFile,
 };
 
 /// No more objects are given to a program while it owes so many answers.
@@ -31,23 +29,25 @@ pub(in crate::cli) struct ProgramTarget {
 }
 
 struct Answers {
-    /// The number of objects that the program was given, and that it has answered.
+    /// The number of [records](Batch::records) that the program was given, and that it has answered.
     given: u64,
     answered: u64,
-    /// The positions that are not reached yet, each with the number of answers that reaches it.
-    positions: VecDeque<(u64, Position)>,
+    /// The positions that are not reached yet.
+    positions: VecDeque<Reached>,
     file: Option<PositionFile>,
     /// How the program's output has ended.
     end: Option<io::Result<()>>,
 }
 
 impl Answers {
-    fn save(&mut self) -> io::Result<()> {
-        let reached = self.positions.partition_point(|(objects, _)| *objects <= self.answered);
-        match (self.positions.drain(..reached).next_back(), &mut self.file) {
-            (Some((_, position)), Some(file)) => file.save(position),
-            _ => Ok(()),
+    fn save(&mut self, reports: &Reports) -> io::Result<()> {
+        let count = self.positions.partition_point(|reached| reached.records <= self.answered);
+        let Some(reached) = self.positions.drain(..count).next_back() else { return Ok(()) };
+        if let Some(file) = &mut self.file {
+            file.save(reached.position)?;
         }
+        reports.written.send_replace(reached.objects);
+        Ok(())
     }
 }
 
@@ -91,14 +91,14 @@ impl Target for ProgramTarget {
         self.wait_for_fewer_than(UNANSWERED_MAX);
     }
 
-    fn write(&mut self, batch: &Batch, _: &Reports) -> io::Result<bool> {
+    fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
         let mut answers = lock(&self.answers.0);
         if answers.end.is_some() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        answers.given = batch.objects;
+        answers.given = batch.records;
         answers.positions.extend(&batch.positions);
-        answers.save()?;
+        answers.save(reports)?;
         drop(answers);
         self.input.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&batch.bytes)?;
         Ok(true)
@@ -141,8 +141,7 @@ fn read_answers(
         let lines = buffer[..count].iter().filter(|byte| **byte == b'\n').count() as u64;
         let mut answers = lock(answers);
         answers.answered = answers.given.min(answers.answered + lines);
-        answers.save()?;
-        reports.written.send_replace(answers.answered);
+        answers.save(reports)?;
         changed.notify_all();
     }
 }

@@ -63,7 +63,7 @@ fn banner(
          {page}{metrics}{mqtt}\n\
          try, here and on another machine:\n  \
            while date; do sleep 1; done | banyan publish demo/clock --framing lines{at}\n  \
-           banyan subscribe demo/clock --framing lines{at}\n  \
+           banyan subscribe demo/clock{at}\n  \
            banyan tree demo/clock{at}\n  \
            banyan open{at}\n\n",
         status.version,

@@ -7,8 +7,8 @@ mod writer;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
-use banyan_api::framing::{self, Framing};
-use banyan_proto::unstable::history::Digest;
+use banyan_api::framing::{self, Delimiter, Framing};
+use banyan_proto::{relay::OBJECT_BYTES_MAX, unstable::history::Digest};
 use banyan_runtime::logfile::Overlap;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::{
@@ -35,6 +35,28 @@ const VECTORED_WRITE_BYTES: usize = 512 * 1024;
 const QUEUED_MAX: usize = 8;
 const VECTORED_QUEUED_MAX: usize = 4;
 
+/// How an output delimits objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// As the user has asked.
+    Framed(Framing),
+    /// As the publication's source did.
+    Source,
+    /// The same, but objects that a program has sent one by one become lines.
+    Log,
+    /// In whole lines: a stream of bytes is split at its newlines, and any other object becomes a line.
+    Lines,
+}
+
+/// A follower's position, and how much of the output precedes it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reached {
+    pub(crate) position: Position,
+    pub(crate) objects: u64,
+    /// See [`Batch::records`].
+    pub(crate) records: u64,
+}
+
 /// One write.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
@@ -43,8 +65,11 @@ pub(crate) struct Batch {
     pub(crate) bytes: Bytes,
     /// The number of objects of the output, with those of this batch.
     pub(crate) objects: u64,
-    /// The follower's positions within the batch, each with the number of the output's objects before it.
-    pub(crate) positions: Vec<(u64, Position)>,
+    /// The same in the units that a reader sees: lines if objects are written as lines, and otherwise objects. An object's own
+    /// newlines count only if the writes are [atomic](Writes::Atomic).
+    pub(crate) records: u64,
+    /// The follower's positions within the batch.
+    pub(crate) positions: Vec<Reached>,
     /// The follower's digest at the last of these positions.
     pub(crate) digest: Digest,
 }
@@ -52,7 +77,7 @@ pub(crate) struct Batch {
 impl Batch {
     /// The position after the batch, if it has changed.
     pub(crate) fn position(&self) -> Option<Position> {
-        self.positions.last().map(|(_, position)| *position)
+        self.positions.last().map(|reached| reached.position)
     }
 }
 
@@ -166,7 +191,11 @@ pub(crate) struct Output {
     outcome: oneshot::Receiver<Outcome<bool>>,
     reports: Reports,
     valve: Valve,
-    framing: Framing,
+    layout: Layout,
+    /// The framing of the current publication's source.
+    source: Option<Framing>,
+    /// The beginning of a line whose end is in a later object.
+    open_line: BytesMut,
     writes: Writes,
     /// What precedes each object.
     label: Bytes,
@@ -174,26 +203,27 @@ pub(crate) struct Output {
     parts: Vec<Bytes>,
     parts_bytes: usize,
     batch: BytesMut,
-    positions: Vec<(u64, Position)>,
+    positions: Vec<Reached>,
     digest: Option<Digest>,
     /// The number of objects that were added, and of those that were queued.
     objects: u64,
     queued: u64,
+    records: u64,
     has_failed: bool,
 }
 
 impl Output {
     /// An output with a thread of its own.
-    pub(crate) fn new(framing: Framing, target: impl Target) -> Outcome<Self> {
-        Self::start(framing, target, None)
+    pub(crate) fn new(layout: Layout, target: impl Target) -> Outcome<Self> {
+        Self::start(layout, target, None)
     }
 
     /// An output that shares the threads of `pool`.
-    pub(crate) fn pooled(framing: Framing, target: impl Target, pool: &Pool) -> Outcome<Self> {
-        Self::start(framing, target, Some(pool))
+    pub(crate) fn pooled(layout: Layout, target: impl Target, pool: &Pool) -> Outcome<Self> {
+        Self::start(layout, target, Some(pool))
     }
 
-    fn start(framing: Framing, target: impl Target, pool: Option<&Pool>) -> Outcome<Self> {
+    fn start(layout: Layout, target: impl Target, pool: Option<&Pool>) -> Outcome<Self> {
         let writes = target.writes();
         let (orders, queue) = mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
         let (finished, outcome) = oneshot::channel();
@@ -213,7 +243,9 @@ impl Output {
             outcome,
             reports,
             valve,
-            framing,
+            layout,
+            source: None,
+            open_line: BytesMut::new(),
             writes,
             label: Bytes::new(),
             parts: Vec::new(),
@@ -223,6 +255,7 @@ impl Output {
             digest,
             objects: 0,
             queued: 0,
+            records: 0,
             has_failed: false,
         })
     }
@@ -232,8 +265,46 @@ impl Output {
         Self { label: label.into(), ..self }
     }
 
-    /// Adds an object. It is written by [`Output::flush`] at the latest.
+    /// Sets the framing of the source of the next objects.
+    pub(crate) const fn set_source(&mut self, framing: Option<Framing>) {
+        self.source = framing;
+    }
+
+    const fn delimiter(&self) -> Delimiter {
+        match (self.layout, self.source) {
+            (Layout::Framed(framing), _) => Delimiter::of(framing),
+            (Layout::Lines, _) | (Layout::Log, None) => Delimiter::Newline,
+            (Layout::Source | Layout::Log, source) => Delimiter::of_source(source),
+        }
+    }
+
+    /// Adds an object. It is written by [`Output::flush`] at the latest, apart from a line that it leaves open.
     pub(crate) async fn write(&mut self, id: u64, payload: Bytes) {
+        if (self.layout, self.source) == (Layout::Lines, Some(Framing::Bytes)) {
+            for part in payload.split_inclusive(|byte| *byte == b'\n') {
+                let line = part.strip_suffix(b"\n");
+                self.open_line.put_slice(line.unwrap_or(part));
+                if line.is_some() || self.open_line.len() >= OBJECT_BYTES_MAX {
+                    let line = self.open_line.split().freeze();
+                    self.put(id, line).await;
+                }
+            }
+        } else {
+            self.put(id, payload).await;
+        }
+        self.objects += 1;
+    }
+
+    /// Ends the open line, whose rest will not come. It counts as a line only if its publication `is_complete`.
+    pub(crate) async fn close_line(&mut self, is_complete: bool) {
+        let line = self.open_line.split().freeze();
+        if is_complete && !line.is_empty() {
+            self.put(0, line).await;
+        }
+    }
+
+    async fn put(&mut self, id: u64, payload: Bytes) {
+        let delimiter = self.delimiter();
         let limit = match self.writes {
             Writes::Atomic => ATOMIC_WRITE_BYTES,
             Writes::Whole | Writes::Any => WRITE_BYTES,
@@ -243,8 +314,10 @@ impl Output {
             self.flush().await;
         }
         self.batch.put_slice(&self.label);
-        if self.framing == Framing::Length {
-            self.batch.put_slice(&framing::head(id, payload.len()));
+        delimiter.put_before(&mut self.batch, id, payload.len());
+        self.records += 1;
+        if delimiter == Delimiter::Newline && self.writes == Writes::Atomic {
+            self.records += payload.iter().filter(|byte| **byte == b'\n').count() as u64;
         }
         if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Vectored {
             self.parts_bytes += self.batch.len() + payload.len();
@@ -259,10 +332,7 @@ impl Output {
         } else {
             self.batch.put_slice(&payload);
         }
-        if self.framing == Framing::Lines {
-            self.batch.put_u8(b'\n');
-        }
-        self.objects += 1;
+        self.batch.put_slice(delimiter.after());
     }
 
     /// Counts an object that the target already has.
@@ -272,7 +342,11 @@ impl Output {
 
     /// Records the position after the objects that were added, and their digest.
     pub(crate) fn set_position(&mut self, position: Position, digest: Digest) {
-        self.positions.push((self.objects, position));
+        // A run that began within a line would take its rest for a whole one.
+        if !self.open_line.is_empty() {
+            return;
+        }
+        self.positions.push(Reached { position, objects: self.objects, records: self.records });
         self.digest = Some(digest);
     }
 
@@ -284,7 +358,8 @@ impl Output {
     /// See [`Target::overlap`]. All that was added is written first.
     pub(crate) async fn overlap(&mut self, count: u64) -> Option<Overlap> {
         let (reply, overlap) = oneshot::channel();
-        if self.framing != Framing::Lines || !self.flush().await {
+        // Only logs are repeated, and the framing of the new publication is not told yet.
+        if matches!(self.layout, Layout::Framed(Framing::Bytes | Framing::Length)) || !self.flush().await {
             return None;
         }
         self.orders.send(Order::Overlap(count, reply)).await.ok()?;
@@ -308,6 +383,7 @@ impl Output {
                 parts: std::mem::take(&mut self.parts),
                 bytes: self.batch.split().freeze(),
                 objects: self.objects,
+                records: self.records,
                 positions,
                 digest,
             }));
@@ -412,7 +488,7 @@ mod tests {
             let mut rng = fastrand::Rng::with_seed(seed);
             for framing in [Framing::Bytes, Framing::Lines, Framing::Length] {
                 let (sender, mut writes) = mpsc::channel(400);
-                let mut output = Output::new(framing, Vectored(sender)).expect("it starts");
+                let mut output = Output::new(Layout::Framed(framing), Vectored(sender)).expect("it starts");
                 let mut expected = Vec::new();
                 for id in 0..400 {
                     let payload = vec![rng.u8(..); rng.usize(..3 * COPY_BYTES_MAX)];
@@ -469,7 +545,7 @@ mod tests {
         let (told, mut syncs) = mpsc::channel(100);
         let start = || {
             let (release, released) = channel();
-            (Output::pooled(Framing::Lines, Syncing(told.clone(), released), &pool).expect("it starts"), release)
+            (Output::pooled(Layout::Lines, Syncing(told.clone(), released), &pool).expect("it starts"), release)
         };
         let _stuck: Vec<_> = (0..2 * pool::SYNC_THREADS).map(|_| start()).collect();
         for _ in 0..pool::SYNC_THREADS {
@@ -490,7 +566,7 @@ mod tests {
     async fn valve_closes_only_between_two_writes_and_lets_no_later_one_pass() {
         let (told, mut writes) = mpsc::channel(2);
         let (release, released) = channel();
-        let mut output = Output::new(Framing::Lines, Held(told, released)).expect("it starts");
+        let mut output = Output::new(Layout::Lines, Held(told, released)).expect("it starts");
         let valve = output.valve();
         output.write(0, "1".into()).await;
         output.flush().await;

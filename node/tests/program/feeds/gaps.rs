@@ -40,7 +40,7 @@ fn what_a_stalled_reader_loses_is_counted_at_once_and_told_exactly() {
     let node = Process::start(folder.path(), "node", &[]);
     let mut subscriber = Running::start(&node, "subscribe feed", Stdio::piped());
     until("the node has the subscriber", || here(&node, "subscribers") == 1);
-    let mut publisher = Running::start(&node, "publish feed", Stdio::null());
+    let mut publisher = Running::start(&node, "publish feed --mode live", Stdio::null());
     let mut input = publisher.input();
     for number in 0..LINES {
         input.write_all(format!("{}{number}\n", "0".repeat(30_000)).as_bytes()).expect("it is taken");
@@ -238,7 +238,7 @@ fn a_follower_that_is_stopped_while_its_node_is_away_says_that_lines_may_be_miss
 fn a_follower_that_is_stopped_within_an_object_says_so() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Process::start(folder.path(), "node", &[]);
-    let mut follower = Running::start(&node, "subscribe feed --position feed.position", Stdio::piped());
+    let mut follower = Running::start(&node, "subscribe feed --follow", Stdio::piped());
     until("the node has the subscriber", || here(&node, "subscribers") == 1);
     let mut publisher = Running::start(&node, "publish feed", Stdio::null());
     let mut input = publisher.input();

@@ -30,7 +30,7 @@ fn ended_publications_outlive_orderly_restarts_without_a_pause_or_any_subscriber
         let mut rng = fastrand::Rng::with_seed(seed);
         let folder = tempfile::tempdir().expect("a folder");
         let mut nodes = three_nodes(folder.path());
-        let flags = ["--keep 10m", "--mode reliable --keep 10MB --reconnect"][rng.usize(..2)];
+        let flags = ["--mode live --keep 10m", "--mode reliable --keep 10MB --reconnect"][rng.usize(..2)];
         for first in [0, 100, 200] {
             publish(&nodes[0], flags, first..first + 100);
         }

@@ -222,7 +222,8 @@ fn a_signal_pauses_a_feed_and_only_a_kill_leaves_doubt_but_neither_counts_as_an_
         let source = Process::start(folder.path(), "source", &[]);
         let sink = join(folder.path(), "sink", &source);
         let mut follower = Running::subscribe(&sink, "--follow");
-        let flags = ["", "--keep 10m", "--reconnect", "--mode reliable --keep 10m --reconnect"][rng.usize(..4)];
+        let flags = ["--mode live", "--keep 10m", "--mode live --reconnect", "--mode reliable --keep 10m --reconnect"]
+            [rng.usize(..4)];
         for (first, is_killed) in [(0, false), (10, true)] {
             let mut publisher = Running::start(&source, &format!("publish feed {flags}"), Stdio::null());
             let mut input = publisher.input();

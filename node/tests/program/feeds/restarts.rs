@@ -11,7 +11,8 @@ fn a_feed_outlives_the_stop_or_death_of_every_node() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut nodes = three_nodes(folder.path());
         let mut followers: Vec<Running> = nodes.iter().map(|node| Running::subscribe(node, "--follow")).collect();
-        let flags = ["--mode live", "--mode reliable", "--keep 10m", "--mode reliable --keep 10MB"][rng.usize(..4)];
+        let flags =
+            ["--mode live", "--mode reliable", "--mode live --keep 10m", "--mode reliable --keep 10MB"][rng.usize(..4)];
         let mut publisher = Running::start(&nodes[0], &format!("publish feed --reconnect {flags}"), Stdio::null());
         let mut input = publisher.input();
         let mut written = 0;

@@ -54,7 +54,7 @@ impl Fleet {
 
     fn attach(mut fleet: Self) -> Self {
         let count = fleet.nodes.len();
-        let mut publisher = fleet.command(0, "publish cam/1 --framing lines").stdin(Stdio::piped()).spawn();
+        let mut publisher = fleet.command(0, "publish cam/1 --framing lines --mode live").stdin(Stdio::piped()).spawn();
         let mut lines = publisher.as_mut().expect("it runs").stdin.take().expect("it is piped");
         // Until the publisher is gone.
         thread::spawn(move || {

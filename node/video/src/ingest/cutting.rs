@@ -2,11 +2,17 @@
 
 use banyan_gossip::TrackName;
 use banyan_media::{Cutter, Piece};
+use banyan_proto::relay::Mode;
 use banyan_runtime::{Node, NodeError, PublishOptions, Publisher};
 use bytes::Bytes;
 
 /// Largest object of live media, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
+
+/// The options of a camera or an encoder, which cannot wait for a subscriber.
+pub(super) fn live() -> PublishOptions {
+    PublishOptions { mode: Mode::Live, ..PublishOptions::default() }
+}
 
 /// A byte stream that is being cut into objects.
 pub trait Cut {
@@ -87,7 +93,7 @@ impl Cut for Media {
 
 impl LiveTrack {
     pub(super) async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
-        let publisher = node.publish(track, PublishOptions::default()).await?.interrupt_on_drop();
+        let publisher = node.publish(track, live()).await?.interrupt_on_drop();
         Ok(Self { inlet: Inlet::new(publisher), media: Media { cutter: Cutter::new(OBJECT_BYTES), has_ended: false } })
     }
 

@@ -7,7 +7,7 @@ use banyan_media::{
     remux::{FlvError, Kind},
     unstable::Pushed,
 };
-use banyan_runtime::{Node, NodeError, PublishOptions};
+use banyan_runtime::{Node, NodeError};
 use banyan_system::logging;
 use bytes::Bytes;
 use tokio::time::timeout;
@@ -93,7 +93,7 @@ impl Publication {
         if let Ok(Err(error)) = timeout(END_TIMEOUT, ending).await {
             return Err(error);
         }
-        let mut clearing = node.publish(self.track, PublishOptions::default()).await?;
+        let mut clearing = node.publish(self.track, super::cutting::live()).await?;
         clearing.send(Bytes::new()).await?;
         clearing.pause().await
     }

@@ -51,6 +51,9 @@ pub struct Subject {
 /// The state of a publication at one receiver. With several local subscribers, it describes the one that is furthest behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
+    /// Whether some subscribers lack objects, and all of those came after the publication had begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
     /// Whether a subscriber still reads the publication, or waits for it.
     #[serde(rename = "o")]
     pub open: bool,

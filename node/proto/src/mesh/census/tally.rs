@@ -271,6 +271,7 @@ impl Tally {
             label: entry.label.clone(),
             state: entry.state(self.object_count),
             objects,
+            late: entry.receipt.is_some_and(|receipt| receipt.late),
         }
     }
 }

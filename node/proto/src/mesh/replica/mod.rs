@@ -360,6 +360,7 @@ impl Replica {
         if epochs.stored(held.epoch).is_none() {
             let mut track = Track::new(config, held.mode, first.id);
             track.set_keep(held.keep);
+            track.set_framing(held.framing);
             epochs.archive.store(new_line(held.epoch, track));
         }
         epochs.set_wanted(first_wanted(&epochs.archive.waits()));

@@ -36,8 +36,10 @@ impl World {
     }
 
     fn state(&mut self, node: usize, open: bool, consumed: u64) {
-        let receipts =
-            BTreeMap::from([(0, Receipt { open, consumed: Some(consumed), held: !open, progress: consumed })]);
+        let receipts = BTreeMap::from([(
+            0,
+            Receipt { open, late: false, consumed: Some(consumed), held: !open, progress: consumed },
+        )]);
         self.statements.insert(self.order[node], Statement { receipts, ..Statement::default() });
     }
 }

@@ -88,6 +88,18 @@ struct LocalSubscriber<L> {
     /// Whether the subscriber is a follower with a position. It opens its own readers. `lines` then only holds the beginnings
     /// of new publications for it.
     has_position: bool,
+    /// Whether its readers are [passive](Track::set_passive).
+    is_passive: bool,
+}
+
+impl<L: Line> LocalSubscriber<L> {
+    fn open(&self, now: Instant, line: &L, start: Start) -> ReaderId {
+        let reader = line.open(now, start);
+        if self.is_passive {
+            line.with(|track| track.set_passive(reader));
+        }
+        reader
+    }
 }
 
 /// A local follower that has a name.
@@ -272,7 +284,7 @@ impl<L: Line> Epochs<L> {
                 skipped.close(now, reader);
                 place.cut_short += 1;
             }
-            place.lines.push_back((line.clone(), line.open(now, start)));
+            place.lines.push_back((line.clone(), place.open(now, &line, start)));
         }
         let began = now.checked_sub(self.age(now).unwrap_or_default());
         let has_ended = self.following.is_some_and(|(publication, _)| publication.ended);
@@ -378,7 +390,15 @@ impl<L: Line> Epochs<L> {
             (wants != Start::Latest || !ended).then(|| from_zero_if_finite(wants, mode, ended))
         };
         let lines = self.line.iter().filter_map(|line| Some((line.clone(), line.open(now, late(line)?)))).collect();
-        self.add_place(LocalSubscriber { wants, joined: now, published, lines, cut_short: 0, has_position: false })
+        self.add_place(LocalSubscriber {
+            wants,
+            joined: now,
+            published,
+            lines,
+            cut_short: 0,
+            has_position: false,
+            is_passive: false,
+        })
     }
 
     /// As [`Epochs::join`], but the subscriber passes over an ended publication before the `latest` epoch that this node has
@@ -399,7 +419,15 @@ impl<L: Line> Epochs<L> {
     pub(crate) fn join_at_position(&mut self, now: Instant, published: bool) -> PlaceId {
         let lines = VecDeque::new();
         let wants = Start::Latest;
-        self.add_place(LocalSubscriber { wants, joined: now, published, lines, cut_short: 0, has_position: true })
+        self.add_place(LocalSubscriber {
+            wants,
+            joined: now,
+            published,
+            lines,
+            cut_short: 0,
+            has_position: true,
+            is_passive: false,
+        })
     }
 
     fn add_place(&mut self, place: LocalSubscriber<L>) -> PlaceId {
@@ -407,6 +435,23 @@ impl<L: Line> Epochs<L> {
         self.next_place += 1;
         self.places.insert(id, place);
         id
+    }
+
+    /// Makes a local subscriber's readers [passive](Track::set_passive), now and in later publications.
+    pub fn set_passive(&mut self, id: PlaceId) {
+        let Some(place) = self.places.get_mut(&id) else { return };
+        place.is_passive = true;
+        for (line, reader) in &place.lines {
+            line.with(|track| track.set_passive(*reader));
+        }
+    }
+
+    /// Opens a reader for a follower.
+    pub(crate) fn open_for(&self, now: Instant, id: PlaceId, line: &L, start: Start) -> ReaderId {
+        match self.places.get(&id) {
+            Some(place) => place.open(now, line, start),
+            None => line.open(now, start),
+        }
     }
 
     /// Records that a follower has found its first position.
@@ -491,12 +536,18 @@ impl<L: Line> Epochs<L> {
         self.places.get(&id).is_some_and(|place| place.lines.len() > 1)
     }
 
+    /// The epoch that a local subscriber would read after its current one.
+    #[must_use]
+    pub fn newer(&self, id: PlaceId) -> Option<&L> {
+        self.places.get(&id)?.lines.get(1).map(|(line, _)| line)
+    }
+
     /// Closes a local subscriber's current epoch, so that it moves on to the next.
     pub fn leave(&mut self, now: Instant, id: PlaceId) {
         if let Some(place) = self.places.get_mut(&id)
             && let Some((line, reader)) = place.lines.pop_front()
         {
-            place.cut_short += u64::from(line.with(|track| track.end().is_none() && !track.waits_in_store()));
+            place.cut_short += u64::from(line.with(|track| track.is_cut_short()));
             line.close(now, reader);
         }
     }

@@ -466,7 +466,7 @@ impl<L: Line> Follow<L> {
     }
 
     fn open_reader(&mut self, now: Instant, epochs: &mut Epochs<L>, line: &L, id: u64) {
-        self.reading = Some((line.clone(), line.open(now, Start::Id(id))));
+        self.reading = Some((line.clone(), epochs.open_for(now, self.place, line, Start::Id(id))));
         self.generation = Some(epochs.generation);
         epochs.close_readers_up_to(now, self.place, line.epoch());
     }

@@ -6,7 +6,7 @@ use banyan_gossip::Label;
 use serde::{Deserialize, Serialize};
 
 use super::{Digest, Keep};
-use crate::relay::Mode;
+use crate::relay::{Framing, Mode};
 
 /// Maximum number of publications that a node remembers of one track, and lists in [`Holdings`].
 pub(super) const PUBLICATIONS_MAX: usize = 1024;
@@ -109,6 +109,8 @@ pub(crate) struct Held {
     pub(crate) extent: Extent,
     #[serde(rename = "m")]
     pub(crate) mode: Mode,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) framing: Option<Framing>,
     #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
     pub(crate) keep: Option<Keep>,
     /// The half-open ranges of the objects that are held whole, in order.
@@ -124,7 +126,17 @@ pub(crate) struct Held {
 
 impl Held {
     pub(crate) const fn without_objects(epoch: u64, extent: Extent, mode: Mode, keep: Option<Keep>) -> Self {
-        Self { epoch, age_ms: 0, extent, mode, keep, spans: Vec::new(), in_store: None, ages_ms: Vec::new() }
+        Self {
+            epoch,
+            age_ms: 0,
+            extent,
+            mode,
+            framing: None,
+            keep,
+            spans: Vec::new(),
+            in_store: None,
+            ages_ms: Vec::new(),
+        }
     }
 
     /// A lower bound on the age of the objects below `id`. Copies inherit it, so copying does not prolong their life.

@@ -143,6 +143,7 @@ impl Track {
     /// This publication as a part of the node's holdings. A fetch carries no seals, so a signed track offers no objects.
     pub(crate) fn held(&self, now: Instant, epoch: u64) -> Held {
         let mut held = Held::without_objects(epoch, self.extent(), self.mode, self.keep());
+        held.framing = self.framing;
         if self.integrity == Integrity::None {
             held.spans = self.ring.spans();
             held.in_store = self.store.as_ref().map(|_| (0, held.extent.next));
@@ -199,7 +200,10 @@ impl Track {
         if self.keep().is_some_and(|keep| keep.is_served()) {
             return None;
         }
-        let locals = self.readers.values().filter(|reader| reader.kind == ReaderKind::Local);
+        let locals = self
+            .readers
+            .values()
+            .filter(|reader| reader.kind == ReaderKind::Local && !reader.skips_by_choice(self.mode));
         let from =
             locals.filter(|reader| self.ring.has_overrun(&reader.cursor)).map(|reader| reader.cursor.id()).min()?;
         (from < self.ring.oldest()).then(|| (from, self.ring.oldest()))

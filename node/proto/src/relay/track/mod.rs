@@ -18,7 +18,7 @@ use std::{
 use self::readers::{LostClaim, Reader, behind::Store};
 pub use super::assembler::Assembler;
 use super::{
-    Integrity, Mode,
+    Framing, Integrity, Mode,
     frame::{self, Chunk},
     marks::{Marks, StartPoint},
     ring::{Position, Push, Retention, Ring, RingConfig},
@@ -104,6 +104,7 @@ pub struct Track {
     config: TrackConfig,
     mode: Mode,
     integrity: Integrity,
+    framing: Option<Framing>,
     /// Whether this node publishes the track.
     origin: bool,
     ring: Ring,
@@ -191,6 +192,7 @@ impl Track {
             config,
             mode,
             integrity,
+            framing: None,
             origin,
             ring,
             marks: Marks::default(),
@@ -231,6 +233,17 @@ impl Track {
     #[must_use]
     pub const fn integrity(&self) -> Integrity {
         self.integrity
+    }
+
+    /// See [`Terms::framing`](super::Terms::framing).
+    #[must_use]
+    pub const fn framing(&self) -> Option<Framing> {
+        self.framing
+    }
+
+    /// Sets the framing of the publication's source. Call it before a reader is opened.
+    pub const fn set_framing(&mut self, framing: Option<Framing>) {
+        self.framing = framing;
     }
 
     /// Read-only access to the ring.

@@ -57,6 +57,12 @@ impl Track {
         self.is_resting() && self.is_stored()
     }
 
+    /// Whether a reader that leaves the publication now may miss its last objects.
+    #[must_use]
+    pub fn is_cut_short(&self) -> bool {
+        self.end.is_none() && !self.waits_in_store()
+    }
+
     /// Ends a rest. A parent says anew on each stream whether the publication rests.
     #[doc(hidden)]
     pub const fn wake(&mut self) {

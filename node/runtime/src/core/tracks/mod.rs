@@ -306,6 +306,7 @@ impl Core {
             }
         };
         state.set_keep(keep);
+        state.set_framing(terms.framing);
         state.set_cut_by_rate(!is_resumable);
         if !is_resumable {
             state.extend_window();

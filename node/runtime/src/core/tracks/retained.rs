@@ -131,7 +131,7 @@ impl Core {
         let (line, age) = (Arc::clone(&kept.line), kept.lasted + now.saturating_duration_since(kept.ended));
         let terms = {
             let state = line.lock();
-            Terms { mode: state.mode(), integrity: state.integrity() }
+            Terms { mode: state.mode(), integrity: state.integrity(), framing: state.framing() }
         };
         if self.mesh.serve_again(now, track, line.epoch, terms, age) {
             line.set_delivered();

@@ -27,6 +27,12 @@ pub fn is_output_regular_file() -> bool {
     fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
 }
 
+/// Whether standard output is a pipe or a socket, which another program reads.
+pub fn is_output_piped() -> bool {
+    fstat(io::stdout())
+        .is_ok_and(|stat| matches!(FileType::from_raw_mode(stat.st_mode), FileType::Fifo | FileType::Socket))
+}
+
 /// Removes the last `bytes` of standard output. Fails unless that is a file.
 pub fn take_back(bytes: u64) -> io::Result<()> {
     let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);

@@ -134,6 +134,14 @@ impl Track {
         }
     }
 
+    /// Takes a local reader's claim away for good. Nobody waits for it, and it gets a gap for the objects that the ring evicts.
+    pub fn set_passive(&mut self, name: ReaderId) {
+        if let Some(reader) = self.readers.get_mut(&name) {
+            reader.is_passive = true;
+            self.follow_acks();
+        }
+    }
+
     /// The id to acknowledge to the parent: all readers here that are waited for have consumed the objects below it.
     #[must_use]
     pub fn acked(&self) -> u64 {

@@ -98,6 +98,8 @@ pub(super) struct Reader {
     is_catching_up: bool,
     /// Whether the reader is a local one that the history would serve for another two windows. Nobody waits for it meanwhile.
     is_excused: bool,
+    /// Whether the reader never has a claim; see [`Track::set_passive`].
+    is_passive: bool,
     /// Whether the reader has low priority, and gets only the bandwidth that the other children leave.
     deferred: bool,
     /// The position of a retraction that must still be sent to the reader.
@@ -132,7 +134,12 @@ pub(super) struct LostClaim {
 
 impl Reader {
     const fn has_claim(&self) -> bool {
-        !self.cut_off && !self.lapsed && !self.is_catching_up
+        !self.cut_off && !self.lapsed && !self.is_catching_up && !self.is_passive
+    }
+
+    /// Whether the reader skips objects although a track of this `mode` would wait for it. That is no loss of the node.
+    pub(super) fn skips_by_choice(&self, mode: Mode) -> bool {
+        self.is_passive && mode == Mode::Reliable
     }
 
     /// Whether the publisher waits for the reader.
@@ -251,6 +258,7 @@ impl Track {
             lapsed: false,
             is_catching_up: self.keep().is_some() && id < history_end,
             is_excused: false,
+            is_passive: false,
             deferred: false,
             retract: None,
             wants_header: kind == ReaderKind::Local && !matches!(start, Start::Id(_)),
@@ -282,7 +290,7 @@ impl Track {
         }
         let mut needed = self.wanted.unwrap_or(u64::MAX);
         if self.keep().is_some() {
-            for reader in self.readers.values().filter(|reader| !reader.cut_off) {
+            for reader in self.readers.values().filter(|reader| !reader.cut_off && !reader.is_passive) {
                 if reader.is_catching_up || reader.is_excused {
                     needed = needed.min(reader.cursor.id());
                 }
@@ -491,7 +499,7 @@ impl Track {
     /// Whether every reader has read all stored objects.
     #[must_use]
     pub fn is_read(&self) -> bool {
-        self.readers.values().all(|reader| reader.cut_off || reader.unsent() >= self.ring.newest())
+        self.readers.values().all(|reader| reader.cut_off || reader.is_passive || reader.unsent() >= self.ring.newest())
     }
 
     /// The time for which a reader's next entry has been waiting.
@@ -563,8 +571,8 @@ impl Track {
             }
             // A child may be waiting for its own stalled readers, so it gets twice the timeout.
             let patience = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
-            reader.cut_off |=
-                !has_store && !reader.is_excused && now.saturating_duration_since(reader.progress_at) > patience;
+            let may_hold_up = !has_store && !reader.is_excused && !reader.is_passive;
+            reader.cut_off |= may_hold_up && now.saturating_duration_since(reader.progress_at) > patience;
         }
         self.follow_acks();
         self.update_window(now);
