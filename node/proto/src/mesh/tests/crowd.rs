@@ -7,20 +7,17 @@ use banyan_testkit::fresh_seeds;
 use banyan_tree::State;
 
 use super::{
-    World, address,
+    LIVE, World, address,
     many_tracks::{fed, name, publish, subscribe},
     track,
 };
-use crate::{
-    mesh::{
-        Control, Input,
-        census::{CENSUSES_MAX, Question},
-        explain::{inspect, why},
-        rows::budget::ENTRIES_MAX,
-        unstable::Extension,
-        uplink::{Carried, Flow, Traffic},
-    },
-    relay::Terms,
+use crate::mesh::{
+    Control, Input,
+    census::{CENSUSES_MAX, Question},
+    explain::{inspect, why},
+    rows::budget::ENTRIES_MAX,
+    unstable::Extension,
+    uplink::{Carried, Flow, Traffic},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -41,7 +38,7 @@ impl World {
 
     fn begin(&mut self, origin: usize) {
         let now = self.now;
-        self.mesh(origin).publish(now, &track(), Terms::default()).expect("publishes");
+        self.mesh(origin).publish(now, &track(), LIVE).expect("publishes");
         self.collect();
     }
 

@@ -5,11 +5,8 @@ use std::time::Duration;
 use banyan_gossip::{PeerId, RelayPolicy, TrackName};
 use banyan_testkit::fresh_seeds;
 
-use super::World;
-use crate::{
-    mesh::{Control, Input, Output, RequestError, TRACKS_MAX, explain::inspect},
-    relay::Terms,
-};
+use super::{LIVE, World};
+use crate::mesh::{Control, Input, Output, RequestError, TRACKS_MAX, explain::inspect};
 
 pub(super) fn name(index: usize) -> TrackName {
     TrackName::new(&format!("cam/{index:03}")).expect("valid")
@@ -18,7 +15,7 @@ pub(super) fn name(index: usize) -> TrackName {
 pub(super) fn publish(world: &mut World, node: usize, tracks: std::ops::Range<usize>) {
     let now = world.now;
     for index in tracks {
-        world.mesh(node).publish(now, &name(index), Terms::default()).expect("publishes");
+        world.mesh(node).publish(now, &name(index), LIVE).expect("publishes");
     }
     world.collect();
 }
@@ -163,7 +160,7 @@ fn a_name_that_a_peer_publishes_unlisted_is_refused_once_the_peer_has_answered()
     world.run(Duration::from_millis(200));
     let now = world.now;
     assert!(!world.mesh(2).checks_rivals(now, &name(49)));
-    assert_eq!(world.mesh(2).publish(now, &name(49), Terms::default()), Err(RequestError::PublishedBy(first)));
+    assert_eq!(world.mesh(2).publish(now, &name(49), LIVE), Err(RequestError::PublishedBy(first)));
 }
 
 #[test]
@@ -239,11 +236,11 @@ fn what_has_ended_makes_room_for_what_begins() {
     let mut world = World::new(1, |_| {});
     let now = world.now;
     for index in 0..TRACKS_MAX + 10 {
-        world.mesh(0).publish(now, &name(index), Terms::default()).expect("publishes");
+        world.mesh(0).publish(now, &name(index), LIVE).expect("publishes");
         world.mesh(0).end_publish(now, &name(index));
     }
     publish(&mut world, 0, 3 * TRACKS_MAX..4 * TRACKS_MAX);
-    assert_eq!(world.mesh(0).publish(now, &name(2 * TRACKS_MAX), Terms::default()), Err(RequestError::TooManyTracks));
+    assert_eq!(world.mesh(0).publish(now, &name(2 * TRACKS_MAX), LIVE), Err(RequestError::TooManyTracks));
 }
 
 #[test]

@@ -24,7 +24,9 @@ use super::{
     unstable::{Extension, Statement},
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
-use crate::relay::Terms;
+use crate::relay::{Integrity, Mode, Terms};
+
+const LIVE: Terms = Terms { mode: Mode::Live, integrity: Integrity::None, framing: None };
 
 const LATENCY: Duration = Duration::from_millis(1);
 
@@ -337,7 +339,7 @@ impl World {
 
     pub(super) fn publish_and_subscribe(&mut self, origin: usize) {
         let now = self.now;
-        self.mesh(origin).publish(now, &track(), Terms::default()).expect("publishes");
+        self.mesh(origin).publish(now, &track(), LIVE).expect("publishes");
         for index in (0..self.order.len()).filter(|index| *index != origin) {
             self.mesh(index).subscribe(now, &track()).expect("subscribes");
         }
@@ -475,7 +477,7 @@ fn the_mesh_outlives_its_bootstrap_node() {
     world.crash(0);
     world.run(Duration::from_secs(6));
     let now = world.now;
-    world.mesh(3).publish(now, &track(), Terms::default()).expect("publishes");
+    world.mesh(3).publish(now, &track(), LIVE).expect("publishes");
     world.mesh(5).subscribe(now, &track()).expect("subscribes");
     world.collect();
     world.run(Duration::from_secs(2));
@@ -625,7 +627,7 @@ fn of_two_origins_that_know_nothing_of_one_another_the_smaller_is_overtaken() {
     world.run(Duration::from_secs(1));
     let now = world.now;
     // Both at once: neither has heard of the other.
-    let epochs = [1, 2].map(|index| world.mesh(index).publish(now, &track(), Terms::default()).expect("publishes"));
+    let epochs = [1, 2].map(|index| world.mesh(index).publish(now, &track(), LIVE).expect("publishes"));
     assert_ne!(epochs[0], epochs[1]);
     assert!([1, 2].iter().all(|index| !world.mesh(*index).is_overtaken(&track())));
     world.collect();
@@ -640,7 +642,7 @@ fn a_publication_that_has_ended_is_overtaken_by_one_that_ended_before_anybody_he
     world.run(Duration::from_secs(1));
     for index in [1, 2] {
         let now = world.now;
-        world.mesh(index).publish(now, &track(), Terms::default()).expect("publishes");
+        world.mesh(index).publish(now, &track(), LIVE).expect("publishes");
         world.mesh(index).end_publish(now, &track());
         world.collect();
         world.run(Duration::from_secs(1));
@@ -655,7 +657,7 @@ fn no_two_publications_of_a_node_have_the_same_epoch() {
     let mut epochs = BTreeSet::new();
     for _ in 0..5 {
         let now = world.now;
-        epochs.insert(world.mesh(0).publish(now, &track(), Terms::default()).expect("publishes"));
+        epochs.insert(world.mesh(0).publish(now, &track(), LIVE).expect("publishes"));
         world.mesh(0).end_publish(now, &track());
         world.mesh(0).unsubscribe(now, &track());
         world.collect();
@@ -673,7 +675,7 @@ fn epochs_follow_the_wall_clock_however_long_a_start_has_taken_but_never_run_bac
         world.run(Duration::from_secs(1));
         let (now, name) = (world.now, TrackName::new(name).expect("valid"));
         world.mesh(0).set_wall_clock(now, unix_time);
-        Duration::from_micros(world.mesh(0).publish(now, &name, Terms::default()).expect("publishes"))
+        Duration::from_micros(world.mesh(0).publish(now, &name, LIVE).expect("publishes"))
     };
     let first = epoch_at("a", unix_time);
     assert!((unix_time..unix_time + Duration::from_millis(1)).contains(&first), "{first:?}");
@@ -685,12 +687,12 @@ fn a_track_that_is_published_elsewhere_or_one_too_many_is_refused() {
     let mut world = World::new(3, |_| {});
     world.run(Duration::from_secs(1));
     let now = world.now;
-    world.mesh(1).publish(now, &track(), Terms::default()).expect("publishes");
-    assert_eq!(world.mesh(1).publish(now, &track(), Terms::default()), Err(super::RequestError::AlreadyPublished));
+    world.mesh(1).publish(now, &track(), LIVE).expect("publishes");
+    assert_eq!(world.mesh(1).publish(now, &track(), LIVE), Err(super::RequestError::AlreadyPublished));
     world.collect();
     world.run(Duration::from_secs(1));
     let (origin, now) = (world.order[1], world.now);
-    assert_eq!(world.mesh(2).publish(now, &track(), Terms::default()), Err(super::RequestError::PublishedBy(origin)));
+    assert_eq!(world.mesh(2).publish(now, &track(), LIVE), Err(super::RequestError::PublishedBy(origin)));
     let names = (0..2 * super::TRACKS_MAX).map(|index| TrackName::new(&format!("track-{index}")).expect("valid"));
     let taken = names.take_while(|name| world.mesh(2).subscribe(now, name).is_ok()).count();
     assert_eq!(taken, super::TRACKS_MAX);

@@ -6,10 +6,10 @@ use banyan_gossip::TrackName;
 use banyan_testkit::fresh_seeds;
 
 use super::{
-    World, address,
+    LIVE, World, address,
     many_tracks::{name, publish},
 };
-use crate::{mesh::Input, relay::Terms};
+use crate::mesh::Input;
 
 fn watch(world: &mut World, node: usize) {
     let now = world.now;
@@ -39,7 +39,7 @@ fn a_watch_finds_the_tracks_of_linked_and_other_peers_at_once_and_then_rests() {
         publish(&mut world, 1, 0..700);
         let now = world.now;
         for other in ["cam", "camera/1", "other/cam/1"] {
-            world.mesh(1).publish(now, &TrackName::new(other).expect("valid"), Terms::default()).expect("publishes");
+            world.mesh(1).publish(now, &TrackName::new(other).expect("valid"), LIVE).expect("publishes");
         }
         world.run(Duration::from_secs(1));
         watch(&mut world, 19);

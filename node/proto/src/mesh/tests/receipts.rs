@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use banyan_gossip::RowBody;
 use banyan_testkit::fresh_seeds;
 
-use super::{World, crowd::former_row, track};
+use super::{LIVE, World, crowd::former_row, track};
 use crate::{
     mesh::{
         Input, Output,
@@ -13,7 +13,6 @@ use crate::{
         rows::budget::ENTRIES_MAX,
         unstable::{Answers, Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
     },
-    relay::Terms,
     views::delivery::ReceiverState,
 };
 
@@ -59,7 +58,7 @@ fn the_origin_names_the_fate_of_every_receiver_in_small_meshes_and_in_crowds() {
         assert_eq!(tally.keep_waiting(), receivers.len(), "seed {seed}");
 
         let now = world.now;
-        let epoch = world.mesh(0).publish(now, &track(), Terms::default()).expect("publishes");
+        let epoch = world.mesh(0).publish(now, &track(), LIVE).expect("publishes");
         let mut expected = BTreeMap::new();
         for node in receivers {
             let peer = world.order[node];
@@ -111,7 +110,7 @@ fn an_inquiry_does_not_overtake_the_row_that_ends_its_publication() {
     world.run(Duration::from_secs(10));
     let (now, origin) = (world.now, world.order[0]);
     let mesh = world.mesh(0);
-    let epoch = mesh.publish(now, &track(), Terms::default()).expect("publishes");
+    let epoch = mesh.publish(now, &track(), LIVE).expect("publishes");
     mesh.end_publish(now, &track());
     mesh.inquire(now, Inquiry::Receipts(vec![subject(Some(epoch))]), Statement::default());
     while let Some(output) = world.mesh(0).poll_output() {

@@ -5,11 +5,8 @@ use std::{sync::Arc, time::Duration};
 use banyan_gossip::{PeerId, RelayPolicy, TrackName};
 use banyan_tree::{Rules, Source, Unwilling};
 
-use super::{World, track};
-use crate::{
-    mesh::{Config, TRACKS_MAX},
-    relay::Terms,
-};
+use super::{LIVE, World, track};
+use crate::mesh::{Config, TRACKS_MAX};
 
 /// Node 0 publishes tracks, node 1 is asked to relay them.
 fn world(configure: impl Fn(&mut Config)) -> World {
@@ -24,7 +21,7 @@ fn name(index: usize) -> TrackName {
 
 fn publish(world: &mut World, track: &TrackName) -> Source {
     let (now, origin) = (world.now, world.order[0]);
-    let epoch = world.mesh(0).publish(now, track, Terms::default()).expect("publishes");
+    let epoch = world.mesh(0).publish(now, track, LIVE).expect("publishes");
     world.collect();
     world.run(Duration::from_secs(1));
     Source { epoch, origin }
@@ -86,7 +83,7 @@ fn questions_of_one_peer_are_counted() {
 fn tracks_relayed_for_others_are_bounded_and_make_room_for_the_nodes_own() {
     let mut world = world(|_| {});
     let (now, origin) = (world.now, world.order[0]);
-    let mut publish = |index| world.mesh(0).publish(now, &name(index), Terms::default()).expect("publishes");
+    let mut publish = |index| world.mesh(0).publish(now, &name(index), LIVE).expect("publishes");
     let sources: Vec<Source> = (0..=256).map(|index| Source { epoch: publish(index), origin }).collect();
     world.collect();
     world.run(Duration::from_secs(2));
