@@ -1,5 +1,6 @@
 # A node, and an application that uses it through its socket:
 #   BANYAN_KEY=$(cat mesh.key) docker compose -f docs/packaging/compose.yaml up --build
+# Instead of the key, BANYAN_JOIN can hold an invitation. With neither, the node starts a private mesh of its own.
 # The application runs as another user. As a member of group 10100 it may use tracks, topics and questions, and no more.
 services:
   banyan:
@@ -10,6 +11,7 @@ services:
     network_mode: host
     environment:
       BANYAN_KEY: ${BANYAN_KEY:-}
+      BANYAN_JOIN: ${BANYAN_JOIN:-}
       BANYAN_SOCKET: /run/banyan/default.sock
       BANYAN_SOCKET_GROUP: "10100"
     group_add: ["10100"]

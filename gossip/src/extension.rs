@@ -10,6 +10,8 @@ const ROLL_CALL_MAX: usize = 16;
 pub const SITE_BYTES_MAX: usize = 64;
 /// Longest topic advertisement, in bytes.
 pub const TOPICS_BYTES_MAX: usize = 144;
+/// Maximum number of mesh keys in a row.
+pub(crate) const MESH_KEYS_MAX: usize = 8;
 /// Longest program version, in bytes.
 pub(crate) const VERSION_BYTES_MAX: usize = 16;
 
@@ -34,8 +36,8 @@ pub struct RowExtension {
     serves_history: bool,
     #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
     takes_long_paths: bool,
-    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
-    enforces_revocation: bool,
+    #[serde(rename = "m", default, skip_serializing_if = "Vec::is_empty")]
+    mesh_keys: Vec<u32>,
     #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
     accepts_probes: bool,
     #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
@@ -147,18 +149,16 @@ impl RowExtension {
         self.takes_long_paths
     }
 
-    /// The same extension, of a node that does or does not [enforce a revocation](Self::enforces_revocation).
-    #[doc(hidden)]
+    /// The same extension with the first eight of these [mesh keys](Self::mesh_keys).
     #[must_use]
-    pub fn with_revocation(self, enforces_revocation: bool) -> Self {
-        Self { enforces_revocation, ..self }
+    pub fn with_mesh_keys(self, fingerprints: &[u32]) -> Self {
+        Self { mesh_keys: fingerprints.iter().copied().take(MESH_KEYS_MAX).collect(), ..self }
     }
 
-    /// Whether removing a mesh key at the owner ends the connections and invitations from before.
-    #[doc(hidden)]
+    /// The fingerprints of the mesh keys that the owner accepts.
     #[must_use]
-    pub const fn enforces_revocation(&self) -> bool {
-        self.enforces_revocation
+    pub fn mesh_keys(&self) -> &[u32] {
+        &self.mesh_keys[..self.mesh_keys.len().min(MESH_KEYS_MAX)]
     }
 
     /// The same extension, of a node that does or does not [accept probes](Self::accepts_probes).
@@ -338,7 +338,7 @@ mod tests {
             .with_unwired(true)
             .with_history()
             .with_long_paths()
-            .with_revocation(true)
+            .with_mesh_keys(&[u32::MAX; MESH_KEYS_MAX + 1])
             .with_probes(true)
             .with_downlink(Some(u64::MAX))
             .with_uplink_bound(Some(u64::MAX))

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     Label, PeerId, Presence, RelayPolicy, Role, Row, TrackDigest, TrackEntry, TrackName,
-    extension::{RowExtension, TOPICS_BYTES_MAX, VERSION_BYTES_MAX},
+    extension::{MESH_KEYS_MAX, RowExtension, TOPICS_BYTES_MAX, VERSION_BYTES_MAX},
     op::{Op, OpId, encode},
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LibraryDigest, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, tag_fits},
 };
@@ -27,7 +27,7 @@ const SPARSE_DELAY: Duration = Duration::from_secs(5);
 const PROMPT_MESH_SIZE: f64 = 24.0;
 
 /// Bytes that each row leaves free for its extension.
-pub(crate) const EXTENSION_BYTES_MAX: usize = 305 + 4 + TOPICS_BYTES_MAX + 3 + VERSION_BYTES_MAX;
+pub(crate) const EXTENSION_BYTES_MAX: usize = 305 + 4 + TOPICS_BYTES_MAX + 3 + VERSION_BYTES_MAX + 5 * MESH_KEYS_MAX;
 
 /// The part of the own row that the node sets; gossip adds id, version and presence.
 ///

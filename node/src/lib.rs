@@ -11,7 +11,8 @@
 //! | [`Subscriber`] | receives them in order, and says if any are missing |
 //!
 //! # Example
-//! Two nodes in one program. On a LAN each machine would call `Node::builder().start()`, and find the others by multicast DNS.
+//! Two nodes in one program. They share a generated key. A node on another machine would add [`Builder::join`] or
+//! [`Builder::key_file`], and find the others by multicast DNS.
 //!
 //! ```
 //! # #[cfg(not(feature = "embed"))] fn main() {}
@@ -59,7 +60,7 @@
 //! | small messages from many nodes to many, and questions | [`topics`] |
 //! | files and folders | [`Library`] |
 //! | messages between two nodes | [`Peer`], [`StreamHandle`] |
-//! | a mesh that needs a key | [`Builder::key`], [`admission`] |
+//! | nodes on other machines | [`Builder::join`], [`Builder::key_file`], [`Builder::open`], [`admission`] |
 //! | events and status | [`Node::events`], [`Node::status`], [`views`] |
 //! | the socket that the command line talks to | [`api::serve`] |
 //!
@@ -137,8 +138,8 @@ pub use {
     banyan_files::library::{Library, LibraryError, Selector},
     banyan_runtime::{
         Admission, BuildError, Builder, Condition, End, EventStream, FollowFrom, Followed, Follower, From, Item,
-        JoinError, Node, NodeError, Peer, PublishOptions, Publisher, ResumablePublisher, RetryingPublisher, Since,
-        Start, StreamHandle, SubscribeOptions, Subscriber, join,
+        JoinError, MissingKey, Node, NodeError, Peer, PublishOptions, Publisher, ResumablePublisher, RetryingPublisher,
+        Since, Start, StreamHandle, SubscribeOptions, Subscriber, join,
     },
     banyan_transport::keys::{KeyError, KeyFileError},
 };

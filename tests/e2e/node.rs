@@ -90,6 +90,8 @@ impl Node {
             .args(["--data-dir", path(&self.spec.data_dir)]);
         command.args(["--socket", path(&self.spec.socket)]).envs(self.spec.environment.iter().cloned());
         command.env_remove("BANYAN_SOCKET").env_remove("BANYAN_MESH").env("NO_COLOR", "1");
+        // The malicious member has no key. A case with a key file overrides this.
+        command.env("BANYAN_OPEN", "true");
         self.process = Some(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?);
         Ok(())
     }

@@ -11,11 +11,15 @@ The output must be as shown, apart from spacing and from what differs between ru
     <!-- web$ COMMAND -->             a command whose output does not matter. $SHARED is a folder of all machines
     <!-- kill web -->                 ends all programs of that machine without a warning
     <!-- save on web as FILE -->      writes the next block of code into a file
+    <!-- all have joined -->          gives all machines one mesh key, as if they had followed the first guide
+
+In a command, `bnyi…` stands for the invitation that a node has printed on its terminal.
 """
 
 import contextlib
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -29,7 +33,7 @@ PATIENCE_S = 60
 SHOW = bool(os.environ.get("SHOW"))
 
 # These commands change nothing, and are repeated until the mesh has had the time that a reader would have given it.
-LOOKS = re.compile(r"cat |ls |cmp |ffprobe |banyan (peers|tracks|tree|repairs|doctor|ask|listen|library$)")
+LOOKS = re.compile(r"cat |ls |cmp |ffprobe |banyan (peers|tracks|tree|repairs|doctor|key list$|ask|listen|library$)")
 # A node of the guide's mesh. One of another mesh may play a device.
 NODE = r"banyan run(?! --mesh)"
 # A program that keeps running is ready for the next command when this check succeeds.
@@ -145,12 +149,28 @@ class Lan:
     def home(self, machine: str) -> Path:
         return self.folder / machine / "home/me"
 
+    def join_all(self) -> None:
+        key = subprocess.check_output(["banyan", "key", "new"])
+        for machine in self.numbers:
+            folder = self.home(machine) / ".local/state/banyan/default"
+            folder.mkdir(0o700, parents=True)
+            (folder / "mesh.key").touch(0o600)
+            (folder / "mesh.key").write_bytes(key)
+
+    def with_invitation(self, text: str) -> str:
+        printed = re.findall(r"bnyi\w+", "".join(terminal.output() for terminal in self.running))
+        return text.replace("bnyi…", printed[0]) if printed else text
+
     def start(self, command: Command) -> Terminal:
         self.started += 1
         file = self.folder / f"{self.started}.out"
         enter = 'hostname "$0" && mount --bind "$1/home" /home && mount --bind "$1/run" /run/user && cd && exec bash -c "$2"'
         words = ["nsenter", f"--net=/run/netns/h{self.numbers[command.machine]}", "unshare", "--uts", "--mount"]
-        words += ["sh", "-c", enter, command.machine, str(self.folder / command.machine), command.text]
+        text = command.text
+        if re.search(NODE, text):
+            # A node prints its invitation only on a terminal.
+            text = f"NO_COLOR=1 SHELL=/bin/bash exec script -qefc {shlex.quote(self.with_invitation(text))} /dev/null"
+        words += ["sh", "-c", enter, command.machine, str(self.folder / command.machine), text]
         env = {"PATH": os.environ["PATH"], "HOME": "/home/me", "XDG_RUNTIME_DIR": "/run/user/1000", "LANG": "C.UTF-8"}
         env |= {"TZ": "UTC", "SHARED": str(self.folder), "PYTHONPATH": str(self.folder.parent / "python")}
         with file.open("ab") as output:
@@ -239,6 +259,8 @@ def follow(page: str, lan: Lan) -> None:
             target = None
         elif killed := re.fullmatch(r"kill (\S+)", comment):
             lan.kill(killed[1])
+        elif comment == "all have joined":
+            lan.join_all()
         elif saved := re.fullmatch(r"save on (\S+) as (\S+)", comment):
             target = lan.home(saved[1]) / saved[2]
         else:

@@ -19,6 +19,8 @@ isolate() {
         BANYAN_TEST_INSIDE=1 exec "${apart[@]}" bash "$0" "$@"
     fi
     unset BANYAN_TEST_INSIDE http_proxy https_proxy all_proxy HTTP_PROXY HTTPS_PROXY ALL_PROXY
+    # Each host has its own home folder, so its nodes get their key from here.
+    export BANYAN_KEY=bnyk2jig8VuiQDimPMuf5WF6zoxqHtN53mcZXS5ZKh48tinuCRbU25
     # The first process of a namespace gets only the signals that it asks for.
     trap 'exit 130' INT TERM
     work=/run/banyan-test

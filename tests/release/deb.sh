@@ -50,7 +50,7 @@ grep -qP '^Seccomp:\t2' "/proc/$process/status"
 grep -qP '^CapBnd:\t0+$' "/proc/$process/status"
 [[ $(stat -c %u "/proc/$process") != 0 ]]
 
-banyan run --data-dir /tmp/peer --socket /tmp/peer.sock --bootstrap "$(banyan status --format json | jq -r '.data.addresses[0]')" 2>/dev/null >&2 &
+banyan run --data-dir /tmp/peer --socket /tmp/peer.sock --join "$(banyan invite)" 2>/dev/null >&2 &
 banyan wait peers=1 --timeout 20s
 head -c 20000000 /dev/urandom >/tmp/sent
 banyan subscribe --socket /tmp/peer.sock file >/tmp/got &

@@ -16,7 +16,7 @@ work=$(mktemp -d)
 pids=()
 trap 'kill "${pids[@]}" 2>/dev/null || true; wait 2>/dev/null || true; rm -rf "$work"' EXIT
 host="$files/banyan-linux-$(uname -m)"
-common=(--mesh "download$$" --no-mdns --listen /ip4/127.0.0.1/tcp/0)
+common=(--mesh "download$$" --open --no-mdns --listen /ip4/127.0.0.1/tcp/0)
 head -c 20000000 /dev/urandom >"$work/sent"
 
 "$host" run "${common[@]}" --data-dir "$work/host" --socket "$work/host.sock" >"$work/host.log" 2>&1 &

@@ -31,7 +31,7 @@ start() {
     local on=$1
     shift
     mkdir -p "$work/$on"
-    at "$on" run --mesh "windows$$" --label "$on" --no-mdns --data-dir "$work/$on.state" --library "$work/$on" \
+    at "$on" run --mesh "windows$$" --label "$on" --open --no-mdns --data-dir "$work/$on.state" --library "$work/$on" \
         --listen /ip4/127.0.0.1/tcp/0 "$@" >>"$work/$on.log" 2>&1 &
     started=$!
     wait_for 60 "the node on $on answers" eval "$on status >/dev/null 2>&1"

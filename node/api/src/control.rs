@@ -91,8 +91,16 @@ pub(super) async fn tell(State(shared): State<Shared>, uri: Uri, body: Body) -> 
 
 async fn join(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
     query::expect_none(&uri)?;
-    let JoinRequest { address } = read(body, r#"{"address":"machine-a:4001"}"#).await?;
-    Ok(json_view(Joined { peer_id: shared.node.join(&address).await?.to_string() }))
+    const HINT: &str = r#"send {"invitation":"INVITATION"} or {"address":"machine-a:4001"}"#;
+    let peer = match read(body, r#"{"address":"machine-a:4001"}"#).await? {
+        JoinRequest { address: Some(address), invitation: None } => shared.node.join(&address).await?,
+        JoinRequest { address: None, invitation: Some(text) } => {
+            let unreadable = |error| ApiError::bad_argument(format!("{error}"), "copy all of the invitation");
+            shared.node.join_invited(&text.parse::<banyan_proto::admission::Token>().map_err(unreadable)?).await?
+        }
+        JoinRequest { .. } => return Err(ApiError::bad_argument("a node joins by an invitation or an address", HINT)),
+    };
+    Ok(json_view(Joined { peer_id: peer.to_string() }))
 }
 
 async fn leave(State(shared): State<Shared>, program: Option<Extension<Leaving>>, uri: Uri) -> Answer {
@@ -120,7 +128,7 @@ async fn forget(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
         ForgetError::Node(error) => error.into(),
     })?;
     // Revocation and forgetting came with the same version.
-    Ok(json_view(ForgottenPeers { peers, cannot_forget: shared.node.peers_that_cannot_revoke().await? }))
+    Ok(json_view(ForgottenPeers { peers }))
 }
 
 async fn log(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {

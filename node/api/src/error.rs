@@ -9,7 +9,7 @@ use axum::{
 };
 use banyan_gossip::{name::InvalidName, op::UserEventError};
 use banyan_proto::views::{ErrorView, View};
-use banyan_runtime::NodeError;
+use banyan_runtime::{JoinError, NodeError};
 
 use super::framing::FramingError;
 
@@ -142,6 +142,14 @@ impl From<NodeError> for ApiError {
             NodeError::NotJoined { .. } => {
                 (StatusCode::BAD_GATEWAY, "not_joined", "check that a node of this mesh is listening at that address")
             }
+            NodeError::Invitation(ref error) => match error {
+                JoinError::Unreachable { .. } => (StatusCode::BAD_GATEWAY, "not_joined", error.hint()),
+                JoinError::Refused => (StatusCode::FORBIDDEN, "denied", error.hint()),
+                JoinError::File(_) => (StatusCode::INTERNAL_SERVER_ERROR, "unkept", error.hint()),
+                JoinError::OtherMesh(_) | JoinError::OpenMesh | JoinError::RemovedKey(_) | _ => {
+                    (StatusCode::CONFLICT, "conflict", error.hint())
+                }
+            },
             NodeError::Forbidden { .. } => {
                 (StatusCode::FORBIDDEN, "forbidden", "see the rules of this node with `banyan config show`")
             }

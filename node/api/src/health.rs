@@ -31,7 +31,10 @@ pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Res
     }
     if standing.alive() < min_peers {
         let message = format!("{} live peers are known, {min_peers} are required", standing.alive());
-        return Err(not_ready(message, "see `banyan peers`; is there a --bootstrap address, or multicast?"));
+        return Err(not_ready(
+            message,
+            "see `banyan peers`; do the nodes have the same key, and a --bootstrap address or multicast?",
+        ));
     }
     Ok(json_view(health))
 }

@@ -13,7 +13,7 @@ use axum::{
 use banyan_proto::{
     admission::{Fingerprint, KeyringError, MeshKey},
     unstable::parse_invite_id,
-    views::keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysReport},
+    views::keys::{InstallRequest, InvitationList, InviteRequest, InviteView},
 };
 use banyan_runtime::handle::admission::INVITE_MAX;
 use banyan_transport::keys::KeyError;
@@ -51,8 +51,7 @@ async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body
         ([_], _) => return Ok(not_allowed("DELETE")),
         _ => return Err(ApiError::unknown_route(uri.path())),
     }
-    let cannot_revoke = Some(shared.node.peers_that_cannot_revoke().await?);
-    Ok(json_view(KeysReport { view: admission.view(), cannot_revoke }))
+    Ok(json_view(shared.node.keys().await?))
 }
 
 async fn invitations(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
@@ -63,7 +62,7 @@ async fn invitations(State(shared): State<Shared>, method: Method, uri: Uri, bod
         Method::DELETE => shared.node.admission().revoke_all()?,
         _ => return Ok(not_allowed("GET, POST, DELETE")),
     }
-    list_invitations(&shared).await
+    Ok(list_invitations(&shared))
 }
 
 async fn invitation(State(shared): State<Shared>, method: Method, uri: Uri) -> Result<Response, ApiError> {
@@ -82,12 +81,11 @@ async fn invitation(State(shared): State<Shared>, method: Method, uri: Uri) -> R
         }
         revoked => revoked?,
     }
-    list_invitations(&shared).await
+    Ok(list_invitations(&shared))
 }
 
-async fn list_invitations(shared: &Shared) -> Result<Response, ApiError> {
-    let cannot_revoke = shared.node.peers_that_cannot_revoke().await?;
-    Ok(json_view(InvitationList { invitations: shared.node.admission().invitations(), cannot_revoke }))
+fn list_invitations(shared: &Shared) -> Response {
+    json_view(InvitationList { invitations: shared.node.admission().invitations() })
 }
 
 async fn invite(shared: &Shared, body: Body) -> Result<Response, ApiError> {

@@ -21,7 +21,7 @@
 //! | `POST /v1/events` | broadcasts a user event to the mesh: `{"name":…,"payload":…}` |
 //! | `PUT /v1/capacity` | sets the number of slots: `{"capacity":…}` |
 //! | `POST /v1/tags` | changes the node's tags: `{"set":{…},"unset":[…]}` |
-//! | `POST /v1/join` | joins by an address: `{"address":…}` |
+//! | `POST /v1/join` | joins a mesh: `{"invitation":…}` or `{"address":…}` |
 //! | `POST /v1/leave` | leaves the mesh and stops the node |
 //! | `PUT /v1/log` | sets the log filter: `{"filter":…}` |
 //! | `GET /live/{track}.mp4`, `.ts`, `.m3u8` | the video of a track for players |

@@ -299,7 +299,7 @@ pub(crate) const ROUTES: &[Route] = &[
     put("/v1/capacity", "Changes the number of slots", View("banyan.capacity/v1"))
         .body(Json(schema_of::<CapacityRequest>)),
     post("/v1/tags", "Sets or removes the node's tags", View("banyan.tags/v1")).body(Json(schema_of::<TagsRequest>)),
-    post("/v1/join", "Connects to a node by its address", View("banyan.joined/v1"))
+    post("/v1/join", "Joins a mesh by an invitation, or connects to a node by its address", View("banyan.joined/v1"))
         .body(Json(schema_of::<JoinRequest>)),
     post("/v1/leave", "Leaves the mesh and shuts the node down gracefully", View("banyan.left/v1")),
     post("/v1/forget", "Tells all nodes that peers are gone for good", View("banyan.forgotten/v1"))

@@ -49,5 +49,5 @@ pub use self::{
     streams::StreamHandle,
     subscriber::Subscriber,
     taken::Taken,
-    types::{BuildError, End, From, Item, JoinError, NodeError, PublishOptions, Start, SubscribeOptions},
+    types::{BuildError, End, From, Item, JoinError, MissingKey, NodeError, PublishOptions, Start, SubscribeOptions},
 };

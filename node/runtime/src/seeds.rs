@@ -161,7 +161,7 @@ async fn round(
                 if !ask(core, ControlRequest::Members).await?.peers.contains(&peer) {
                     logging::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
                     // If the join fails, the next round finds this node again.
-                    let _ = ask(core, |reply| ControlRequest::Join(seed, reply)).await?;
+                    let _ = ask(core, |reply| ControlRequest::Join(vec![seed], reply)).await?;
                 }
                 return Some(rounds.finish(&[Answer::Stranger], &members));
             }

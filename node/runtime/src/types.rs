@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
-use banyan_gossip::{PeerId, TrackName, op::UserEventError};
-use banyan_proto::relay::{self, Integrity, Mode, Terms};
-use banyan_transport::keys::KeyFileError;
+use banyan_gossip::{MeshName, PeerId, TrackName, op::UserEventError};
+use banyan_proto::{
+    admission::Fingerprint,
+    relay::{self, Integrity, Mode, Terms},
+};
+use banyan_transport::keys::{KeyFileError, LoadError};
 use banyan_tree::Right;
 use bytes::Bytes;
 
@@ -162,6 +165,35 @@ pub enum BuildError {
     /// The name of the site is not valid.
     #[error("{0}")]
     Site(String),
+    /// The node needs the key of an existing mesh, or must be [open](crate::Builder::open).
+    #[error(transparent)]
+    NoKey(MissingKey),
+    /// The node was set to be open, but belongs to a private mesh. The path is that of its key file.
+    #[error("this node belongs to a private mesh, and would open that mesh's data to anyone; its key is in {}", .0.display())]
+    Private(PathBuf),
+    /// The node has not joined a mesh before, and its invitation cannot be redeemed.
+    #[error(transparent)]
+    Invitation(#[from] JoinError),
+}
+
+impl std::convert::From<LoadError> for BuildError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::File(error) => Self::KeyFile(error),
+            LoadError::Private(path) => Self::Private(path),
+        }
+    }
+}
+
+/// Why a node without a key does not generate one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MissingKey {
+    /// The node is to join another machine at this address.
+    #[error("this node has no mesh key, so it cannot join the machine at {0}")]
+    Bootstrap(String),
+    /// The node has had peers, in an open mesh or with a key that it no longer has.
+    #[error("this node has no mesh key, and a new one would cut it off from its former peers")]
+    WasOpen,
 }
 
 /// Why an invitation could not be redeemed.
@@ -182,6 +214,30 @@ pub enum JoinError {
     /// The received key cannot be stored.
     #[error(transparent)]
     File(#[from] KeyFileError),
+    /// The invitation is to a mesh of another name, and a running node cannot change that of its own.
+    #[error("the invitation is to the mesh {0}, and this node runs with another mesh name")]
+    OtherMesh(MeshName),
+    /// The invitation is to an open mesh, and this node is not open.
+    #[error("the invitation is to an open mesh, which anyone can join")]
+    OpenMesh,
+    /// The inviting node still uses a key that this node has removed.
+    #[error("the inviting node uses the key {0}, which this node has removed")]
+    RemovedKey(Fingerprint),
+}
+
+impl JoinError {
+    /// What a user of the command line can do about this error.
+    #[must_use]
+    pub const fn hint(&self) -> &'static str {
+        match self {
+            Self::Unreachable { .. } => "check that the inviting node is running, and that this machine can reach it",
+            Self::Refused => "run `banyan invite` on a machine of that mesh for a new one",
+            Self::File(_) => "check that file, or choose another --data-dir",
+            Self::OtherMesh(_) => "start a node for that mesh: banyan run --join INVITATION",
+            Self::OpenMesh => "if you want that, start the node with --open",
+            Self::RemovedKey(_) => "that node has missed a key rotation: invite it from here instead",
+        }
+    }
 }
 
 /// Why a request to a node failed.
@@ -205,6 +261,9 @@ pub enum NodeError {
     /// The publication to resume is still on this node, or has ended here.
     #[error("this node already has that publication of track {0}, so it cannot be resumed here")]
     NotResumable(TrackName),
+    /// An invitation cannot be redeemed.
+    #[error(transparent)]
+    Invitation(#[from] JoinError),
     /// The node has no room for another track.
     #[error("too many tracks on this node: the limit is 8,192")]
     TooManyTracks,

@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Tags(control::TagsArgs),
     /// Change how many nodes this node relays to.
     Capacity(control::CapacityArgs),
-    /// Connect to another node by its address.
+    /// Join a mesh by an invitation, or connect to a node by its address.
     Join(control::JoinArgs),
     /// Leave the mesh and shut the node down gracefully.
     Leave(control::LeaveArgs),

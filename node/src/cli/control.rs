@@ -88,8 +88,8 @@ enum EventAction {
 #[derive(Debug, Args)]
 #[command(after_help = JOIN_EXAMPLES)]
 pub(crate) struct JoinArgs {
-    /// The address of any node in the mesh: host:port or a multiaddr
-    #[arg(value_name = "ADDR")]
+    /// An invitation from `banyan invite`, or the address of a node that has the same key: host:port or a multiaddr
+    #[arg(value_name = "INVITATION|ADDR")]
     address: String,
     #[command(flatten)]
     show: Show,
@@ -154,7 +154,11 @@ pub(crate) async fn join(args: JoinArgs) -> Outcome {
         failure.view.code = "invalid_argument".to_owned();
         return Err(failure);
     }
-    let request = JoinRequest { address: args.address };
+    let request = if crate::admission::Token::resembles(&args.address) {
+        JoinRequest { address: None, invitation: Some(super::key::invitation(&args.address)?.to_string()) }
+    } else {
+        JoinRequest { address: Some(args.address), invitation: None }
+    };
     send(&args.show, Method::POST, "/v1/join", Some(&request), |joined: &Joined| {
         format!("joined through {}", joined.peer_id)
     })
@@ -203,6 +207,7 @@ const EVENT_EXAMPLES: &str = "EXAMPLES:
   banyan events --format jsonl | jq -r 'select(.data.event == \"user\").data.payload'";
 
 const JOIN_EXAMPLES: &str = "EXAMPLES:
+  banyan join INVITATION                          take the key of that mesh, and leave any other
   banyan join machine-a:4001
   banyan join /ip4/10.0.0.7/udp/4001/quic-v1";
 

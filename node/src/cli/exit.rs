@@ -9,7 +9,7 @@ use banyan_api::{http::HttpError, logs, socket::SocketError};
 use banyan_system::text::{is_unprintable, printable_json};
 
 pub(crate) use crate::client::{Exit, Failure, Outcome};
-use crate::{BuildError, views::View};
+use crate::{BuildError, JoinError, views::View};
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -101,6 +101,19 @@ impl From<BuildError> for Failure {
                     "create one with `banyan key new FILE`, or copy the key file from another node"
                 };
                 Self::new(Exit::Denied, message, hint)
+            }
+            BuildError::NoKey(_) => Self::usage(
+                message,
+                "add --join INVITATION (from `banyan invite` on a member), or --key-file FILE (the same file on all \
+                 machines, from `banyan key new FILE`), or --open for a mesh that anyone can join",
+            ),
+            BuildError::Private(_) => {
+                Self::new(Exit::Conflict, message, "leave --open out, or give the open node another --data-dir")
+            }
+            BuildError::Invitation(error) => {
+                let exit =
+                    if matches!(error, JoinError::Unreachable { .. }) { Exit::Unreachable } else { Exit::Denied };
+                Self::new(exit, message, error.hint())
             }
             BuildError::Identity { .. } => Self::new(
                 Exit::Integrity,

@@ -11,9 +11,6 @@ use super::{
 };
 use crate::views::peers::PeerName;
 
-/// Maximum number of older nodes that are named.
-const NAMED_MAX: usize = 16;
-
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
@@ -44,12 +41,5 @@ fn text(style: Style, forgotten: &ForgottenPeers) -> String {
         let id = short(peer_id);
         lines.push(("forgot", label.as_ref().map_or_else(|| id.to_string(), |label| format!("{label} ({id})"))));
     }
-    let mut text = pairs(style, &lines);
-    if !forgotten.cannot_forget.is_empty() {
-        let name = |peer: &PeerName| peer.label.clone().unwrap_or_else(|| short(&peer.peer_id).to_string());
-        let names: Vec<String> = forgotten.cannot_forget.iter().map(name).collect();
-        let names = banyan_system::text::some_of(&names, NAMED_MAX, ", ");
-        text += &format!("too old to learn of this, so they still count it as dead: {names}\n");
-    }
-    text
+    pairs(style, &lines)
 }

@@ -60,7 +60,7 @@ const FLAGS: &[(&str, &str, &str)] = &[
     ("run", "-v -D -DV --verbose --debug", "use --log debug"),
     ("run", "-d --daemon", "a node stays in the foreground; `systemctl start banyan` runs it as a service"),
     ("run", "-n --name --server_name", "use --label NAME"),
-    ("run", "--routes --cluster", "use --bootstrap HOST:PORT; on a LAN the nodes find each other"),
+    ("run", "--routes --cluster", "use --join INVITATION, or --key-file FILE with --bootstrap HOST:PORT"),
     ("run", "-j --js --jetstream", "retention is set per track: `banyan publish TRACK --keep 10m`"),
     ("run", "-s --store_dir", "use --data-dir DIR"),
     (

@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_proto::unstable::{invite_id_text, parse_invite_id};
-use banyan_runtime::{handle::admission::INVITE_MAX, types::JoinError};
+use banyan_runtime::handle::admission::INVITE_MAX;
 use banyan_system::{random, text};
 use banyan_transport::keys;
 use clap::{Args, Subcommand};
@@ -24,11 +24,10 @@ use super::{
     watch::{Read, read},
 };
 use crate::{
-    Builder,
     admission::{Fingerprint, InviteId, Keyring, MeshKey, Token},
     views::{
         View,
-        keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysReport, KeysView},
+        keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysView, OtherKey},
         peers::PeerName,
     },
 };
@@ -48,7 +47,7 @@ enum Action {
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Show which keys the running node accepts, and which one it uses
+    /// Show which keys the running node accepts and uses, and which members accept other keys
     List(Read),
     /// Add a key to the keys that this node accepts
     Install {
@@ -110,23 +109,23 @@ pub(crate) async fn key(Key { action }: Key) -> Outcome {
     match action {
         Action::New { file } => generate_key(file.as_deref()),
         Action::List(how) => {
-            read(&how, "/v1/keys", report, |keys| items(KeysView::SCHEMA, std::slice::from_ref(keys))).await
+            read(&how, "/v1/keys", table, |keys| items(KeysView::SCHEMA, std::slice::from_ref(keys))).await
         }
         Action::Install { file, show } => {
             let key = read_key(&file)?;
             let request = InstallRequest { key: key.to_text() };
-            let keys: KeysReport = client(&show)?.send(Method::POST, "/v1/keys", Some(&request)).await?;
-            print_view(show.format, keys, report)
+            let keys: KeysView = client(&show)?.send(Method::POST, "/v1/keys", Some(&request)).await?;
+            print_view(show.format, keys, table)
         }
         Action::Use(Named { key, show }) => {
             let path = format!("/v1/keys/{key}/use");
-            let keys: KeysReport = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
-            print_view(show.format, keys, report)
+            let keys: KeysView = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
+            print_view(show.format, keys, table)
         }
         Action::Remove(Named { key, show }) => {
             let path = format!("/v1/keys/{key}");
-            let keys: KeysReport = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
-            print_view(show.format, keys, report)
+            let keys: KeysView = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
+            print_view(show.format, keys, table)
         }
     }
 }
@@ -146,45 +145,26 @@ pub(crate) async fn invite(Invite { expires, uses, show, action }: Invite) -> Ou
             (Method::DELETE, format!("{PATH}/{}", invite_id_text(id)), show)
         }
     };
-    let list: InvitationList = client(&show)?.send(method, &path, None::<&()>).await.map_err(|mut failure| {
-        if matches!(&*failure.view.code, "unknown_route" | "method_not_allowed") {
-            failure.view.message = "the running node is too old to list or revoke invitations".to_owned();
-            failure.view.hint = Some("restart it with this version".to_owned());
-        }
-        failure
-    })?;
+    let list: InvitationList = client(&show)?.send(method, &path, None::<&()>).await?;
     print_view(show.format, list, invitations)
 }
 
-/// Redeems an invitation, if it is needed, before the node of `builder` starts.
-pub(crate) async fn join(builder: &Builder, token: &Token, data_dir: &Path) -> Outcome {
-    match builder.join(token, data_dir).await {
-        Ok(true) => tracing::info!(inviter = %token.inviter, "the invitation was accepted"),
-        Ok(false) => {} // the reason is in the log
-        Err(error) => {
-            let message = error.to_string();
-            #[deny(clippy::wildcard_enum_match_arm)]
-            return Err(match error {
-                JoinError::Refused => Failure::new(Exit::Denied, message, "ask for another one: `banyan invite`"),
-                JoinError::Unreachable { .. } => Failure::new(
-                    Exit::Unreachable,
-                    message,
-                    "check that the inviting node is running, and that this machine can reach it",
-                ),
-                JoinError::File(_) => {
-                    Failure::new(Exit::Denied, message, "check that file, or choose another --data-dir")
-                }
-                _ => Failure::internal(message, "see the log"),
-            });
-        }
-    }
-    Ok(())
+/// Parses an invitation that the user has given.
+pub(crate) fn invitation(text: &str) -> Outcome<Token> {
+    text.parse().map_err(|error| {
+        let message = format!("the invitation cannot be read: {error}; it has {} characters", text.trim().len());
+        Failure::usage(message, "copy all of what `banyan invite` printed, or ask for another one")
+    })
+}
+
+/// A new mesh key.
+pub(crate) fn random_key() -> Outcome<MeshKey> {
+    let failed = |error: io::Error| Failure::internal(error.to_string(), "the system's random number generator failed");
+    random().map(MeshKey::from_bytes).map_err(failed)
 }
 
 fn generate_key(file: Option<&Path>) -> Outcome {
-    let random = random()
-        .map_err(|error| Failure::internal(error.to_string(), "the system's random number generator failed"))?;
-    let key = MeshKey::from_bytes(random);
+    let key = random_key()?;
     let Some(file) = file else { return print(&format!("{}\n", key.to_text())) };
     if fs::symlink_metadata(file).is_ok() {
         let message = format!("{} already exists", file.display());
@@ -194,7 +174,7 @@ fn generate_key(file: Option<&Path>) -> Outcome {
             "a key that is overwritten cannot be recovered: choose another file",
         ));
     }
-    keys::save_keys(file, &Keyring::new([key]).expect("one key is not too many"))
+    keys::save_keys(file, &Keyring::from(key))
         .map_err(|error| Failure::new(Exit::Denied, error.to_string(), "name a file in a folder that you may write"))
 }
 
@@ -227,6 +207,9 @@ fn table(style: Style, keys: &KeysView) -> String {
     if let Some(path) = keys.kept_in.as_ref().filter(|_| !keys.keys.is_empty()) {
         text += &format!("stored in {path}\n");
     }
+    for other in &keys.other_keys {
+        text += &(style.line(&[(Paint::Bold, other_key(other))]) + "\n");
+    }
     text += &format!(
         "open invitations: {}; refused connections: {}; connections dropped by the rate limit: {}\n",
         keys.invitations, keys.refused, keys.ignored
@@ -234,14 +217,16 @@ fn table(style: Style, keys: &KeysView) -> String {
     text
 }
 
-/// The keys, and the nodes at which removing one would not end its access.
-fn report(style: Style, report: &KeysReport) -> String {
-    let text = table(style, &report.view);
-    match &report.cannot_revoke {
-        _ if report.view.keys.is_empty() => text,
-        Some(older) => text + &older_nodes(style, older),
-        None => text + &format!("this node is too old to enforce a revocation\n  {OLDER_REMEDY}\n"),
-    }
+/// Names all members that accept a key, since each of them needs a command.
+fn other_key(OtherKey { key, online, offline }: &OtherKey) -> String {
+    let mut names: Vec<String> = online.iter().map(name).collect();
+    names.extend(offline.iter().map(|peer| format!("{} (offline)", name(peer))));
+    names.sort_unstable();
+    format!("key {key} is accepted by {}", names.join(", "))
+}
+
+fn name(peer: &PeerName) -> String {
+    peer.label.as_ref().unwrap_or(&peer.peer_id).clone()
 }
 
 fn invitations(style: Style, list: &InvitationList) -> String {
@@ -253,23 +238,7 @@ fn invitations(style: Style, list: &InvitationList) -> String {
         let line = format!("{}  {:<9}  {}", invitation.id, invitation.uses, render::seconds(invitation.expires_s));
         text += &(style.line(&[(Paint::Plain, line)]) + "\n");
     }
-    text + &older_nodes(style, &list.cannot_revoke)
-}
-
-/// Names all of the `older` nodes, since each must be restarted.
-fn older_nodes(style: Style, older: &[PeerName]) -> String {
-    if older.is_empty() {
-        return String::new();
-    }
-    let line = format!("too old to enforce a revocation: {}", names(older));
-    format!("{}\n  {OLDER_REMEDY}\n", style.line(&[(Paint::Bold, line)]))
-}
-
-/// The labels or ids of `peers`, sorted.
-pub(crate) fn names(peers: &[PeerName]) -> String {
-    let mut names: Vec<&str> = peers.iter().map(|peer| peer.label.as_deref().unwrap_or(&peer.peer_id)).collect();
-    names.sort_unstable();
-    names.join(", ")
+    text
 }
 
 fn parse_invitation(text: &str) -> Result<InviteId, String> {
@@ -290,10 +259,6 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     good.then_some(whole).ok_or_else(|| "an invitation can be valid for 1 s to 365 days".to_owned())
 }
 
-/// How to end the connections and invitations of a node that is too old to do so.
-pub(crate) const OLDER_REMEDY: &str =
-    "after removing a key there, stop the node, delete the file invites from its data directory, and start it again";
-
 const KEY_EXAMPLES: &str = "EXAMPLES:
   banyan key new ~/mesh.key                       make a key; copy the file to every machine
   banyan run --key-file ~/mesh.key                admit only nodes that have it
@@ -310,6 +275,7 @@ const INVITE_EXAMPLES: &str = "EXAMPLES:
   banyan invite                                   a token for one node, valid for a day
   banyan invite --uses 20 --expires 7d
   banyan run --join TOKEN                         on the machine that is invited
+  banyan join TOKEN                               the same, if its node is running
   banyan invite list                              this node's open invitations
   banyan invite revoke ID                         revoke one; --all revokes all
 
@@ -336,6 +302,7 @@ mod tests {
         let mut keys = KeysView {
             mesh: "lab".to_owned(),
             keys: vec![key("0badcafe", true), key("0000beef", false)],
+            other_keys: Vec::new(),
             kept_in: Some("/k".to_owned()),
             invitations: 1,
             refused: 2,
@@ -349,19 +316,10 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_that_cannot_enforce_a_revocation_are_named() {
-        let old_answer =
-            r#"{"mesh":"lab","keys":[{"key":"0badcafe","in_use":true}],"invitations":0,"refused":0,"ignored":0}"#;
-        let mut keys: KeysReport = serde_json::from_str(old_answer).expect("it is read");
-        assert!(report(Style::PLAIN, &keys).contains("this node is too old"));
-        keys.cannot_revoke = Some(Vec::new());
-        assert_eq!(report(Style::PLAIN, &keys), table(Style::PLAIN, &keys.view));
+    fn the_members_that_accept_another_key_are_named() {
         let name = |label: Option<&str>| PeerName { peer_id: "12D3".to_owned(), label: label.map(str::to_owned) };
-        let older = vec![name(Some("attic")), name(None)];
-        keys.cannot_revoke = Some(older.clone());
-        let list = InvitationList { invitations: Vec::new(), cannot_revoke: older };
-        for text in [report(Style::PLAIN, &keys), invitations(Style::PLAIN, &list)] {
-            assert!(text.contains("too old to enforce a revocation: 12D3, attic\n"), "{text}");
-        }
+        let other =
+            OtherKey { key: "0badcafe".to_owned(), online: vec![name(Some("attic"))], offline: vec![name(None)] };
+        assert_eq!(other_key(&other), "key 0badcafe is accepted by 12D3 (offline), attic");
     }
 }

@@ -47,11 +47,11 @@ const COMMON_RUN_OPTIONS: [(&str, &str); 13] = [
     ("listen", "The address to listen on [default: port 22692, TCP and QUIC]"),
     ("key-file", "Admit only nodes that have this mesh key; see `banyan key new`"),
     ("join", "Join a mesh with a token from `banyan invite`"),
+    ("open", "Run without a key, so that anyone on the network can join"),
     ("library", "Share the packages in this folder, and store downloads in it"),
     ("library-accept", "Accept files from `banyan send`: all, none, or a peer id"),
     ("http", "Serve the web UI, metrics and the API, as on 127.0.0.1:7070"),
     ("mqtt", "Serve MQTT clients, as on 127.0.0.1:1883"),
-    ("capacity", "Relay to at most this many nodes; 0 never relays"),
     ("data-dir", "Where the node stores its identity and state"),
     ("config", "Read settings from this file; see `banyan config init`"),
 ];
@@ -65,11 +65,14 @@ pub(super) fn with_short_run_help(program: Command) -> Command {
         for (name, text) in COMMON_RUN_OPTIONS {
             // An option is missing if its feature is not compiled in.
             let Some(option) = run.get_arguments().find(|option| option.get_long() == Some(name)) else { continue };
-            let value =
-                option.get_value_names().and_then(<[_]>::first).map_or(name.to_uppercase(), ToString::to_string);
-            let _ = writeln!(page, "  {:25}{text}", format!("--{name} <{value}>"));
+            let usage = match option.get_value_names().and_then(<[_]>::first) {
+                _ if !option.get_action().takes_values() => format!("--{name}"),
+                Some(value) => format!("--{name} <{value}>"),
+                None => format!("--{name} <{}>", name.to_uppercase()),
+            };
+            let _ = writeln!(page, "  {usage:25}{text}");
         }
-        page += "\nWithout options, the node finds the other nodes on its LAN, and any machine there can join.\n\
+        page += "\nWithout options, the node starts a private mesh, and prints how to add other machines.\n\
                  Run `banyan run --help` for all options, with examples.";
         run.help_template(page)
     })

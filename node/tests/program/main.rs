@@ -35,6 +35,7 @@ mod page;
 mod permanent;
 mod ports;
 mod power_cut;
+mod private;
 mod recorders;
 mod replay;
 mod revocation;

@@ -226,7 +226,7 @@ fn a_node_that_keeps_crashing_is_reported_by_itself_and_by_its_peers() {
 #[test]
 fn the_status_says_whether_the_mesh_is_open() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = Process::start(folder.path(), "a", &[]);
+    let node = Process::start(folder.path(), "a", &["--open"]);
     let text = || String::from_utf8_lossy(&node.run(&["status"]).stdout).into_owned();
     assert!(status(&node)["key"] == "open" && text().contains("the mesh is open"));
     let key = folder.path().join("key").display().to_string();

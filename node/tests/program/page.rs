@@ -205,7 +205,9 @@ fn page_shows_what_has_happened_before_it_was_opened() {
     shows(Some(&fleet.page()), "#problems", &["3 of 4 peers were lost at once: n2, n3, n4", "since TIME"]);
     shows(None, "#peers tr:first-child td", &["n2|dead|||TIME|"]);
     shows(None, "#events li", &["TIMEn4 joined", "TIMEn4 is gone", "TIMEerror: 3 of 4 peers"]);
-    shows(None, "#facts", &["the mesh is open"]);
+    let status = fleet.command(1, "status --format json").output().expect("it runs");
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).expect("it is JSON");
+    shows(None, "#facts", &[status["data"]["key"].as_str().expect("a fingerprint")]);
 
     assert!(fleet.command(1, "forget n2 n3").output().expect("it runs").status.success());
     until("the problem has ended", || !problems(&fleet).contains("partitioned"));

@@ -104,8 +104,6 @@ fn a_removed_key_ends_its_holders_access_and_the_others_lose_nothing() {
     pass_a_line();
     assert!(is_answered(&two) && !is_answered(&laptop));
     assert_refused(folder, &token);
-    let keys = one.json(&["key", "list"]).expect("it answers");
-    assert_eq!(keys["cannot_revoke"], serde_json::json!([]));
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn a_node_with_the_wrong_key_fails_until_it_has_the_right_one() {
     until("the refusal fails", || complains(&b, "fail mesh"));
     assert_eq!(code(&b, "doctor"), DEGRADED);
     assert!(text(&b, "status").contains("the node has no mesh"));
-    assert!(complains(&a, "warn mesh"));
+    until("the other end warns", || complains(&a, "warn mesh"));
     drop(b);
     let _b = Process::start(folder.path(), "b", &["--key-file", &right, "--bootstrap", &a.address()]);
     until("the refusal is forgotten", || complaints(&a).is_empty());

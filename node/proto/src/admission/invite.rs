@@ -75,6 +75,12 @@ pub enum InvalidToken {
 }
 
 impl Token {
+    /// Whether `text` is meant to be a token, even if it is cut off or mistyped.
+    #[must_use]
+    pub fn resembles(text: &str) -> bool {
+        !matches!(text.parse::<Self>(), Err(InvalidToken::Prefix))
+    }
+
     /// A token with as many of `addresses` as fit.
     #[must_use]
     pub fn new(mesh: MeshName, inviter: PeerId, addresses: Vec<String>, id: InviteId, secret: [u8; 32]) -> Self {

@@ -16,7 +16,7 @@ pub struct MeshKey([u8; 32]);
 
 /// The public name of a key: eight hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Fingerprint([u8; 4]);
+pub struct Fingerprint(pub u32);
 
 /// The error for a text that is not a mesh key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,7 @@ impl MeshKey {
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         let hash = blake3::derive_key("banyan mesh key fingerprint v1", &self.0);
-        Fingerprint(*hash.first_chunk().expect("a hash has 32 bytes"))
+        Fingerprint(u32::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes")))
     }
 }
 
@@ -77,7 +77,7 @@ impl FromStr for MeshKey {
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}", u32::from_be_bytes(self.0))
+        write!(f, "{:08x}", self.0)
     }
 }
 
@@ -87,7 +87,7 @@ impl FromStr for Fingerprint {
     fn from_str(text: &str) -> Result<Self, ()> {
         let hex = text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         let word = u32::from_str_radix(text, 16).ok().filter(|_| hex).ok_or(())?;
-        Ok(Self(word.to_be_bytes()))
+        Ok(Self(word))
     }
 }
 

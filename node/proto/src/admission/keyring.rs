@@ -9,7 +9,7 @@ pub const KEYS_MAX: usize = 8;
 /// Maximum number of open invitations.
 pub const INVITES_MAX: usize = 256;
 
-/// The keys that a node accepts. The node uses the first key. Without any key, the mesh is open.
+/// The keys that a node accepts. The node uses the first key. A node without any key is open.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keyring {
     keys: Vec<MeshKey>,
@@ -89,6 +89,12 @@ impl FromStr for Keyring {
             }
         }
         if ring.keys.is_empty() { Err(InvalidKeys::Empty) } else { Ok(ring) }
+    }
+}
+
+impl From<MeshKey> for Keyring {
+    fn from(key: MeshKey) -> Self {
+        Self { keys: vec![key], invites: BTreeMap::new() }
     }
 }
 

@@ -136,6 +136,8 @@ pub struct Mesh {
     records: Option<u64>,
     /// The version of this node's program, for its row.
     version: Option<&'static str>,
+    /// The fingerprints of the mesh keys that this node accepts, for its row.
+    mesh_keys: Vec<u32>,
     close_reasons: BTreeMap<PeerId, &'static str>,
     seen_table_revision: u64,
     /// The number of free slots when the trees were last told of a change of the table.
@@ -205,6 +207,7 @@ impl Mesh {
             topics: Vec::new(),
             records: None,
             version: None,
+            mesh_keys: Vec::new(),
             close_reasons: BTreeMap::new(),
             seen_table_revision: 0,
             free_at_table_change: capacity,

@@ -352,6 +352,16 @@ impl Mesh {
         self.settle(now);
     }
 
+    /// Puts the fingerprints of the mesh keys that this node accepts into its row.
+    pub fn set_mesh_keys(&mut self, now: Instant, keys: &[crate::admission::Fingerprint]) {
+        let keys: Vec<u32> = keys.iter().map(|key| key.0).collect();
+        if self.mesh_keys != keys {
+            self.mesh_keys = keys;
+            self.row_changed = true;
+            self.settle(now);
+        }
+    }
+
     /// Leaves the mesh gracefully, after handing children over. Ends with [`super::Output::Left`].
     pub fn leave(&mut self, now: Instant) {
         if self.leaving.is_none() {

@@ -45,8 +45,7 @@ impl Mesh {
             let extension = self.uplink.describe(self.budget.extension().with_site(self.sites.own()));
             let extension =
                 extension.with_topics(&self.topics).with_history().with_long_paths().with_version(self.version);
-            // Admission is the driver's work. The one that has it, the real node, is the one that tells its version.
-            let extension = extension.with_revocation(self.version.is_some()).with_records(self.records);
+            let extension = extension.with_mesh_keys(&self.mesh_keys).with_records(self.records);
             let publications = if self.listing.is_complete() { None } else { Some(self.prefixes.publications) };
             let extension = extension.with_publications(publications);
             self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());

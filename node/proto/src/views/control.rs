@@ -75,8 +75,12 @@ impl View for Told {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinRequest {
-    /// A multiaddr or `host:port`.
-    pub address: String,
+    /// The multiaddr or `host:port` of a node that has the same key. Give either this or `invitation`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// An invitation, whose key replaces the node's keys. A secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invitation: Option<String>,
 }
 
 /// The answer to `POST /v1/join`.

@@ -18,8 +18,6 @@ pub struct ForgetRequest {
 pub struct ForgottenPeers {
     /// The members that are forgotten.
     pub peers: Vec<PeerName>,
-    /// The live peers that are too old to learn of that.
-    pub cannot_forget: Vec<PeerName>,
 }
 
 impl View for ForgottenPeers {

@@ -12,6 +12,8 @@ pub struct KeysView {
     pub mesh: String,
     /// The accepted keys, with the key in use first. Empty if the mesh is open (needs no key).
     pub keys: Vec<KeyView>,
+    /// The keys that other members accept besides the one that this node uses. A rotation is complete when there is none.
+    pub other_keys: Vec<OtherKey>,
     /// The file that stores the keys. Missing if the keys are kept only in memory.
     pub kept_in: Option<String>,
     /// Invitations that can still be used.
@@ -26,32 +28,22 @@ impl View for KeysView {
     const SCHEMA: &'static str = "banyan.keys/v1";
 }
 
-/// `GET /v1/keys`, and the response to every request that changes the keys.
-#[doc(hidden)]
+/// A key other than the one in use, and the other members that accept it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "KeysView")]
-pub struct KeysReport {
-    /// The keys.
-    #[serde(flatten)]
-    pub view: KeysView,
-    /// The live peers of older versions, which keep their connections and invitations when a key is removed there. Missing if
-    /// this node is of such a version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cannot_revoke: Option<Vec<PeerName>>,
-}
-
-impl View for KeysReport {
-    const SCHEMA: &'static str = KeysView::SCHEMA;
+pub struct OtherKey {
+    /// The key's fingerprint.
+    pub key: String,
+    /// The running members that accept it.
+    pub online: Vec<PeerName>,
+    /// The members that accepted it when they were last seen, and have not been forgotten.
+    pub offline: Vec<PeerName>,
 }
 
 /// `GET /v1/invitations`, and the response to a request that revokes invitations.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InvitationList {
     /// The invitations that this node has issued and that can still be used. The one that expires first comes first.
     pub invitations: Vec<OpenInvitation>,
-    /// The live peers of older versions, which can neither list nor revoke their invitations.
-    pub cannot_revoke: Vec<PeerName>,
 }
 
 impl View for InvitationList {
@@ -59,7 +51,6 @@ impl View for InvitationList {
 }
 
 /// An invitation that can still be used.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OpenInvitation {
     /// The invitation's id: 16 hexadecimal digits. It is no secret.

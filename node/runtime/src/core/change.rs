@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeBounds,
     sync::Arc,
     time::Instant,
 };
@@ -12,7 +13,7 @@ use banyan_gossip::{
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX, TAGS_MAX},
     table::Status,
 };
-use banyan_proto::{mesh::inspect, views::peers::PeerName};
+use banyan_proto::{admission::Fingerprint, views::keys::OtherKey};
 use banyan_transport::host::Multiaddr;
 use banyan_tree::Rules;
 use tokio::sync::oneshot;
@@ -39,16 +40,18 @@ pub(crate) enum ControlRequest {
     Rules(Rules, oneshot::Sender<()>),
     /// Broadcast a user event. The answer is the event's id.
     Tell { name: String, payload: String, reply: oneshot::Sender<Result<String, UserEventError>> },
-    /// Dial an address once. The answer is the peer found there.
-    Join(Multiaddr, oneshot::Sender<Result<PeerId, NodeError>>),
+    /// Replace the bootstrap addresses from an invitation. `has_moved` means that the node has left its former mesh.
+    Invited { addresses: Vec<Multiaddr>, has_moved: bool, reply: oneshot::Sender<()> },
+    /// Dial the addresses of one node once. The answer is the peer found there.
+    Join(Vec<Multiaddr>, oneshot::Sender<Result<PeerId, NodeError>>),
     /// Replace the bootstrap addresses that the user gave. The addresses from an invitation are kept.
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
     /// Record that a bootstrap address leads to a member.
     BootstrapReached(oneshot::Sender<()>),
     /// List the nodes of the mesh and their addresses.
     Members(oneshot::Sender<Members>),
-    /// List the live peers that are too old to enforce the removal of a mesh key.
-    CannotRevoke(oneshot::Sender<Vec<PeerName>>),
+    /// List the keys that members accept besides the first of this node's keys, which are given.
+    OtherKeys(Vec<Fingerprint>, oneshot::Sender<Vec<OtherKey>>),
     /// List all nodes that this one has heard of.
     KnownMembers(oneshot::Sender<BTreeMap<PeerId, Member>>),
     /// Tell the mesh that these peers, each with its label, are gone for good.
@@ -94,11 +97,21 @@ impl Core {
             ControlRequest::Tell { name, payload, reply } => {
                 let _ = reply.send(self.mesh.tell(now, name, payload).map(|event| event_id(&event.id)));
             }
-            ControlRequest::Join(address, reply) => {
+            ControlRequest::Invited { addresses, has_moved, reply } => {
+                if has_moved {
+                    // Connections have 5 s to prove a new key. Meanwhile, this node would relay between the two meshes.
+                    for peer in self.links.keys() {
+                        self.host.disconnect(*peer);
+                    }
+                }
+                self.replace_bootstraps(now, self.bootstraps_named.., addresses);
+                let _ = reply.send(());
+            }
+            ControlRequest::Join(addresses, reply) => {
                 let dial = self.register_dial(DialFor::Join);
                 self.joining.retain(|_, waiting| !waiting.is_closed());
                 self.joining.insert(dial, reply);
-                self.try_dial(dial, None, vec![address]);
+                self.try_dial(dial, None, addresses);
             }
             ControlRequest::BootstrapReached(reply) => {
                 self.on_bootstrap_reached();
@@ -115,11 +128,9 @@ impl Core {
                 let addresses = held.flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
                 let _ = reply.send(Members { peers, addresses });
             }
-            ControlRequest::CannotRevoke(reply) => {
-                let table = self.mesh.table();
-                let enforces = |peer: &PeerId| table.extension(peer).is_some_and(|it| it.enforces_revocation());
-                let older = table.iter_live().filter(|row| row.peer != self.mesh.me() && !enforces(&row.peer));
-                let _ = reply.send(older.map(|row| inspect::name(&self.mesh, &row.peer)).collect());
+            ControlRequest::OtherKeys(own, reply) => {
+                self.note_keys(&own);
+                let _ = reply.send(self.other_keys(own.first().copied()));
             }
             ControlRequest::KnownMembers(reply) => drop(reply.send(self.known_members())),
             ControlRequest::Forget(peers, reply) => {
@@ -128,15 +139,19 @@ impl Core {
                 let _ = reply.send(());
             }
             ControlRequest::Bootstraps(addresses, reply) => {
-                self.dials.retain(|_, purpose| !matches!(purpose, DialFor::Bootstrap(_)));
-                self.bootstraps.send_modify(|all| drop(all.splice(..self.bootstraps_named, addresses.iter().cloned())));
-                self.bootstraps_named = addresses.len();
-                self.evidence.has_reached_bootstrap = false;
-                self.evidence.bootstrap_failure = None;
-                self.mesh.set_bootstraps(now, self.bootstraps.borrow().len());
+                let named = std::mem::replace(&mut self.bootstraps_named, addresses.len());
+                self.replace_bootstraps(now, ..named, addresses);
                 let _ = reply.send(());
             }
         }
+    }
+
+    fn replace_bootstraps(&mut self, now: Instant, range: impl RangeBounds<usize>, addresses: Vec<Multiaddr>) {
+        self.dials.retain(|_, purpose| !matches!(purpose, DialFor::Bootstrap(_)));
+        self.bootstraps.send_modify(|all| drop(all.splice(range, addresses)));
+        self.evidence.has_reached_bootstrap = false;
+        self.evidence.bootstrap_failure = None;
+        self.mesh.set_bootstraps(now, self.bootstraps.borrow().len());
     }
 
     fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) -> Result<(), NodeError> {

@@ -18,6 +18,7 @@ mod heartbeat;
 mod holds;
 mod inquiries;
 pub(crate) mod insight;
+mod keys;
 mod lag;
 mod links;
 mod mismatches;
@@ -43,6 +44,7 @@ use std::{
 
 use banyan_gossip::{Keys, PeerId, TrackName};
 use banyan_proto::{
+    admission::Fingerprint,
     mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
     relay::{
         Opening, TrackConfig,
@@ -89,6 +91,7 @@ pub(crate) use change::{ControlRequest, Members};
 use circuits::{CircuitEvent, Circuits};
 pub(crate) use doors::{DoorInput, DoorQueues, Doors, SessionInput};
 use figures::Figures;
+pub(crate) use forgetting::MemberState;
 pub(crate) use heartbeat::Heartbeat;
 use holds::Holds;
 use insight::Facts;
@@ -145,8 +148,8 @@ pub(crate) enum Request {
     /// `(peer name, dial back, reply)`: pings the peer. With `dial back`, also asks the peer to dial this node.
     Ping(String, bool, Reply),
     Facts(oneshot::Sender<Facts>),
-    /// Reviews the problems of the mesh and the tracks, given the nodes that have failed admission.
-    Review(Vec<Stranger>, oneshot::Sender<()>),
+    /// Reviews the problems of the mesh and the tracks, given the nodes that have failed admission and this node's keys.
+    Review(Vec<Stranger>, Vec<Fingerprint>, oneshot::Sender<()>),
     Why(String, oneshot::Sender<Result<Why, NodeError>>),
     PeerDetail(String, oneshot::Sender<Result<PeerDetail, NodeError>>),
     /// A request for the current values of the gauges in the metrics.
@@ -602,7 +605,8 @@ impl Core {
             Request::Lag(request) => self.on_lag_request(request),
             Request::Ping(peer, reach, reply) => self.ping(&peer, reach, reply),
             Request::Facts(reply) => drop(reply.send(self.facts())),
-            Request::Review(strangers, reply) => {
+            Request::Review(strangers, keys, reply) => {
+                self.note_keys(&keys);
                 self.review(&strangers);
                 let _ = reply.send(());
             }

@@ -11,7 +11,7 @@ use banyan_gossip::{
     table::{PeerTable, Status},
     unstable::sort,
 };
-use banyan_proto::{unstable::age_ms, views::Peer};
+use banyan_proto::{admission::Fingerprint, unstable::age_ms, views::Peer};
 
 use crate::state::members::{SavedGone, SavedMembers};
 
@@ -35,6 +35,8 @@ pub(super) struct Roster {
     gone: BTreeMap<PeerId, Gone>,
     /// The peers that were live before this node's start, and of which it has heard nothing since, with their labels.
     former: BTreeMap<PeerId, Option<String>>,
+    /// The fingerprints of the mesh keys that each peer in the table, in `gone` or in `former` accepted when it was last seen.
+    keys: BTreeMap<PeerId, Vec<u32>>,
     started: Instant,
     /// Those of them that were live only a restart ago, for as long as their silence is a sign of a partition.
     expected: BTreeSet<PeerId>,
@@ -89,7 +91,8 @@ impl Roster {
         let former = saved.live.iter().chain(&saved.unseen).take(PEERS_MAX).cloned().collect();
         let expected =
             saved.live.iter().take(if has_restarted { PEERS_MAX } else { 0 }).map(|(peer, _)| *peer).collect();
-        Self { changed: BTreeMap::new(), gone, former, expected, started: now, saved: None }
+        let keys = saved.keys.iter().cloned().collect();
+        Self { changed: BTreeMap::new(), gone, former, keys, expected, started: now, saved: None }
     }
 
     /// Has the file `members` written at the next review.
@@ -122,7 +125,32 @@ impl Roster {
                 view: gone.view.clone(),
             });
         }
+        let stored = saved.live.iter().chain(&saved.unseen).map(|(peer, _)| peer).chain(self.gone.keys());
+        saved.keys = stored.filter_map(|peer| Some((*peer, self.keys.get(peer)?.clone()))).collect();
         saved
+    }
+
+    /// Records the mesh keys that the rows of `table` name.
+    pub(super) fn note_keys(&mut self, table: &PeerTable) {
+        self.keys.retain(|peer, _| {
+            table.row(peer).is_some() || self.gone.contains_key(peer) || self.former.contains_key(peer)
+        });
+        for (_, row) in table.iter() {
+            self.note_keys_of(row.peer, table);
+        }
+    }
+
+    fn note_keys_of(&mut self, peer: PeerId, table: &PeerTable) {
+        let keys = table.extension(&peer).map(|extension| extension.mesh_keys()).unwrap_or_default();
+        if !keys.is_empty() && self.keys.get(&peer).is_none_or(|known| known != keys) {
+            self.keys.insert(peer, keys.to_vec());
+            self.saved = None;
+        }
+    }
+
+    /// The mesh keys that `peer` accepted when it was last seen.
+    pub(super) fn keys_of(&self, peer: &PeerId) -> impl Iterator<Item = Fingerprint> {
+        self.keys.get(peer).into_iter().flatten().copied().map(Fingerprint)
     }
 
     /// Records an event of gossip, which `table` already reflects.
@@ -132,6 +160,7 @@ impl Roster {
             self.changed.retain(|peer, _| table.row(peer).is_some());
         }
         self.saved = None;
+        self.note_keys_of(peer, table);
         let before = self.gone.remove(&peer);
         self.former.remove(&peer);
         let was_expected = self.expected.remove(&peer);

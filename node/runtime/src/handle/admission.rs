@@ -1,15 +1,12 @@
 //! The mesh keys and invitations of a running node.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::{
     admission::{Fingerprint, Invite, InviteId, KeyringError, MeshKey, Token},
     unstable::invite_id_text,
-    views::{
-        keys::{KeyView, KeysView, OpenInvitation},
-        peers::PeerName,
-    },
+    views::keys::{KeyView, KeysView, OpenInvitation},
 };
 use banyan_system::{now_ms, random};
 use banyan_transport::{
@@ -29,16 +26,25 @@ pub const INVITE_MAX: Duration = Duration::from_secs(365 * 86400);
 /// The keys and invitations by which this node admits peers. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    mesh: MeshName,
-    door: Door,
+    pub(super) mesh: MeshName,
+    pub(super) door: Door,
+    pub(super) data_dir: Option<PathBuf>,
+    pub(super) is_new_mesh: bool,
 }
 
 impl Admission {
-    pub(crate) const fn new(mesh: MeshName, door: Door) -> Self {
-        Self { mesh, door }
+    /// Whether the node has started with a key that was generated on this machine, and had never had a peer.
+    #[must_use]
+    pub const fn is_new_mesh(&self) -> bool {
+        self.is_new_mesh
     }
 
-    /// The keys' fingerprints, and the counts of refused connections.
+    /// The fingerprints of the accepted keys, that of the key in use first.
+    pub(super) fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.door.keyring().fingerprints()
+    }
+
+    /// The keys' fingerprints, and the counts of refused connections. [`Node::keys`] adds the keys of other members.
     #[must_use]
     pub fn view(&self) -> KeysView {
         let keyring = self.door.keyring();
@@ -47,6 +53,7 @@ impl Admission {
         KeysView {
             mesh: self.mesh.to_string(),
             keys: keyring.keys().iter().enumerate().map(key).collect(),
+            other_keys: Vec::new(),
             kept_in: self.door.kept_in().map(|path| path.display().to_string()),
             invitations: keyring.invites().values().filter(|invite| invite.expires_ms > now_ms()).count(),
             refused: refusals.refused,
@@ -153,13 +160,14 @@ impl Admission {
 }
 
 impl Node {
-    /// The live peers of older versions, which keep their connections and invitations when a key is removed there.
+    /// This node's keys, and the members that accept others.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
-    #[doc(hidden)]
-    pub async fn peers_that_cannot_revoke(&self) -> Result<Vec<PeerName>, NodeError> {
-        self.ask(|reply| Request::Control(ControlRequest::CannotRevoke(reply))).await
+    pub async fn keys(&self) -> Result<KeysView, NodeError> {
+        let own = self.admission().fingerprints();
+        let other_keys = self.ask(|reply| Request::Control(ControlRequest::OtherKeys(own, reply))).await?;
+        Ok(KeysView { other_keys, ..self.admission().view() })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     num::NonZeroU64,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -15,20 +15,20 @@ use banyan_gossip::{
 };
 use banyan_library::{catalog::AllowList, push::Accept, unstable::Signer};
 use banyan_proto::{
-    admission::{Keyring, MeshKey},
+    admission::{Keyring, MeshKey, Token},
     mesh::{self, Mesh},
     relay::TrackConfig,
 };
 use banyan_system::problems::Problems;
 use banyan_transport::{
-    host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
-    keys::{self, KeyFileError, KeyStore},
+    host::{self, HostConfig, HostError, Limits, Multiaddr},
+    keys,
 };
 use banyan_tree::Rules;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
-use super::{admission::Admission, node::Node};
+use super::node::Node;
 use crate::{
     control::{Hello, PROTOCOL_VERSION},
     core::{self, BookKeeper, DoorQueues, Doors, Heartbeat, Parts, check_site, check_tags},
@@ -58,8 +58,11 @@ impl Node {
 /// The configuration of a node before it starts.
 ///
 /// The defaults suit a LAN: the node listens on all interfaces, and finds the others by multicast DNS. It joins the nodes that have the
-/// same [mesh name](Builder::mesh) and [key](Builder::key), whether they run in other programs or as `banyan run`. Without a
+/// same [mesh name](Builder::mesh) and key, whether they run in other programs or as `banyan run`. Without a
 /// [data directory](Builder::data_dir) it is a new peer at each start.
+///
+/// The mesh is private. A node without a key takes that of the user's other nodes on this machine, or generates one for them all.
+/// Nodes on other machines need an [invitation](Builder::join) or the [key](Builder::key_file).
 ///
 /// # Example
 /// ```
@@ -112,6 +115,8 @@ pub struct Builder {
     forget_after: Option<Duration>,
     pub(crate) keys: Option<Keyring>,
     pub(crate) key_file: Option<PathBuf>,
+    pub(crate) is_open: bool,
+    pub(crate) invitation: Option<Token>,
     pub(crate) library: Vec<PathBuf>,
     pub(crate) library_allow: AllowList,
     pub(crate) library_accept: Accept,
@@ -272,26 +277,43 @@ impl Builder {
         self
     }
 
-    /// A mesh key that is kept in memory only. Nodes without the key are refused. Default: the
-    /// keys of [`Builder::key_file`].
+    /// The mesh key, as [`Builder::keys`] with one key.
     #[must_use]
     pub fn key(self, key: MeshKey) -> Self {
-        self.keys(Keyring::new([key]).expect("one key is not too many"))
+        self.keys(Keyring::from(key))
     }
 
-    /// Mesh keys that are kept in memory only. The first is the active key, and all are accepted. Default: the keys of
-    /// [`Builder::key_file`].
+    /// The mesh keys. The first is the active key, and all are accepted.
+    ///
+    /// A node with a [data directory](Builder::data_dir) stores its keys there. The keys given here replace them only if
+    /// they differ from those given at the last start, so they do not undo a key rotation.
     #[must_use]
     pub fn keys(mut self, keys: Keyring) -> Self {
         self.keys = Some(keys);
         self
     }
 
-    /// The file of mesh keys, one key per line. The first is the active key, and all are accepted. Default: `mesh.key`
-    /// in the data directory. If that file does not exist, the mesh is open.
+    /// A file with the [mesh keys](Builder::keys), one per line. If the node can write the file, it keeps it up to date.
     #[must_use]
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_file = Some(path.into());
+        self
+    }
+
+    /// Whether the node runs without a key, in a mesh that anyone can join. A key takes precedence, and a node that belongs
+    /// to a private mesh refuses to become open. Default: no.
+    #[must_use]
+    pub const fn open(mut self, is_open: bool) -> Self {
+        self.is_open = is_open;
+        self
+    }
+
+    /// An invitation, from which the node takes its mesh name, its key and a bootstrap address. It may stay in the
+    /// configuration: a node that has joined with it does not use it again.
+    #[must_use]
+    pub fn join(mut self, invitation: Token) -> Self {
+        self.mesh = invitation.mesh.clone();
+        self.invitation = Some(invitation);
         self
     }
 
@@ -373,6 +395,7 @@ impl Builder {
                 (None, Identity::ephemeral().map_err(failed)?)
             }
         };
+        let admission = self.admission(data_dir.as_ref(), &identity, &mut bootstraps).await?;
         if let Some(path) = &self.data_dir {
             bootstraps.extend(addresses(&keys::load_bootstraps(path)?, host::parse_address)?);
         }
@@ -390,16 +413,14 @@ impl Builder {
             replaced: None,
             forgotten: None,
         };
-        let door = self.door()?;
         let host_config = HostConfig {
             seed: identity.seed,
             mesh: self.mesh.clone(),
             listen,
             mdns: self.mdns,
             limits: Limits::default(),
-            door: door.clone(),
+            door: admission.door.clone(),
         };
-        let admission = Admission::new(self.mesh.clone(), door);
         let (host, host_events) = host::start_near(host_config, next_ports).map_err(|error| match error {
             HostError::Listen { address, reason } => BuildError::Listen { address: address.to_string(), reason },
             other => BuildError::Listen { address: "any address".to_owned(), reason: other.to_string() },
@@ -413,6 +434,7 @@ impl Builder {
         let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
         mesh.begin_trees_narrow();
         mesh.set_version(Instant::now(), env!("CARGO_PKG_VERSION"));
+        mesh.set_mesh_keys(Instant::now(), &admission.fingerprints());
         if let Some(rate) = self.uplink {
             mesh.set_uplink(Instant::now(), rate.get());
         }
@@ -492,9 +514,7 @@ impl Builder {
     /// The [`BuildError`] that [`Builder::start`] would return.
     pub fn check(&self) -> Result<(), BuildError> {
         self.addresses()?;
-        if self.key_file.is_some() {
-            self.door()?;
-        }
+        self.check_key_file()?;
         let memory = banyan_files::library::Memory::load(self.data_dir.as_deref());
         let folder = |path: &PathBuf| match path.read_dir() {
             Err(_) if memory.expects(path) => Ok(()),
@@ -522,26 +542,6 @@ impl Builder {
             bootstraps: addresses(&self.bootstrap, host::parse_address)?,
             listen: addresses(listen, host::parse_listen_address)?,
         })
-    }
-
-    /// Loads the mesh keys and invitations with which the host admits peers.
-    fn door(&self) -> Result<Door, KeyFileError> {
-        let in_data_dir = |name: &dyn Fn(&Path) -> PathBuf| self.data_dir.as_deref().map(name);
-        let mut store = KeyStore {
-            keys: self.key_file.clone().or_else(|| in_data_dir(&keys::key_file)),
-            invites: in_data_dir(&|dir| dir.join("invites")),
-            read_only_keys: None,
-        };
-        let keyring = match &self.keys {
-            Some(given) => {
-                store.keys = None;
-                let mut keyring = Keyring::new(given.keys().to_vec()).expect("they were in a keyring");
-                store.load_invites(&mut keyring)?;
-                keyring
-            }
-            None => store.load(self.key_file.is_none())?,
-        };
-        Ok(Door::new(keyring, store.writable()))
     }
 
     fn mesh_config(&self, bootstraps: usize) -> mesh::Config {
@@ -594,6 +594,8 @@ impl Default for Builder {
             mesh: mesh.mesh,
             keys: None,
             key_file: None,
+            is_open: false,
+            invitation: None,
             library: Vec::new(),
             library_allow: AllowList::default(),
             library_accept: Accept::default(),

@@ -81,9 +81,13 @@ impl Node {
     /// # Errors
     /// [`NodeError::Address`], [`NodeError::NotJoined`], [`NodeError::Shutdown`].
     pub async fn join(&self, address: &str) -> Result<PeerId, NodeError> {
-        let multiaddr = parse(address)?;
+        self.dial(vec![parse(address)?], address).await
+    }
+
+    /// Links this node to the first peer that answers at one of `addresses`. Errors call them `address`.
+    pub(super) async fn dial(&self, addresses: Vec<host::Multiaddr>, address: &str) -> Result<PeerId, NodeError> {
         let not_joined = |reason| NodeError::NotJoined { address: truncated(address), reason };
-        let joined = self.ask(|reply| Request::Control(ControlRequest::Join(multiaddr, reply)));
+        let joined = self.ask(|reply| Request::Control(ControlRequest::Join(addresses, reply)));
         match timeout(JOIN_TIMEOUT, joined).await {
             Ok(Ok(Err(NodeError::NotJoined { reason, .. }))) => Err(not_joined(reason)),
             Ok(joined) => joined?,

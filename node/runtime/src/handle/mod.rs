@@ -5,6 +5,7 @@ pub mod builder;
 mod change;
 mod checkup;
 mod feeds;
+mod first_key;
 pub mod forget;
 pub mod join;
 mod lag;

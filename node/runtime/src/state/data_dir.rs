@@ -113,6 +113,13 @@ impl DataDir {
         AddressBook::parse(&text, mesh)
     }
 
+    /// Whether the node has ever joined `mesh`, or met a peer there.
+    pub(crate) fn has_had_peers(&self, mesh: &MeshName) -> bool {
+        banyan_transport::keys::bootstrap_file(&self.path).exists()
+            || super::members::has_members(self, mesh)
+            || self.address_book(mesh).contacts().next().is_some()
+    }
+
     /// The file of the history of user events.
     pub(crate) fn event_history_file(&self) -> StateFile {
         StateFile::new(self.path.join("events"), HISTORY_BYTES_MAX)

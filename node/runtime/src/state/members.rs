@@ -31,6 +31,8 @@ pub(crate) struct SavedMembers {
     /// Peers that were live before an earlier start, and were not seen since.
     pub(crate) unseen: Vec<(PeerId, Option<String>)>,
     pub(crate) gone: Vec<SavedGone>,
+    /// The fingerprints of the mesh keys that these peers accept.
+    pub(crate) keys: Vec<(PeerId, Vec<u32>)>,
 }
 
 /// A peer that has died or left.
@@ -52,6 +54,14 @@ struct OfMesh<T> {
 /// Reads `members`, and starts its writer.
 pub(crate) fn open_members(dir: Option<&DataDir>, mesh: &MeshName) -> (SavedMembers, Saver) {
     open(dir, mesh, "members", "the list of members")
+}
+
+/// Whether `members` names a peer. The file stays as it is, even if it is damaged.
+pub(super) fn has_members(dir: &DataDir, mesh: &MeshName) -> bool {
+    let bytes = StateFile::new(dir.path().join("members"), BYTES_MAX).read_in_place().ok().flatten();
+    let Ok(saved) = serde_json::from_slice::<OfMesh<SavedMembers>>(&bytes.unwrap_or_default()) else { return false };
+    let SavedMembers { live, unseen, gone, .. } = saved.content;
+    saved.mesh == *mesh && live.len() + unseen.len() + gone.len() > 0
 }
 
 /// Reads `forgotten`, and starts its writer.

@@ -299,15 +299,14 @@ fn is_kubernetes_variable(name: &str) -> bool {
 pub(super) fn resolve(flags: &Flags, environment: &Layer, file: &Layer) -> Outcome<(Run, Vec<control::Setting>)> {
     let places = [("flag", &flags.layer), ("environment", environment), ("file", file)];
     let first = |key: &str| places.iter().position(|(_, layer)| layer.contains_key(key));
-    // `key` and `key-file` both select the mesh key, so ignore the one from the lower-priority layer.
-    let overridden = match (first("key"), first("key-file")) {
-        (Some(key), Some(file)) if key < file => "key-file",
-        (Some(key), Some(file)) if file < key => "key",
-        _ => "",
-    };
+    // These settings all select the mesh key, so only those of the layer with the highest priority count.
+    let is_open = first("open").is_some_and(|place| places[place].1["open"] == ["true"]);
+    let rivals = if is_open { &["key", "key-file", "open"][..] } else { &["key", "key-file"] };
+    let strongest = rivals.iter().filter_map(|key| first(key)).min();
+    let is_overridden = |key: &str| rivals.contains(&key) && first(key) != strongest;
     let mut words = vec![OsString::from("banyan"), "run".into()];
     let mut origins = BTreeMap::new();
-    for setting in arguments().into_iter().filter(|setting| setting.key != overridden) {
+    for setting in arguments().into_iter().filter(|setting| !is_overridden(&setting.key)) {
         if let Some((origin, layer)) = first(&setting.key).map(|place| places[place]) {
             words.extend(setting.words(&layer[&setting.key]));
             origins.insert(setting.key, origin);
@@ -457,6 +456,9 @@ mod tests {
         };
         assert_eq!(resolved(&key, &file, "banyan run"), (true, None));
         assert_eq!(resolved(&key, &file, "banyan run --key-file /g"), (false, Some("/g".into())));
+        let open = layer(&[("open", &["true"])]);
+        assert_eq!(resolved(&open, &Layer::new(), "banyan run --key-file /g"), (false, Some("/g".into())));
+        assert_eq!(resolved(&layer(&[("open", &["false"])]), &file, "banyan run"), (false, Some("/f".into())));
         let both = key.into_iter().chain(file).collect();
         assert!(resolve(&Flags::default(), &both, &Layer::new()).is_err(), "one of them is meant");
     }

@@ -19,9 +19,11 @@ use tokio::{
 
 use super::args::{Args, Blow};
 use crate::{
+    admission::MeshKey,
     cli::{
         client::Client,
         exit::{Exit, Failure, Outcome, one_line},
+        key,
     },
     views::Status,
 };
@@ -51,6 +53,8 @@ pub(super) struct Member {
 #[derive(Debug)]
 pub(super) struct Cluster {
     folder: TempDir,
+    /// The nodes need no home folder to share this key, and leave nothing there.
+    key: MeshKey,
     pub(super) members: Vec<Member>,
 }
 
@@ -63,7 +67,7 @@ impl Cluster {
                 "set TMPDIR to a folder with free space",
             )
         })?;
-        Ok(Self { folder, members: Vec::new() })
+        Ok(Self { folder, key: key::random_key()?, members: Vec::new() })
     }
 
     /// Starts the bootstrap node, then all other nodes.
@@ -114,6 +118,7 @@ impl Cluster {
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"BANYAN_")) {
             command.env_remove(name);
         }
+        command.env("BANYAN_KEY", self.key.to_text());
         let process = command.spawn().map_err(failed)?;
         let client = Client::new(at(".sock")).map_err(|mut failure| {
             failure.view.hint = Some("set TMPDIR to a folder with a shorter path".to_owned());

@@ -15,7 +15,8 @@ const HEADINGS: [&str; 10] =
 pub(crate) fn peers(style: Style, list: &PeerList) -> String {
     let unreachable: String = list.unreachable.iter().map(unreachable).collect();
     if list.peers.is_empty() {
-        return format!("no other peer is known\n{unreachable}");
+        let hint = "to join a mesh, run `banyan invite` on one of its machines, and `banyan join INVITATION` here\n";
+        return format!("no other peer is known\n{}", if unreachable.is_empty() { hint } else { &unreachable });
     }
     let rows: Vec<_> = list.peers.iter().map(row).collect();
     table(style, &HEADINGS, &rows) + &unreachable

@@ -75,8 +75,8 @@ pub(crate) struct Run {
     /// The address of a node to join through: multiaddr or host:port; may be repeated
     #[arg(long, value_name = "ADDR", value_delimiter = ',', help_heading = MESH)]
     pub(crate) bootstrap: Vec<String>,
-    /// The mesh key file; only nodes that have one of its keys can join [default: the systemd credential mesh.key, or
-    /// mesh.key in the data directory; without either, the mesh is open]
+    /// The mesh key file. Its keys replace those of the node whenever the file changes [default: the systemd credential
+    /// mesh.key; a node without a key generates one]
     #[arg(long, value_name = "FILE", conflicts_with = "key", value_parser = path(), help_heading = MESH)]
     pub(crate) key_file: Option<PathBuf>,
     /// The mesh key itself. Set it in the environment, since other users can read a command line
@@ -86,6 +86,9 @@ pub(crate) struct Run {
     /// that mesh has a name, use --mesh NAME from then on
     #[arg(long, value_name = "TOKEN", value_parser = secret, help_heading = MESH)]
     pub(crate) join: Option<Secret>,
+    /// Run without a mesh key, so that anyone who can reach the node can join, read and publish
+    #[arg(long, conflicts_with_all = ["key", "key_file"], help_heading = MESH)]
+    pub(crate) open: bool,
     /// Do not discover nodes by multicast DNS
     #[arg(long, help_heading = MESH)]
     pub(crate) no_mdns: bool,
@@ -243,10 +246,12 @@ fn parse_label(text: &str) -> Result<Label, String> {
 }
 
 const RUN_EXAMPLES: &str = "EXAMPLES:
-  banyan run                                      find the other nodes of this LAN
+  banyan run                                      start a private mesh, and print how to add machines
+  banyan run --join INVITATION                    join the mesh of another machine
+  banyan run --open                               join the open mesh of this LAN, as at a LAN party
   banyan run --label kitchen --capacity 4         relay to at most four nodes
   banyan run --listen /ip4/0.0.0.0/tcp/4001       be reachable on a known port
-  banyan run --bootstrap machine-a:4001           join across subnets, without multicast
+  banyan run --key-file mesh.key --bootstrap a    join by a shared key, without multicast
   banyan run --library ~/library                  share packages, and fetch others into that folder
   banyan run --rule 'cam/*: publish=tag:studio'   restrict publishers; set it on all nodes
   banyan run --http 127.0.0.1:7070                serve the web UI to you, on this machine

@@ -1,7 +1,7 @@
 //! The greeting that `banyan run` prints when the node has started.
 
 use std::{
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     net::SocketAddr,
     path::Path,
     time::Duration,
@@ -17,6 +17,9 @@ use crate::{Node, cli::render::views::mesh_key, views::Status};
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The listeners report their addresses one by one, and nothing marks the last. The list counts as whole after this much silence.
 const ADDRESS_SILENCE: Duration = Duration::from_millis(50);
+/// The lifetime and the number of uses of the invitation in the banner of a new mesh.
+const INVITATION_TIME: Duration = Duration::from_hours(1);
+const INVITATION_USES: u32 = 1000;
 
 /// Prints a banner with the node's identity, its addresses and example commands. `ports` holds the addresses of the HTTP,
 /// metrics and MQTT listeners.
@@ -32,10 +35,30 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
         sleep(ADDRESS_SILENCE).await;
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
-    let banner = banner(&status, &node.admission().summary(), socket, ports, default);
+    let banner = banner(&status, &node.admission().summary(), socket, ports, default) + &how_to_join(node, &status);
     // Write on a blocking thread and ignore errors, so that a closed or stalled standard output cannot block the node.
     let writing = banyan_system::spawn_blocking(move || io::stdout().write_all(banner.as_bytes()));
     let _ = timeout(ADDRESS_TIMEOUT, writing).await;
+}
+
+/// Tells the user of a new mesh how to add machines. Only a terminal gets an invitation, since others may read a log.
+fn how_to_join(node: &Node, status: &Status) -> String {
+    let admission = node.admission();
+    if !admission.is_new_mesh() {
+        return String::new();
+    }
+    if io::stdout().is_terminal() {
+        match admission.invite(node.peer_id(), status.addresses.clone(), INVITATION_TIME, INVITATION_USES) {
+            Ok(token) => {
+                return format!(
+                    "This is a new, private mesh. Within an hour, add other machines by starting their nodes with\n  \
+                     --join {token}\nLater, `banyan invite` prints a new invitation.\n\n"
+                );
+            }
+            Err(error) => tracing::warn!("no invitation can be created: {error}"),
+        }
+    }
+    "This is a new, private mesh. `banyan invite` prints an invitation for another machine.\n\n".to_owned()
 }
 
 fn banner(

@@ -36,7 +36,6 @@ use self::{
     settings::{builder, data_dir},
 };
 use super::{
-    args::Secret,
     cameras,
     config::{self, Flags, Loaded},
     exit::{Exit, Failure, Outcome},
@@ -48,8 +47,7 @@ use crate::{admission::Token, client::Client};
 /// Runs a node until a signal or a request to leave arrives. A second signal ends the program at once.
 pub(crate) async fn run(flags: Flags) -> Outcome {
     let Loaded { run: mut args, config, warnings } = config::load(&flags)?;
-    let invitation = args.join.take().map(|secret| invitation(&secret)).transpose()?;
-    // Validate the settings before the invitation is used up.
+    let invitation = args.join.take().map(|secret| key::invitation(&secret.0)).transpose()?;
     builder(&args)?;
     rights::group(&args)?;
     let tokens = rights::tokens(&args)?;
@@ -70,8 +68,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         );
     }
     let mut signals = Signals::listen()?;
-    if let Some(token) = invitation {
-        redeem_invitation(&token, &mut args).await?;
+    if let Some(token) = &invitation {
+        take_mesh_name(token, &mut args)?;
     }
     let socket = rights::bind_socket(&args)?;
     let socket_path = socket.path().to_owned();
@@ -100,6 +98,9 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let broker = None;
     let data_dir = data_dir(&args)?;
     let mut builder = builder(&args)?;
+    if let Some(token) = invitation {
+        builder = builder.join(token);
+    }
     if let Some(interval) = supervisor.watchdog() {
         let supervisor = Arc::clone(&supervisor);
         builder = builder.heartbeat(interval, move || supervisor.tell("WATCHDOG=1"));
@@ -189,25 +190,17 @@ async fn bind_monitoring(args: &Run) -> Outcome<Option<Monitoring>> {
     }
 }
 
-fn invitation(secret: &Secret) -> Outcome<Token> {
-    secret.0.parse().map_err(|error| {
-        let message = format!("the invitation cannot be read: {error}; it has {} characters", secret.0.trim().len());
-        Failure::usage(message, "copy all of what `banyan invite` printed, or ask for another one")
-    })
-}
-
-/// Redeems an invitation, which also sets the mesh's name.
-async fn redeem_invitation(token: &Token, args: &mut Run) -> Outcome {
-    if args.at.mesh != token.mesh && args.at.mesh.as_str() != "default" {
+/// Takes the mesh's name from an invitation. The default socket and data directory depend on it.
+fn take_mesh_name(token: &Token, args: &mut Run) -> Outcome {
+    if args.at.mesh == token.mesh {
+        return Ok(());
+    }
+    if args.at.mesh.as_str() != "default" {
         let message = format!("the invitation is to mesh {}, not to {}", token.mesh, args.at.mesh);
         return Err(Failure::usage(message, "leave --mesh out"));
     }
-    let is_named = args.at.mesh == token.mesh;
     args.at.mesh = token.mesh.clone();
-    key::join(&builder(args)?, token, &data_dir(args)?).await?;
-    if !is_named {
-        tracing::info!("from now on start this node with --mesh {}", token.mesh);
-    }
+    tracing::info!("from now on start this node with --mesh {}", token.mesh);
     Ok(())
 }
 

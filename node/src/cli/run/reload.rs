@@ -18,7 +18,7 @@ use crate::{
     cli::{
         args::Secret,
         config::{self, Flags, Loaded},
-        key, log,
+        log,
     },
     mesh::CAPACITY_CEILING,
     views::control::{Config, Setting},
@@ -111,11 +111,6 @@ impl Reload {
         if changed {
             let keys: Vec<String> = admission.view().keys.into_iter().map(|key| key.key).collect();
             tracing::info!(accepted = keys.join(" "), "the key file has changed; its first key is used");
-            let older = self.node.peers_that_cannot_revoke().await.unwrap_or_default();
-            if !older.is_empty() {
-                let (nodes, hint) = (key::names(&older), key::OLDER_REMEDY);
-                tracing::warn!(nodes, hint, "some nodes are too old to enforce a revocation");
-            }
         }
         changed
     }

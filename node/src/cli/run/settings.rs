@@ -83,6 +83,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     };
     let mut builder =
         Node::builder().mesh(args.at.mesh.clone()).data_dir(data_dir(args)?).mdns(!args.no_mdns).relay(relay);
+    builder = builder.open(args.open);
     builder = builder.tags(tags(args)).rules(rules(args)?);
     if let Some(label) = args.label.clone().or_else(|| label_of_host(&host_name()?)) {
         builder = builder.label(label);

@@ -5,7 +5,7 @@ use std::{
     future::{Future, poll_fn},
     io,
     net::IpAddr,
-    path::Path,
+    path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering},
@@ -17,8 +17,8 @@ use std::{
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::{
     admission::{
-        ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring, Listening,
-        MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
+        ANSWER_BYTES, Admitted, Binding, Dialing, Fingerprint, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring,
+        Listening, MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
     },
     unstable::hinting_nonce,
 };
@@ -32,7 +32,7 @@ use super::{
     strangers::{Stranger, Strangers},
     transport::Refused,
 };
-use crate::keys::{KeyError, KeyStore};
+use crate::keys::{KeyError, KeyFileError, KeyStore};
 
 /// How long a dialer waits for the listener to read its refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,9 +46,8 @@ pub struct Door(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     keyring: Mutex<Keyring>,
-    store: KeyStore,
-    /// The keys in the key file when it was last read or written.
-    keys_on_disk: Mutex<Vec<MeshKey>>,
+    /// Locked after `keyring`, if both are.
+    store: Mutex<KeyStore>,
     /// Notified when a key is no longer accepted.
     removals: watch::Sender<()>,
     gate: Mutex<Gate>,
@@ -70,14 +69,34 @@ impl Door {
     /// Creates a door that admits peers with a key or an invitation from `keyring`. Changes are saved to `store`.
     #[must_use]
     pub fn new(keyring: Keyring, store: KeyStore) -> Self {
-        let keys_on_disk = Mutex::new(keyring.keys().to_vec());
-        Self(Arc::new(Shared { keyring: Mutex::new(keyring), store, keys_on_disk, ..Shared::default() }))
+        Self(Arc::new(Shared { keyring: Mutex::new(keyring), store: Mutex::new(store), ..Shared::default() }))
     }
 
     /// The path of the file in which the keys are saved, if any.
     #[must_use]
-    pub fn kept_in(&self) -> Option<&Path> {
-        self.0.store.keys.as_deref()
+    pub fn kept_in(&self) -> Option<PathBuf> {
+        lock(&self.0.store).kept_in()
+    }
+
+    /// Whether the key was generated on this machine, and has not been changed since.
+    #[must_use]
+    pub fn is_key_generated(&self) -> bool {
+        lock(&self.0.store).is_generated()
+    }
+
+    /// Whether `key` was removed on purpose, and has not been installed again.
+    #[must_use]
+    pub fn has_removed(&self, key: Fingerprint) -> bool {
+        lock(&self.0.store).has_removed(key)
+    }
+
+    /// Gives a node that has no key yet the [key of its user](crate::keys::UserKey). Returns `false` if the user has none,
+    /// and `may_generate` is false.
+    pub fn adopt_user_key(&self, may_generate: bool) -> Result<bool, KeyFileError> {
+        let mut keyring = self.keyring();
+        let Some(keys) = lock(&self.0.store).adopt_user_key(may_generate)? else { return Ok(false) };
+        self.replace(&mut keyring, keys);
+        Ok(true)
     }
 
     /// Changes the keys or invitations. They are saved before they take effect. Removing a key, or using another one, ends
@@ -93,10 +112,7 @@ impl Door {
         let mut changed = keyring.clone();
         change(&mut changed)?;
         changed.end_invites_of(&keyring);
-        self.0.store.save(&changed)?;
-        if self.kept_in().is_some() {
-            *lock(&self.0.keys_on_disk) = changed.keys().to_vec();
-        }
+        lock(&self.0.store).save(&keyring, &changed)?;
         self.replace(&mut keyring, changed);
         Ok(())
     }
@@ -114,23 +130,10 @@ impl Door {
         self.0.removals.subscribe()
     }
 
-    /// Reloads the key file if it was changed externally. Returns whether the keys have changed. If the file is missing,
-    /// the current keys stay, so the mesh does not become open.
-    #[doc(hidden)]
+    /// Reads the key files again. Returns whether the keys have changed. If a file is missing, the current keys stay.
     pub fn reload(&self) -> Result<bool, KeyError> {
         let mut keyring = self.keyring();
-        let Some(mut read) = self.0.store.reread()? else { return Ok(false) };
-        if std::mem::replace(&mut *lock(&self.0.keys_on_disk), read.keys().to_vec()) == read.keys() {
-            return Ok(false);
-        }
-        for (id, invite) in keyring.invites() {
-            read.invite(*id, *invite, 0)?;
-        }
-        read.end_invites_of(&keyring);
-        // A full disk must not keep a removed key valid.
-        if !keyring.invites().is_empty() {
-            self.0.store.save_invites_or_warn(&read);
-        }
+        let Some(read) = lock(&self.0.store).reload(&keyring)? else { return Ok(false) };
         self.replace(&mut keyring, read);
         Ok(true)
     }

@@ -214,8 +214,8 @@ impl Driver {
         }
     }
 
-    /// Logs, at most once a minute, that connections were refused. A second mesh on the same network is no fault, so it is
-    /// for the node to say whether that is a problem.
+    /// Logs, at most once a minute, that connections were refused. Nodes dial all their neighbours, so refusing only those is
+    /// not worth a line.
     fn warn_of_refusals(&mut self) {
         let neighbours = &self.discovery.neighbours;
         self.door.note_neighbours(|peer| neighbours.addresses(&ids::to_libp2p(peer)).next().is_some());
@@ -229,7 +229,7 @@ impl Driver {
         let ignored = refusals.ignored - before.ignored;
         if refused == 0 {
             logging::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
-        } else {
+        } else if self.door.strangers().iter().any(|stranger| !stranger.is_neighbour) {
             logging::info!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
         }
     }

@@ -21,7 +21,8 @@ pub(crate) const NOT_REJOINED: Kind = Kind::doubt("not_joined").after(RESTART);
 /// A machine's replacement may start before the machine is declared dead.
 pub(crate) const LABEL_SHARED: Kind = Kind::doubt("label_shared").after(RESTART);
 pub(crate) const NOT_ADMITTED: Kind = Kind::harm("not_admitted");
-pub(crate) const NODES_REFUSED: Kind = Kind::doubt("not_admitted");
+/// A new neighbour may dial this node before multicast DNS has announced it.
+pub(crate) const NODES_REFUSED: Kind = Kind::doubt("not_admitted").after(Duration::from_secs(5));
 pub(crate) const IDENTITY_COPIED: Kind = Kind::harm("identity_copied");
 
 /// Maximum number of peers that a text names.
@@ -137,6 +138,14 @@ impl Company {
         problems.set_cause(self.has_cause_here().then_some(CUT_OFF));
     }
 
+    /// Whether this node has never had a peer, and has found nodes of another mesh that its user may have meant to join.
+    pub(super) fn is_alone_among_strangers(&self) -> bool {
+        self.solitude.is_some()
+            && !self.has_met_peers
+            && !self.had_peers
+            && self.refused.iter().any(|it| it.is_neighbour)
+    }
+
     /// Whether the cause is at this node's end, so that its peers and their tracks are not to blame.
     fn has_cause_here(&self) -> bool {
         let Some(solitude) = &self.solitude else { return false };
@@ -158,11 +167,10 @@ impl Company {
         let is_outside = self.solitude.is_some() && !self.has_met_peers;
         let is_rejected =
             is_outside && self.refused.iter().any(|it| it.was_dialled && (it.was_member || self.is_bootstrap_foreign));
-        // Nodes dial all their neighbours. Only one that has never had a peer may have been meant to join them.
-        let is_new = is_outside && !self.had_peers;
         let mut reasons: Vec<String> =
             self.refusals.iter().map(|(reason, times)| format!("{reason} ({times} times)")).collect();
-        match self.refused.iter().filter(|it| it.was_member || !it.is_neighbour || is_new || is_rejected).count() {
+        // Nodes dial all their neighbours, also those of unrelated meshes.
+        match self.refused.iter().filter(|it| it.was_member || !it.is_neighbour || is_rejected).count() {
             0 if reasons.is_empty() => return None,
             0 => {}
             1 => reasons.push("1 node belongs to another mesh, or has a different key".to_owned()),
@@ -173,8 +181,8 @@ impl Company {
         } else {
             (NODES_REFUSED, "connections failed during the handshake")
         };
-        let remedy =
-            "nodes of one mesh need the same --mesh, key and version; `banyan status` shows the key's fingerprint";
+        let remedy = "nodes of one mesh need the same --mesh, key and version; `banyan status` shows the key's \
+                      fingerprint, and `banyan join` takes the key from an invitation";
         Some((kind, Report::new("", format!("{what}: {}", reasons.join("; ")), remedy)))
     }
 
@@ -309,7 +317,7 @@ mod tests {
             let company = Company { solitude, refused, is_bootstrap_foreign, had_peers, ..Company::default() };
             company.refusal().map(|(kind, _)| kind)
         };
-        assert_eq!([None, Some(3), Some(0)].map(|it| kind(neighbour, it, false)), [None, None, Some(NODES_REFUSED)]);
+        assert_eq!([None, Some(3), Some(0)].map(|it| kind(neighbour, it, false)), [None; 3]);
         assert_eq!(kind(neighbour, Some(0), true), Some(NOT_ADMITTED));
         let member = Refused { was_member: true, ..neighbour };
         assert_eq!([None, Some(3)].map(|it| kind(member, it, false)), [Some(NODES_REFUSED), Some(NOT_ADMITTED)]);

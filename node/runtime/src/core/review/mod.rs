@@ -34,6 +34,8 @@ pub(super) struct Evidence {
     joined_through: Vec<String>,
     /// Whether one of the present bootstrap addresses has led to a member since the start.
     pub(super) has_reached_bootstrap: bool,
+    /// Whether the log has said how to join a mesh on this network.
+    has_hinted_at_joining: bool,
     /// The bootstrap address whose dial has failed last, and why; `None` if a bootstrap dial has succeeded since.
     pub(super) bootstrap_failure: Option<(String, DialFailure)>,
 }
@@ -45,6 +47,7 @@ impl Evidence {
             crashes: Crashes::restore(now_ms, saved),
             joined_through: saved.joined_through.clone(),
             has_reached_bootstrap: false,
+            has_hinted_at_joining: false,
             bootstrap_failure: None,
         }
     }
@@ -83,6 +86,12 @@ impl Core {
             data_dir: self.data_dir.as_ref().map(|dir| dir.path().to_owned()),
         };
         company.judge(&self.problems);
+        if company.is_alone_among_strangers() && !std::mem::replace(&mut self.evidence.has_hinted_at_joining, true) {
+            banyan_system::logging::info!(
+                "this node is alone, and there is another mesh on this network. To join it, run `banyan invite` on one of \
+                 its machines, and `banyan join INVITATION` here"
+            );
+        }
         let name = |peer: &PeerId| if self.has_left(peer) { None } else { Some(self.name_of(peer)) };
         self.problems.replace_all(&[CRASHING, PEER_CRASHING], self.evidence.crashes.problems(now_ms(), name));
         if self.roster.is_unsaved(now) {

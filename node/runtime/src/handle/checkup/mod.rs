@@ -125,7 +125,8 @@ impl Node {
     }
 
     async fn review_mesh(&self) -> Result<(), NodeError> {
-        self.ask(|reply| Request::Review(self.admission().strangers(), reply)).await
+        let admission = self.admission();
+        self.ask(|reply| Request::Review(admission.strangers(), admission.fingerprints(), reply)).await
     }
 
     fn review_machine(&self) -> impl Future<Output = Vec<Finding>> + use<> {
@@ -207,7 +208,8 @@ fn node(Facts { standing, .. }: &Facts) -> Finding {
 
 fn peers(Facts { standing, linked, .. }: &Facts) -> Finding {
     if standing.status.peers == 0 {
-        let next = "start another node with the same --mesh; if multicast does not reach it, add --bootstrap HOST:PORT";
+        let next = "run `banyan invite` on one machine, and `banyan join INVITATION` on the others; nodes that share \
+                    a key file need multicast or --bootstrap HOST";
         return Finding::new("peers", Level::Skipped, "no other node is known", next);
     }
     let mut seen = format!("{} other nodes are known, {} linked", standing.status.peers, linked.len());

@@ -200,10 +200,6 @@ impl Translation {
                 self.note(Weight::Fault, format!("{} {why}", listener.name));
             }
         }
-        if passwords.or(acl).is_some() {
-            let why = "without a mesh key, any machine can start a node and bypass all passwords";
-            self.note(Weight::Advice, format!("set key-file too: {why}"));
-        }
         if acl.is_some() {
             self.note(Weight::Detail, "a `pattern` grants nothing if its %c or %u stands for a name with a /");
             self.note(Weight::Detail, "a retained message stays when its publisher loses permission");
