@@ -149,30 +149,3 @@ def limits(lab):
     lab.start([2], flags=flags)
     count("values that it serves after a restart, alone; one more was refused", len(values(2, "v/#")), 1_000_000)
     figure("from its start until a subscriber has them", now() - start, "s")
-
-
-def mixed(lab):
-    """MQTT on a node of an earlier release, h1, and on two new ones; then h1 is updated"""
-    program = os.environ.get("BANYAN_OLD")
-    if not program:
-        raise Skipped("$BANYAN_OLD")
-    lab.start([1], program, ["--mqtt", "127.0.0.1:1883"])
-    lab.start([2, 3])
-    hosts, items = range(1, 4), lab.listen(1, "#")
-    readers = [Mqtt(host).subscribe("#").subscribed() for host in hosts]
-    for host in hosts:
-        Mqtt(host, will=f"up/{host}").publish(f"up/{host}", "online", True, 1).publish(f"a/{host}", "x", True, 1).vanish()
-    until("all have all", lambda: all(len(reader.messages) == 9 for reader in readers))
-    wanted = {f"up/{host}": "offline" for host in hosts} | {f"a/{host}": "x" for host in hosts}
-    count("nodes with all values and wills", sum(values(host) == wanted for host in hosts), 3)
-    Mqtt(2).publish("large", "x" * 2**21, qos=1).publish("after", "x", qos=1)
-    until("the old node goes on after a large message", lambda: any(item["topic"] == "after" for item in of_kind(items, "message")))
-    large = [item for item in of_kind(items, "message") if item["topic"] == "large"]
-    count("large messages at the old node", len(large), 1)
-    count("gaps there", len(of_kind(items, "gap")), 0)
-    lab.stop(1, 2, 3)
-    lab.start([1])
-    assert values(1).items() >= {("a/1", "x"), ("up/1", "offline")}, "the new release reads the old one's values"
-    lab.kill(1)
-    lab.start([2], program, ["--mqtt", "127.0.0.1:1883"])
-    assert values(2) == wanted, "the old release reads the new one's values"

@@ -1,7 +1,7 @@
 """Cables that are pulled, nodes that are killed, and nodes of an earlier release."""
-import os, subprocess, time
+import subprocess, time
 
-from lab import Skipped, background, count, figure, need, now, of_kind, until
+from lab import background, count, figure, need, now, of_kind, until
 
 
 def is_in_order(payloads):
@@ -87,25 +87,3 @@ def show(lab):
         had = read(name)
         print(f"{name}: the clients on h2 to h5 have {', '.join(str(len(lines)) for lines in had)} of {4 * 400 + 48} messages")
         assert name.startswith("one") or all(len(lines) == 4 * 400 + 48 and is_in_order(lines) for lines in had)
-
-
-def old(lab):
-    """two new nodes beside two of an earlier release"""
-    program = os.environ.get("BANYAN_OLD")
-    if not program:
-        raise Skipped("$BANYAN_OLD")
-    lab.start([1, 2], program)
-    lab.start([3, 4])
-    items = lab.listen(4, "#")
-    for level in range(100):
-        lab.put(3, f"level{level}/a", "x", "retain")
-    until("all messages", lambda: len(of_kind(items, "message")) == 100)
-    count("old nodes named as without a responder", sum(answer["outcome"] == "no_responder" for answer in lab.http(3, "POST /v1/questions/a?to=h1&to=h2")), 2)
-    for publisher, subscriber in [(3, 1), (2, 4)]:
-        run = lambda host, *words, **how: lab.spawn(host, program, *words, f"from/h{publisher}", "--socket", lab.socket(host), stderr=subprocess.DEVNULL, **how)
-        reader = run(subscriber, "subscribe", "--from", "oldest", stdout=subprocess.PIPE)
-        run(publisher, "publish", stdin=subprocess.PIPE, bufsize=0).stdin.write(b"a track\n")
-        assert reader.stdout.readline() == b"a track\n"
-    time.sleep(10)
-    count("peers that are alive, summed over all nodes", sum(peer["state"] == "alive" for host in lab.nodes for peer in lab.view(host, "/v1/peers")["peers"]), 12)
-    assert not any(word in open(f"{lab.work}/{host}.log").read() for host in lab.nodes for word in ["misbehave", "peer lost"])

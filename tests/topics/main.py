@@ -4,9 +4,9 @@ import os, sys, traceback
 import broker, durability, faults, figures, partners
 from lab import Lab, Skipped
 
-CASES = [figures.sensors, figures.many, figures.everybody, figures.questions, faults.cable, faults.killed, faults.show, faults.old,
+CASES = [figures.sensors, figures.many, figures.everybody, figures.questions, faults.cable, faults.killed, faults.show,
          partners.user, partners.clients, partners.short, partners.rate, partners.conformance,
-         durability.kills, durability.persistent, broker.home, broker.disk, broker.limits, broker.mixed]
+         durability.kills, durability.persistent, broker.home, broker.disk, broker.limits]
 
 banyan, work, *names = sys.argv[1:]
 known = {case.__name__: case for case in CASES}

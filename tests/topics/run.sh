@@ -10,7 +10,6 @@
 #   MQTT.js                                  found by node through $NODE_PATH
 #   $PAHO_TESTING                            a checkout of eclipse-paho/paho.mqtt.testing
 #   $HASS_PYTHON                             a Python that has homeassistant and the requirements of its MQTT integration
-#   $BANYAN_OLD                              the program of an earlier release
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 source "$here/../netns/hosts.sh"

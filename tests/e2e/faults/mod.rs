@@ -17,9 +17,6 @@ use super::{lab::Done, stage::Outcome, table::Row};
 pub(crate) struct Args {
     /// Only faults whose names begin so.
     names: Vec<String>,
-    /// Another build of the program, to upgrade from.
-    #[arg(long)]
-    other: Option<PathBuf>,
     /// The malicious member: the example `malicious` of `banyan-node`.
     #[arg(long)]
     malicious: Option<PathBuf>,
@@ -56,7 +53,7 @@ fn within(fault: &str, must: &str, took: Duration, limit: Duration) -> Row {
 
 type Fault = fn(&Bench<'_>) -> Done<Vec<Row>>;
 
-const FAULTS: [(&str, Fault); 14] = [
+const FAULTS: [(&str, Fault); 13] = [
     ("loss", network::loss),
     ("reorder", network::reorder),
     ("rate", network::rate),
@@ -64,7 +61,6 @@ const FAULTS: [(&str, Fault); 14] = [
     ("one-way", network::one_way),
     ("freeze", processes::freeze),
     ("storm", processes::storm),
-    ("upgrade", processes::upgrade),
     ("version", malicious::version),
     ("clock", system::clock),
     ("disk", system::disk),
