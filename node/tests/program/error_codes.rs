@@ -199,15 +199,15 @@ async fn every_code_is_provoked_or_named() {
     asking.fails("ambiguous", "GET /v1/peers/twin", "").await;
     asking.fails("conflict", "PUT /v1/tracks/theirs/publish", "x").await;
 
-    let mut many = Vec::new();
-    for nth in 0.. {
+    // Requests that come together are handled in one turn of the node's loop. One by one, each would wait for the timers of
+    // all tracks so far.
+    let publish = |nth| {
         let name = format!("{}/{nth}", "x".repeat(64));
-        match served.node.publish(name.parse().expect("valid"), PublishOptions::default()).await {
-            Ok(publisher) => many.push(publisher),
-            Err(NodeError::TooManyTracks) => break,
-            Err(error) => panic!("{error}"),
-        }
-    }
+        served.node.publish(name.parse().expect("valid"), PublishOptions::default())
+    };
+    let many = futures::future::join_all((0..8192).map(publish)).await;
+    let errors: Vec<_> = many.iter().filter_map(|publisher| publisher.as_ref().err()).collect();
+    assert!(!errors.is_empty() && errors.iter().all(|error| **error == NodeError::TooManyTracks), "{errors:?}");
     let more = format!("PUT /v1/tracks/{}/more/publish", "x".repeat(64));
     asking.fails("too_many_tracks", &more, "x").await;
 
@@ -223,7 +223,7 @@ async fn every_code_is_provoked_or_named() {
     let [key, another] = [1, 2].map(|byte| MeshKey::from_bytes([byte; 32]).to_text());
     fs::write(&keys, key).expect("it is written");
     fs::set_permissions(&keys, fs::Permissions::from_mode(0o600)).expect("they are set");
-    let keyed = Served::start_with(|builder| builder.key_file(&keys)).await;
+    let keyed = Served::start_with(|builder| builder.key_file(&keys).data_dir(folder.path().join("state"))).await;
     asking.path = keyed.path.clone();
     folder.close().expect("it is removed");
     asking.fails("unkept", "POST /v1/keys", &format!(r#"{{"key":"{another}"}}"#)).await;

@@ -16,6 +16,9 @@ use crate::relay::Mode;
 const FEW_TRACKS: usize = 16;
 /// Minimum interval between row rebuilds with more than [`FEW_TRACKS`] tracks.
 const ROW_PAUSE: Duration = Duration::from_millis(20);
+/// A rebuild visits every track, so the interval grows with their number. If a rebuild took longer than the interval, every
+/// new track would cause one.
+const ROW_PAUSE_PER_TRACK: Duration = Duration::from_micros(25);
 
 impl Mesh {
     /// Passes changes between gossip and the trees until neither has more output.
@@ -89,7 +92,9 @@ impl Mesh {
 
     /// The time at which the own row must be rebuilt; `None` if it is current.
     pub(super) fn row_rebuild_deadline(&self) -> Option<Instant> {
-        let pause = if self.trees.len() > FEW_TRACKS { ROW_PAUSE } else { Duration::ZERO };
+        let tracks = self.trees.len();
+        let pause =
+            if tracks > FEW_TRACKS { ROW_PAUSE.max(ROW_PAUSE_PER_TRACK * tracks as u32) } else { Duration::ZERO };
         let is_outdated = self.row_changed || self.slots.free() != self.free_at_rebuild;
         if is_outdated { Some(self.row_rebuilt_at + pause) } else { None }
     }
