@@ -93,7 +93,9 @@ mod tests {
         let (short, long) = (help(with_short_run_help(Cli::command()), "-h"), help(Cli::command(), "--help"));
         assert!(short.lines().count() <= 24 && short.lines().all(|line| line.chars().count() <= 100), "{short}");
         for (name, _) in COMMON_RUN_OPTIONS.iter().filter(|(name, _)| *name != "mqtt" || cfg!(feature = "mqtt")) {
-            assert!([&short, &long].iter().all(|page| page.contains(&format!("--{name} <"))), "{name}");
+            let option = format!("--{name}");
+            let lists = |page: &&String| page.lines().any(|line| line.split_whitespace().next() == Some(&option));
+            assert!([&short, &long].iter().all(lists), "{name}");
         }
         assert!(long.contains("--max-links") && !short.contains("--max-links"));
     }

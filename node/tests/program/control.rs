@@ -125,6 +125,7 @@ fn settings_come_from_flags_environment_and_file_and_sighup_reads_it_again() {
     let file = folder.path().join("banyan.toml");
     let write = |text: &str| fs::write(&file, text).expect("it writes");
     write("capacity = 5\nmax-links = 3\nroot-slots = 7\ntag = [\"site=berlin\"]\nhttp-password = \"one\"\n");
+    fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("it is ours");
     let log = folder.path().join("log");
     let mut node = Process::spawn(folder.path(), "a", |command| {
         command.arg("--config").arg(&file).args(["--root-slots", "9"]).env("BANYAN_MAX_LINKS", "4");

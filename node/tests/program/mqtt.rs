@@ -133,7 +133,7 @@ fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_
     fs::write(at.join("acl"), "user anna\ntopic #\ntopic read $SYS/#\npattern dev/%u/#\n").expect("it is written");
     let conf = "password_file passwd\nacl_file acl\nlistener 1883 127.0.0.1\nlistener 8883 127.0.0.1\ncertfile server.crt\nkeyfile server.key";
     translate(at, conf);
-    let broker = Broker::start(at, "a", "--config a.toml");
+    let broker = Broker::start(at, "a", "--config a.toml --open");
     let (plain, tls) = (broker.plain(), broker.tls());
     broker.line("the mesh has no key");
 

@@ -30,6 +30,8 @@ impl Machine {
         let log = fs::File::create(home.join("log")).expect("it is writable");
         let node = Process::spawn(&home, name, |command| {
             command.args(flags).env("HOME", &home).env("XDG_CONFIG_HOME", home.join(".config"));
+            // All nodes of the test share their user's key.
+            command.envs(banyan_system::platform::folders::state().map(|state| ("XDG_STATE_HOME", state)));
             command.stdout(log.try_clone().expect("it is open")).stderr(log);
         });
         Self { node, home }

@@ -68,6 +68,9 @@ impl Lab {
                 for folder in ["home", "home/lib"] {
                     chown(self.at(folder), Some(NOBODY), Some(NOBODY)).expect("gives it away");
                 }
+                // Another user's node does not share the key.
+                let invitation = self.desk.json(&["invite"]).expect("it invites");
+                command.args(["--join", invitation["token"].as_str().expect("a token")]);
                 let mut ordinary = Command::new(program);
                 ordinary.args(command.get_args()).env_clear().env("HOME", self.at("home")).uid(NOBODY).gid(NOBODY);
                 ordinary.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
