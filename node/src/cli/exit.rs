@@ -63,9 +63,11 @@ impl From<SocketError> for Failure {
         let message = error.to_string();
         #[deny(clippy::wildcard_enum_match_arm)]
         match error {
-            SocketError::Live(_) => {
-                Self::new(Exit::Conflict, message, "stop it first, or choose another --socket or --mesh")
-            }
+            SocketError::Live(_) => Self::new(
+                Exit::Conflict,
+                message,
+                "stop it first, or choose another --socket or --mesh; a running node takes an invitation by `banyan join`",
+            ),
             SocketError::NotASocket(_) => Self::new(Exit::Conflict, message, "remove it, or choose another --socket"),
             SocketError::TooLong(_) => Self::usage(message, "choose a shorter --socket"),
             SocketError::ForeignFolder(_) => Self::new(Exit::Denied, message, "choose another --socket"),
@@ -107,9 +109,11 @@ impl From<BuildError> for Failure {
                 "add --join INVITATION (from `banyan invite` on a member), or --key-file FILE (the same file on all \
                  machines, from `banyan key new FILE`), or --open for a mesh that anyone can join",
             ),
-            BuildError::Private(_) => {
-                Self::new(Exit::Conflict, message, "leave --open out, or give the open node another --data-dir")
-            }
+            BuildError::Private(_) => Self::new(
+                Exit::Conflict,
+                message,
+                "leave --open out, or give the open node a --data-dir, a --library and a --config of its own",
+            ),
             BuildError::Invitation(error) => {
                 let exit =
                     if matches!(error, JoinError::Unreachable { .. }) { Exit::Unreachable } else { Exit::Denied };

@@ -173,9 +173,11 @@ fn unknown_key(name: &str, key: &str, settings: &[Setting]) -> Failure {
     let key: String = key.chars().take(64).collect();
     let near = text::nearest(&key, settings.iter().map(|setting| &*setting.key));
     let hint = match (&*key, near) {
-        ("key" | "join", _) => {
+        ("key", _) => {
             "it is a secret, and settings can be displayed: put the key in a file, and set key-file".to_owned()
         }
+        ("join", _) => "set the variable BANYAN_JOIN instead, or run `banyan join INVITATION` once".to_owned(),
+        ("rtmp-key", _) => "set the variable BANYAN_RTMP_KEY instead".to_owned(),
         (_, Some(near)) => format!("did you mean {near}?"),
         (_, None) => "list all settings with `banyan config init -`".to_owned(),
     };
@@ -223,6 +225,7 @@ mod tests {
         assert!(fails("capacity = [4]").0.contains("capacity takes one value"));
         assert!(fails("no-mdns = 2").0.contains("true or false"));
         assert!(fails("no-mdns = [true]").0.contains("true or false"));
+        assert!(fails("rtmp-key = \"x\"").1.contains("BANYAN_RTMP_KEY"));
         assert!(fails("key = \"x\"").1.contains("key-file"));
         assert!(fails("\n\ncapacity = = 4").0.starts_with("x.toml, line 3: "));
         assert!(fails("exit-with-stdin = true").0.contains("unknown key"));

@@ -125,7 +125,7 @@ impl Rtmp {
         let mut failures = Repeats::default();
         let claims = Claims::default();
         let clients = Clients::of(self.key.is_some(), self.is_anonymous);
-        clients.log_restriction("rtmp", self.address, "rtmp-key");
+        clients.log_restriction("rtmp", self.address, "BANYAN_RTMP_KEY");
         loop {
             let accepted = tokio::select! {
                 () = &mut stop => break,
@@ -330,7 +330,7 @@ fn split_path(path: &str) -> (&str, Option<&str>) {
 /// Checks that `given` is the `known` key. Keys are compared by hash, in constant time. The error is a message for the user.
 fn check_key(known: Option<blake3::Hash>, given: Option<&str>) -> Result<(), String> {
     match known {
-        None => Err(format!("{}; {}", ports::refusal("rtmp"), ports::remedy("rtmp", "rtmp-key"))),
+        None => Err(format!("{}; {}", ports::refusal("rtmp"), ports::remedy("rtmp", "BANYAN_RTMP_KEY"))),
         Some(known) if given.is_some_and(|given| blake3::hash(given.as_bytes()) == known) => Ok(()),
         Some(_) => Err("the stream key needs ?key= and the key of --rtmp-key".to_owned()),
     }
