@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A file goes along a chain of hosts with slow links. One relay is killed, and another loses its cable: all others must hold
-# every byte.
+# every byte, and the publisher must report the two.
 #
 #   tests/netns/chain.sh [path to banyan] [options of publish, such as --integrity signed]
 #
@@ -55,5 +55,8 @@ for host in "${!subscriber[@]}"; do
     wait_for_exit 120 "subscriber $host" "${subscriber[$host]}"
     cmp "$work/sent.bin" "$work/$host.bin" || fail "subscriber $host has not what was sent"
 done
-wait_for_exit 120 "publishing" "$publisher"
+wait_for 120 "publishing to end" has_ended "$publisher"
+wait "$publisher" && code=0 || code=$?
+((code == 9)) || fail "publishing ended with $code, although two subscribers lack a part"
+grep -q "$((count - 3)) of $((count - 1)) receivers have confirmed all" "$work/publish.log" || fail "the survivors are miscounted"
 say "${#subscriber[@]} survivors hold the whole file"
