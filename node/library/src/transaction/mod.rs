@@ -43,7 +43,7 @@
 //! it there, and [`Library::installed_place`] finds the installed files. So during an update the old version stays
 //! usable until the new one is in place and durable.
 //!
-//! A removal with a `new/` leaves the user's files [in place](kept). Apart from such a folder, nothing without a marker of
+//! A removal with a `new/` leaves the user's files in place (`kept`). Apart from such a folder, nothing without a marker of
 //! this library is ever replaced or removed, nor is a folder that was copied or renamed. In the work folders,
 //! only the names listed above are ever removed.
 
