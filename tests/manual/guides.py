@@ -55,6 +55,8 @@ VARYING = re.compile(
 )
 # Lines that a busy machine adds: a node's log, the progress of a job, and what a command says while it waits.
 NOISE = re.compile(r"\d{4}-\d\d-\d\dT\S+ +(INFO|WARN) |.*\d %|waiting for |\d+ of \d+ receivers wait for ")
+# A tree shows a node's uplink once a probe has found its limit. On these hosts that depends on the load of the processor.
+UPLINK = re.compile(r" · uplink \S+ \S*bit/s")
 
 
 class Mismatch(Exception):
@@ -88,7 +90,7 @@ def commands(first_line: int, block: str) -> list[Command]:
 
 
 def essence(lines: list[str]) -> list[str]:
-    return [" ".join(line.split()) for line in lines if line.strip() and not NOISE.match(line)]
+    return [" ".join(UPLINK.sub("", line).split()) for line in lines if line.strip() and not NOISE.match(line)]
 
 
 def pattern(shown: str) -> str:
