@@ -126,6 +126,43 @@ fn nothing_acknowledged_is_lost_if_the_next_crash_follows_right_after_a_restart(
 }
 
 #[test]
+fn a_long_queue_survives_more_crashes_in_a_row_than_a_log_has_epochs() {
+    let mut failed = Vec::new();
+    for seed in seeds(75) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut mesh = Mesh::new(seed, 2, Config::default());
+        let readers = [GROUP, DATA].map(|filters| roamer(&mut mesh, 0, &filters));
+        let writers = [0, 1].map(|node| roamer(&mut mesh, node, &[]));
+        mesh.run(3 * S);
+        for reader in readers {
+            mesh.devices[reader].filters.clear();
+            mesh.send_to(reader, None, true);
+        }
+        // The copies of such queues are written seldom.
+        for number in 0..120 {
+            assert!(mesh.publish(writers[0], "data/a", &format!("{number:060000}"), 1, false));
+            mesh.run(5 * STEP);
+        }
+        mesh.run(60 * S);
+        mesh.load = writers.into();
+        let looping = seed as usize % 2;
+        for node in std::iter::repeat_n(looping, 20).chain([1 - looping]) {
+            mesh.crash(node);
+            mesh.run([STEP, S][rng.usize(..2)]);
+            mesh.start(node);
+            mesh.send_to(writers[node], Some(node), true);
+            mesh.run(rng.u64(2 * S..4 * S));
+        }
+        mesh.load.clear();
+        readers.iter().for_each(|reader| mesh.send_to(*reader, Some(0), true));
+        mesh.run(60 * S);
+        let errors = readers.map(|reader| check(&mesh, &writers, &[reader]).err());
+        failed.extend(errors.into_iter().flatten().map(|why| format!("BANYAN_SEEDS={seed}: {why:.200}")));
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+#[test]
 fn a_subscription_and_its_first_message_survive_a_crash_right_after_their_acknowledgements() {
     for filters in [DATA, GROUP] {
         for (nodes, writes_on, crashes) in [(1, 0, 0), (2, 0, 0), (2, 1, 0), (2, 1, 1)] {

@@ -29,7 +29,7 @@ const OWN_OFFER_GRACE: Micros = SECOND / 2;
 const GAP_WAIT_MAX: Micros = 30 * SECOND;
 /// A measured clock offset is used for this long.
 const OFFSET_LIFE: Micros = SECOND;
-/// Most epochs of one writer that a subscription remembers.
+/// Most closed epochs of one writer that a subscription remembers, unless the copy of a session may need their positions.
 pub(super) const EPOCHS_MAX: usize = 16;
 
 /// The position of one subscription in one epoch of one writer.
@@ -150,6 +150,11 @@ impl Interest {
 
     fn has_later_place(&self, source: Source) -> bool {
         self.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source)
+    }
+
+    /// Whether the position in `source`, which the subscription lacks, may have been closed and forgotten.
+    pub(super) fn may_have_forgotten(&self, source: Source) -> bool {
+        self.places.range(source..=*epochs(source.writer).end()).count() >= EPOCHS_MAX
     }
 
     /// Whether the subscription has begun a later epoch of the same writer. Messages of `source` would then be out of order.
@@ -313,7 +318,7 @@ impl Topics {
     /// Creates a position in an epoch that has ended. If it is too late for the epoch's messages, they are a gap, which
     /// `is_certain` if the epoch is known to have messages of the subscription's time.
     pub(super) fn place_ended(&mut self, interest: &mut Interest, source: Source, is_certain: bool) {
-        if interest.places.contains_key(&source) {
+        if interest.places.contains_key(&source) || interest.may_have_forgotten(source) {
             return;
         }
         let has_passed = interest.has_passed(source);
@@ -370,7 +375,7 @@ impl Topics {
         let end = end.map(|(_, end)| end).or(own_offer.map(|offer| offer.end));
         let is_earlier = span.is_none() && own_offer.is_some_and(|offer| offer.newest < interest.since);
         if is_earlier || span.zip(end).is_some_and(|(span, end)| span.next >= end) {
-            interest.close(source);
+            interest.close(source, self.wal.epochs_to_remember());
             return true;
         }
         if over.is_some() && interest.asked.reliable && self.awaits_session_copies() {
@@ -415,7 +420,7 @@ impl Topics {
         // The writer may return with its saved log, until a later epoch begins. An MQTT session does not wait for that.
         let is_closed = is_settled && (is_followed || !interest.asked.synced);
         if is_closed {
-            interest.close(source);
+            interest.close(source, self.wal.epochs_to_remember());
         }
         review.timed |= over.is_some() && !is_settled;
         review.syncing |= over.is_some() && !is_settled;
@@ -469,13 +474,14 @@ impl Topics {
 }
 
 impl Interest {
-    fn close(&mut self, source: Source) {
+    /// Closes `source`, and forgets all but the last `remembered` closed epochs of its writer.
+    fn close(&mut self, source: Source, remembered: usize) {
         self.places.entry(source).or_default().state = State::Closed;
         self.offers.retain(|(of, _), _| *of != source);
         // All epochs before a closed one are closed too.
         let closed: Vec<Source> =
             self.places.range(*epochs(source.writer).start()..=source).map(|(of, _)| *of).collect();
-        for old in &closed[..closed.len().saturating_sub(EPOCHS_MAX)] {
+        for old in &closed[..closed.len().saturating_sub(remembered)] {
             self.places.remove(old);
         }
     }

@@ -17,7 +17,7 @@ const MESSAGE: u64 = 0;
 const LOST: u64 = 1;
 const LOST_OF_QOS_0: u64 = 2;
 /// Most epochs that are carried across a restart.
-pub(super) const EPOCHS_MAX: usize = 8;
+const EPOCHS_MAX: usize = 8;
 
 impl Topics {
     /// The logs of the last epochs that have had messages, each for [`Topics::unpack_log`].

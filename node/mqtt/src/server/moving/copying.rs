@@ -4,6 +4,8 @@
 //! size**, and the queue of a client that is away is written whole only now and then. In between come *increments*: copies that
 //! have only what the queue has gained. An increment's *key* is the hash of its whole copy plus its own number, so a reader
 //! applies only those that belong together, up to the first that it lacks.
+//!
+//! The writers' logs supply what a copy lacks. A copy does not wait once a writer has restarted, so that it needs few of them.
 
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ const WHOLE_CREDIT: Duration = Duration::from_secs(4000);
 const INCREMENT_PAUSE_PER_BYTE: Duration = Duration::from_micros(5);
 pub(crate) const WHOLE_PAUSE_PER_BYTE: Duration = Duration::from_micros(50);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The reader of a copy. Every server gets it, so it has only what the rules let a node without tags or rights read.
+pub(crate) const NOBODY: PeerId = PeerId::from_key_bytes([0; 32]);
 /// Most increments of one whole copy.
 const INCREMENTS_MAX: u64 = 512;
 /// The most bytes of a queue that a copy has: always, and if there is room. The writers' logs must supply the rest.
@@ -89,6 +93,7 @@ impl Session {
         let in_flight_bytes: usize = self.in_flight.iter().map(Delivery::bytes).sum();
         let size = |queue_bytes: usize| u32::try_from(queue_bytes + in_flight_bytes).unwrap_or(u32::MAX);
         let paid = last.map_or(now.at, |last| last.paid) + WHOLE_COST_PER_BYTE * size(queue_bytes);
+        let epochs = topics.positions(self.listener, NOBODY).closed_epochs();
         let mut may_be_increment = false;
         if let Some(last) = last.filter(|_| paid > now.at + WHOLE_CREDIT) {
             may_be_increment =
@@ -96,7 +101,7 @@ impl Session {
             let pause = if may_be_increment { INCREMENT_PAUSE_PER_BYTE } else { WHOLE_PAUSE_PER_BYTE };
             // Neither a burst nor a queue that has been delivered waits for long.
             let pause = pause * size(queue_bytes.min(last.queue_bytes));
-            if !is_urgent && now.at < last.at + pause.min(PAUSE_MAX) {
+            if !is_urgent && epochs == last.epochs && now.at < last.at + pause.min(PAUSE_MAX) {
                 return None;
             }
         }
@@ -110,7 +115,7 @@ impl Session {
                 let bytes = [&MARK[..], &last.base.wrapping_add(increments).to_le_bytes(), &out.finish()].concat();
                 let topic = Topic::new(&format!("{topic}/{me}/{epoch}/{increments}")).ok()?;
                 if topics.put_copy(now, topic, bytes.into(), true).is_ok() {
-                    self.copied = Some(Copied { at: now.at, version, queue_bytes, increments, ..last });
+                    self.copied = Some(Copied { at: now.at, version, epochs, queue_bytes, increments, ..last });
                     return None;
                 }
                 continue;
@@ -119,7 +124,7 @@ impl Session {
             let base = key_of_whole(&bytes);
             let mut outdated = asides::values(topics, record);
             outdated.retain(|value| self.has_increment(value));
-            self.copied = Some(Copied { at: now.at, version, queue_bytes, paid, base, increments: 0 });
+            self.copied = Some(Copied { at: now.at, version, epochs, queue_bytes, paid, base, increments: 0 });
             let is_written = topics.put_copy(now, topic.clone(), bytes.into(), holder.is_none()).is_ok();
             asides::remove(topics, now, &outdated);
             if is_written {
@@ -131,9 +136,7 @@ impl Session {
     }
 
     fn pack_copy(&self, topics: &mut Topics, now: Now, holder: PeerId, is_partial: bool, mut out: Packer) -> Packer {
-        // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
-        let nobody = PeerId::from_key_bytes([0; 32]);
-        let lacks_deliveries = self.in_flight.iter().any(|sent| sent.qos > 0 && !sent.travels(topics, nobody));
+        let lacks_deliveries = self.in_flight.iter().any(|sent| sent.qos > 0 && !sent.travels(topics, NOBODY));
         out.number(VERSION).number(self.claimed).bytes(holder.key_bytes());
         let mut filters = Packer::default();
         for (name, _) in self.all_subscriptions().filter(|(_, subscription)| subscription.qos > 0) {
@@ -142,7 +145,7 @@ impl Session {
         out.number(self.connection.is_some()).number(is_partial).bytes(filters.finish());
         out.number(lacks_deliveries).bytes(&*self.client);
         self.user.pack(&mut out);
-        self.pack(topics, now, nobody, &Backlogs::new(), &mut out);
+        self.pack(topics, now, NOBODY, &Backlogs::new(), &mut out);
         out
     }
 }

@@ -9,14 +9,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
-use banyan_topics::{Handle, Message, Now, Packer, Topic, Topics, Unpacker, unstable::SESSION_COPIES};
+use banyan_topics::{
+    Handle, Message, Now, Packer, Topic, Topics, Unpacker,
+    unstable::{Positions, SESSION_COPIES},
+};
 use bytes::Bytes;
 
 use super::{Group, Shared, Succession, passing, seats};
 use crate::{
     Server, record,
-    server::moving::copying::{self, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
+    server::moving::copying::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
 };
 
 /// The version of the format, and its first number.
@@ -31,6 +33,8 @@ pub(super) struct Copied {
     at: Instant,
     /// The arrivals in the group's queues, the number of its waiting messages, and the weight of its seat.
     version: [u64; 3],
+    /// The [closed epochs](Positions::closed_epochs) of the copy's positions.
+    epochs: u64,
     bytes: usize,
 }
 
@@ -68,19 +72,26 @@ impl Shared {
 }
 
 impl Group {
+    /// The positions before the messages that are not divided yet.
+    fn divided_until(&self, topics: &Topics) -> Positions {
+        let mut positions = topics.positions(self.listener, NOBODY);
+        for message in topics.queued_messages(self.listener) {
+            positions.rewind(message.id());
+        }
+        positions
+    }
+
     /// The copy of this group, with as many of the `waiting` messages as fit into `bytes_max`. Its positions lie before the
     /// others, and before those that are not divided yet.
     fn pack(&self, topics: &Topics, now: Now, name: &str, waiting: &[Arc<Message>], bytes_max: usize) -> Bytes {
-        // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
-        let nobody = PeerId::from_key_bytes([0; 32]);
         let mut out = Packer::default();
         let is_partial = waiting.iter().map(|message| message.weight()).sum::<usize>() > bytes_max;
         out.number(VERSION).number(is_partial).bytes(name);
-        let mut positions = topics.positions(self.listener, nobody);
+        let mut positions = self.divided_until(topics);
         let mut bytes = 0;
         for message in waiting {
             bytes += message.weight();
-            if bytes <= bytes_max && topics.may_read(nobody, message.topic()) {
+            if bytes <= bytes_max && topics.may_read(NOBODY, message.topic()) {
                 out.number(true);
                 topics.pack_message(message, &mut out);
             } else {
@@ -88,9 +99,6 @@ impl Group {
             }
         }
         out.number(false);
-        for message in topics.queued_messages(self.listener) {
-            positions.rewind(message.id());
-        }
         self.seats.snapshot(topics.me().0, positions).pack(topics, now, &mut out);
         out.finish().into()
     }
@@ -142,7 +150,8 @@ impl Server {
                 continue;
             };
             self.watched.push_back((group.listener, true));
-            let copied = Copied { at: now.at, version: [0; 3], bytes: copy.payload().len() };
+            let epochs = group.divided_until(topics).closed_epochs();
+            let copied = Copied { at: now.at, version: [0; 3], epochs, bytes: copy.payload().len() };
             self.shared.copied.insert(Arc::clone(&name), copied);
             self.shared.groups.insert(name, group);
             self.schedule_copies(now);
@@ -206,11 +215,12 @@ impl Server {
         let (inherited, inherited_bytes) = topics.queue_version(group.inherited);
         let count = handed.clone().count() + topics.queued(group.inherited) + topics.queued(group.listener);
         let version = [arrivals + inherited, count as u64, group.seats.weight().into()];
+        let epochs = group.divided_until(topics).closed_epochs();
         let last = self.shared.copied.get(name).copied();
         if let Some(last) = last {
             let pause = WHOLE_PAUSE_PER_BYTE * u32::try_from(last.bytes.min(inherited_bytes)).unwrap_or(u32::MAX);
             let is_current = last.version == version && now.at < last.at + RENEWAL;
-            if is_current || (!is_urgent && now.at < last.at + pause.min(PAUSE_MAX)) {
+            if is_current || (!is_urgent && epochs == last.epochs && now.at < last.at + pause.min(PAUSE_MAX)) {
                 return;
             }
         }
@@ -218,7 +228,7 @@ impl Server {
         let waiting: Vec<_> = waiting.filter(|message| message.draft().qos > 0).cloned().collect();
         for bytes_max in [copying::room(topics, last.map_or(0, |last| last.bytes)), 0] {
             let copy = group.pack(topics, now, name, &waiting, bytes_max);
-            self.shared.copied.insert(Arc::clone(name), Copied { at: now.at, version, bytes: copy.len() });
+            self.shared.copied.insert(Arc::clone(name), Copied { at: now.at, version, epochs, bytes: copy.len() });
             if put(topics, now, name, copy) {
                 break;
             }

@@ -14,7 +14,7 @@ use crate::{
     inbox::Entry,
     machine::{
         Handle, Now, Subscription, Topics,
-        follow::{EPOCHS_MAX, Place, Span, State, epochs},
+        follow::{Place, Span, State},
         listeners::{Interest, Phase},
     },
     message::Source,
@@ -73,7 +73,7 @@ impl Interest {
     fn stranded_at(&self, source: Source) -> Option<u64> {
         match self.places.get(&source) {
             Some(Place { state: State::Idle | State::Closed, span, .. }) => Some(span.map_or(0, |span| span.next)),
-            None if self.places.range(epochs(source.writer)).count() < EPOCHS_MAX => Some(0),
+            None if !self.may_have_forgotten(source) => Some(0),
             _ => None,
         }
     }
@@ -103,6 +103,13 @@ impl Positions {
     #[must_use]
     pub const fn filters(&self) -> usize {
         self.0.len()
+    }
+
+    /// A number that changes whenever the positions pass the end of a writer's epoch.
+    #[must_use]
+    pub fn closed_epochs(&self) -> u64 {
+        let closed = self.0.iter().flat_map(|reading| &reading.marks).filter(|(_, mark)| mark.state == CLOSED);
+        closed.fold(0, |sum, (source, _)| sum.wrapping_add(source.epoch))
     }
 
     /// Moves the positions back, so that the message `id` is read again.

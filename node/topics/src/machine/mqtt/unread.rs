@@ -15,7 +15,7 @@ use crate::{
     advert::Levels,
     machine::{
         Handle, Now, Topics,
-        follow::{EPOCHS_MAX, Place, State, epochs},
+        follow::{Place, State},
         listeners::Phase,
     },
     wire::Field,
@@ -204,8 +204,7 @@ impl Topics {
         }
         let source = record.id.source();
         if !interest.places.contains_key(&source) {
-            if interest.places.range(epochs(source.writer)).count() >= EPOCHS_MAX {
-                // The position may have been forgotten.
+            if interest.may_have_forgotten(source) {
                 return;
             }
             // The subscription has missed that whole epoch. It looks for copies, unless they would be out of order.

@@ -16,11 +16,14 @@ use crate::{
     Draft, Filter, Handle, Message, Micros, RECORDS, Topic,
     journal::Record,
     log::Log,
-    machine::{Now, Topics, past_logs::EPOCHS_MAX},
+    machine::{Now, Topics, follow},
     message::Source,
     micros,
     trie::Trie,
 };
+
+/// Most epochs in the log. Its size limits it too, but each epoch costs a returning session a round trip.
+const EPOCHS_MAX: usize = 256;
 
 /// The durable filters, and the messages that they have matched.
 #[derive(Debug, Default)]
@@ -62,6 +65,11 @@ impl Wal {
     /// Whether a session relies on the logs for messages of any age, so that they evict only by size.
     pub(in crate::machine) fn keeps_old_messages(&self) -> bool {
         !self.partial.is_empty() || self.missed_keeper.is_some()
+    }
+
+    /// How many closed epochs of a writer a subscription must remember. A partial copy goes back to any epoch of the log.
+    pub(in crate::machine) fn epochs_to_remember(&self) -> usize {
+        if self.partial.is_empty() { follow::EPOCHS_MAX } else { EPOCHS_MAX }
     }
 
     /// Whether durable filters match all that `filters` match.
