@@ -8,7 +8,7 @@
 mod commands;
 mod fifth;
 mod fourth;
-mod sixth;
+mod logs_and_sessions;
 
 use std::{fs, io::Read, path::Path, process::Stdio};
 
