@@ -84,11 +84,11 @@ class Lab:
     def socket(self, host):
         return f"{self.work}/{host}.sock"
 
-    def start(self, hosts, program=None, flags=None):
+    def start(self, hosts, flags=None):
         """Starts nodes, and waits until all that run know each other."""
         for host in hosts:
-            mqtt = flags or ([] if program else ["--mqtt", "127.0.0.1:1883"])
-            self.nodes[host] = self.spawn(host, program or self.banyan, "run", "--label", f"h{host}", "--data-dir", f"{self.work}/{host}",
+            mqtt = flags or ["--mqtt", "127.0.0.1:1883"]
+            self.nodes[host] = self.spawn(host, self.banyan, "run", "--label", f"h{host}", "--data-dir", f"{self.work}/{host}",
                                           "--socket", self.socket(host), *mqtt, stdout=open(f"{self.work}/{host}.log", "a"), stderr=subprocess.STDOUT)
 
         def knows_all(host):
