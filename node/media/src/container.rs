@@ -50,6 +50,9 @@ pub(super) enum Guess {
     Known(Container),
 }
 
+/// The bytes of a JPEG picture within which Exif data begins.
+const JPEG_PROBE_BYTES: usize = 64;
+
 /// Each container with its detection function.
 const DETECTORS: [(Container, Detector); 10] = [
     (Container::MpegTs, ts::is_mpeg_ts),
@@ -83,7 +86,8 @@ pub(super) fn guess(bytes: &[u8]) -> Guess {
     Guess::Unknown
 }
 
-/// Whether a stream that begins with `bytes` is audio or video. `None` if more bytes are needed, which is never so for 2 KiB.
+/// Whether `bytes` begins a stream of audio or video that a viewer can join at any time. `None` if more bytes are needed, which
+/// is never so for 2 KiB. A photo or an ordinary MP4 file is useless with holes, so it is none.
 ///
 /// The answer does not wait for MPEG-TS that begins within a packet, since a slow source of lines would have to wait too.
 #[must_use]
@@ -93,9 +97,18 @@ pub fn is_media(bytes: &[u8]) -> Option<bool> {
         Guess::More if probe.len() < PROBE_BYTES => None,
         // Two sync bytes are enough to try cutting, but one GIF in 256 has them too.
         Guess::Known(Container::MpegTs) => Some(probe.iter().step_by(ts::PACKET_BYTES).all(|byte| *byte == ts::SYNC)),
+        // The box `mvex` announces fragments. It comes last in the header, whose tables of samples are then empty.
+        Guess::Known(Container::Mp4) if contains(probe, b"mvex") || contains(probe, b"\0\0\0\x10stts") => Some(true),
+        Guess::Known(Container::Mp4) => (probe.len() == PROBE_BYTES).then_some(false),
+        // Photos have Exif data, first or right after the JFIF segment. The pictures of Motion JPEG have none.
+        Guess::Known(Container::Jpeg) => probe.get(..JPEG_PROBE_BYTES).map(|head| !contains(head, b"Exif\0\0")),
         Guess::Known(_) => Some(true),
         Guess::More | Guess::Unknown => Some(probe.len() == PROBE_BYTES && packets::stride(probe).is_some()),
     }
+}
+
+fn contains(bytes: &[u8], sign: &[u8]) -> bool {
+    bytes.windows(sign.len()).any(|window| window == sign)
 }
 
 /// Whether `bytes` begins with `magic`. `None` if more bytes are needed.
@@ -176,5 +189,28 @@ impl Container {
 impl fmt::Display for Container {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_viewer_can_join_is_media_wherever_the_reads_end() {
+        let padded = |head: &[u8]| [head, &[7; PROBE_BYTES]].concat();
+        let photo = padded(b"\xFF\xD8\xFF\xE0\0\x10JFIF\0\x01\x01\0\0\x01\0\x01\0\0\xFF\xE1\x40\0Exif\0\0");
+        let heic = padded(b"\0\0\0\x18ftypheic\0\0\0\0mif1heic\0\0\x10\0meta");
+        for (name, bytes, expected) in [
+            ("MPEG-TS", &include_bytes!("../samples/h264-aac.ts")[..], true),
+            ("fragmented MP4", include_bytes!("../samples/keyframes.mp4"), true),
+            ("Motion JPEG", include_bytes!("../samples/pictures.mjpeg"), true),
+            ("MP4", include_bytes!("../samples/whole.mp4"), false),
+            ("JPEG photo", &photo, false),
+            ("HEIC photo", &heic, false),
+        ] {
+            let first_answer = (1..=bytes.len()).find_map(|end| is_media(&bytes[..end]));
+            assert_eq!((first_answer, is_media(bytes)), (Some(expected), Some(expected)), "{name}");
+        }
     }
 }
