@@ -26,9 +26,9 @@ impl<S: Store> Planner<'_, S> {
             && !mirror.wishes.name.is_empty()
             && mirror.wishes.excludes != self.wishes.excludes
             && self.wishes.skipped.is_empty();
-        // These folders stay on record, to go once they are empty.
+        // These folders stay on record, to go once they are empty. So do those above a spared path.
         let above_inner = folders_of(self.inner.iter().map(String::as_str));
-        let mut lost = Vec::new();
+        let (mut lost, mut spared) = (Vec::new(), Vec::new());
         for (path, entry) in &mirror.entries {
             let is_folder = entry.item == Item::Folder;
             let coming = self.tree.wanted.get(path);
@@ -40,6 +40,7 @@ impl<S: Store> Planner<'_, S> {
             }
             if coming.is_none() && (is_repair || is_spared(self.look.site, (self.wishes, &source), path, is_folder)) {
                 self.entries.insert(path.clone(), entry.clone());
+                spared.push(path.as_str());
                 if is_newly_excluded && !is_folder {
                     self.excluded.push(path.clone());
                 }
@@ -52,6 +53,12 @@ impl<S: Store> Planner<'_, S> {
             } else {
                 lost.push((path, entry));
             }
+        }
+        let above_spared = folders_of(spared);
+        for (path, entry) in lost
+            .extract_if(.., |(path, _)| above_spared.contains(path.as_str()) && !self.tree.wanted.contains_key(*path))
+        {
+            self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
         }
         self.plan_lost(lost)
     }

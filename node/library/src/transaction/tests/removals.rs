@@ -206,6 +206,23 @@ fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_
 }
 
 #[test]
+fn a_folder_that_an_excluded_file_has_kept_goes_with_that_file() {
+    let disk = SimStore::new();
+    let library = open(&disk);
+    let wishes = |excludes: Vec<String>| Wishes {
+        name: "p".to_owned(),
+        excludes: excludes.try_into().expect("valid"),
+        ..Wishes::default()
+    };
+    send_with(&library, &sending(&["a=1", "src/a.c=2", "src/a.o=3"]), (Removal::Allowed, 1), wishes(vec![]))
+        .expect("works");
+    send_with(&library, &sending(&["a=2"]), (Removal::Allowed, 1), wishes(vec!["*.o".to_owned()])).expect("works");
+    assert_eq!(files(&disk, "p"), "a=2 src/a.o=3");
+    send_with(&library, &sending(&["a=3"]), (Removal::Allowed, 1), wishes(vec![])).expect("works");
+    assert_eq!(holds(&disk, &["a", "src"]), [true, false]);
+}
+
+#[test]
 fn work_between_a_crash_and_the_restart_is_kept() {
     let base = SimStore::new();
     send(&open(&base), &sending(&["a=1", "b=2", "c=3"]), Removal::Allowed, 1).expect("works");
