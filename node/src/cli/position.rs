@@ -88,6 +88,10 @@ impl PositionFile {
             self.follow_path()?;
             self.file.rewind()?;
             self.file.write_all(line.as_bytes())?;
+            if self.length == 0 {
+                // After a power failure, an empty file would pass for a new one, and `--from` would skip what was missed.
+                self.file.sync_data()?;
+            }
             if std::mem::replace(&mut self.length, line.len()) > line.len() {
                 self.file.set_len(line.len() as u64)?;
             }

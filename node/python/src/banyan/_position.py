@@ -42,6 +42,9 @@ class PositionFile:
             return
         line = f"{self._name} {position}\n".encode()
         os.pwrite(self._file.fileno(), line, 0)
+        if self._length == 0:
+            # After a power failure, an empty file would pass for a new one, and its reader would skip what it has missed.
+            os.fsync(self._file.fileno())
         if len(line) < self._length:
             self._file.truncate(len(line))
         self.position, self._length = position, len(line)
