@@ -277,7 +277,7 @@ fn cameras_that_cannot_be_published_are_refused_with_a_sentence() {
     for (url, code, words) in [
         (camera.url("admin:wrong"), 5, "wants another user or password"),
         (foreign.url(LOGIN.0), 2, "has VP8, which cannot be carried"),
-        ("rtsp://admin:s@cret#@camera/1".to_owned(), 2, "no address of a camera"),
+        ("rtsp://admin:s@cret#@camera/1".to_owned(), 2, "write %40 for @"),
     ] {
         let output = node.run(&["publish", "cam/1", &url]);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();

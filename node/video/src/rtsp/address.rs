@@ -17,10 +17,11 @@ pub struct RtspAddress {
 }
 
 /// The error for an invalid camera address. It does not quote the address, which may hold a password.
+// The scheme comes last, because what follows it is redacted from every message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is no address of a camera: expected rtsp://HOST/PATH or rtsp://USER:PASSWORD@HOST/PATH; in a password, \
-     write %40 for @, %2F for /, %3F for ? and %23 for #"
+    "this is no address of a camera: in a password, write %40 for @, %2F for /, %3F for ? and %23 for #; expected \
+     HOST/PATH or USER:PASSWORD@HOST/PATH after rtsp://"
 )]
 pub struct InvalidRtspAddress;
 
