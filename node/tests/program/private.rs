@@ -111,6 +111,39 @@ fn a_node_that_has_run_alone_joins_at_its_next_start_or_fails() {
 }
 
 #[test]
+fn a_node_that_joins_brings_no_standing_transfer_or_withdrawal_along() {
+    for is_running in [false, true] {
+        let (ours, theirs) = (Machine::new(), Machine::new());
+        let start = |machine: &Machine, name: &str, more: &[&str]| {
+            fs::create_dir_all(machine.path("library")).expect("it is writable");
+            let accept = ["--library-accept", "all", "--library"];
+            machine.start_with(name, |command| command.args(more).args(accept).arg(machine.path("library")))
+        };
+        let send = |machine: &Machine, node: &Process, name: &str| {
+            let file = machine.path(name).join("file");
+            fs::create_dir_all(machine.path(name)).and_then(|()| fs::write(file, name)).expect("it is writable");
+            succeeds(node.run(&["send", machine.path(name).to_str().expect("it is text"), "--standing"]));
+        };
+        let (lab, mut guest) = (start(&ours, "lab", &[]), start(&theirs, "guest", &[]));
+        send(&ours, &lab, "course");
+        send(&theirs, &guest, "thesis");
+        send(&theirs, &guest, "course");
+        assert_eq!(guest.run(&["transfers", "withdraw", "course", "--delete"]).status.code(), Some(6), "it is alone");
+        if is_running {
+            succeeds(guest.run(&["join", &invite(&lab)]));
+        } else {
+            stop(guest);
+            guest = start(&theirs, "guest", &["--join", &invite(&lab)]);
+        }
+        meets(&lab, 1);
+        succeeds(guest.run(&["wait", "transfer=course", "--timeout", "60"]));
+        let listed = succeeds(lab.run(&["transfers"]));
+        assert!(listed.contains("course") && !listed.contains("thesis"), "{listed}");
+        assert!(ours.path("library/course/file").exists() && theirs.path("library/thesis/file").exists());
+    }
+}
+
+#[test]
 fn a_node_without_a_key_does_not_start_alone_if_it_is_meant_to_have_peers() {
     let machine = Machine::new();
     // Nothing is sent to this address, which is reserved for documentation.
@@ -135,6 +168,11 @@ fn a_node_that_has_had_a_key_never_falls_open() {
     stop(node);
     assert_eq!(machine.refusal("given", &["--open"]).0, Some(7));
     assert_eq!(key_of(&machine.start("given", &[])), key);
+
+    let (founder, guest) = (machine.start("founder", &[]), Machine::new());
+    meets(&guest.start("guest", &["--join", &invite(&founder)]), 1);
+    stop(founder);
+    assert_eq!(machine.refusal("founder", &["--open", "--mesh", "other"]).0, Some(7));
 
     stop(machine.start("party", &[]));
     let node = machine.start("party", &["--open"]);

@@ -63,6 +63,7 @@ pub use self::{
     jobs::Kind,
     packages::{Errand, FolderState, ID_DIGITS_MIN, Links, Listing, Memory, Selector, Unread},
     receiver::RemoveRecording,
+    records::set_records_aside,
     sender::{Declaration, Order},
 };
 

@@ -75,6 +75,12 @@ impl Library {
         }
     }
 
+    /// Forgets the transfers and receivers of the mesh that the node has just left. The files stay.
+    #[doc(hidden)]
+    pub async fn leave_transfers(&self) {
+        self.records.clear().await;
+    }
+
     /// Why this node does not have the standing transfer called `name`. `None` if it has the current revision.
     ///
     /// # Errors

@@ -309,7 +309,8 @@ impl Builder {
     }
 
     /// An invitation, from which the node takes its mesh name, its key and a bootstrap address. It may stay in the
-    /// configuration: a node that has joined with it does not use it again.
+    /// configuration of a node with a [data directory](Self::data_dir), which uses it only once. Any other node redeems it at
+    /// each start.
     #[must_use]
     pub fn join(mut self, invitation: Token) -> Self {
         self.mesh = invitation.mesh.clone();

@@ -1,10 +1,11 @@
 //! Redeeming an invitation for the mesh key and the mesh's addresses.
 //!
 //! An invitation often stays in a node's settings. So a node that starts redeems it only if the inviting node refuses this
-//! node's keys, and the invitation is [fresh](Joining::is_fresh).
+//! node's keys, and the node has not changed its key since it was first given the invitation.
 
 use std::{fs, io, path::Path};
 
+use banyan_files::library::set_records_aside;
 use banyan_gossip::PeerId;
 use banyan_proto::{
     admission::{Fingerprint, Keyring, KeyringError, MeshKey, Token},
@@ -64,10 +65,13 @@ impl Node {
         let joining = Joining { token, door: &admission.door, data_dir: admission.data_dir.as_deref(), is_open };
         let key_before = joining.key_in_use();
         let has_moved = joining.redeem().await?;
-        joining.is_fresh(key_before).map_err(JoinError::File)?;
+        joining.record(key_before).map_err(JoinError::File)?;
         let addresses = joining.addresses();
         self.ask(|reply| Request::Control(ControlRequest::Invited { addresses: addresses.clone(), has_moved, reply }))
             .await?;
+        if has_moved {
+            self.sender().leave_transfers().await;
+        }
         self.dial(addresses, &token.inviter.to_string()).await
     }
 }
@@ -88,10 +92,12 @@ impl Joining<'_> {
         let key = self.key_in_use();
         if !has_had_peers || key.is_none() && !self.is_open {
             let is_redeemed = self.redeem_if_refused(seed).await?;
-            self.is_fresh(key)?;
+            self.record(key)?;
             return Ok(is_redeemed);
         }
-        if !self.is_fresh(key)? {
+        // An invitation from before the node's present key must not replace that key: its issuer may be the very machine that
+        // the change has shut out.
+        if !self.record(key)? {
             logging::info!("the invitation is ignored, because the node has got its key with it or after it");
             return Ok(false);
         }
@@ -156,12 +162,17 @@ impl Joining<'_> {
         if self.door.has_removed(key.fingerprint()) {
             return Err(JoinError::RemovedKey(key.fingerprint()));
         }
+        // In the new mesh, the former one's standing transfers would hand out files, and its withdrawals delete them.
+        if let Some(data_dir) = self.data_dir {
+            set_records_aside(data_dir).map_err(|error| keys::file_error(data_dir, &error))?;
+        }
         let replace = |keyring: &mut Keyring| {
             *keyring = Keyring::from(key);
             Ok::<_, KeyringError>(())
         };
         match self.door.change(replace) {
             Err(KeyError::File(error)) => Err(error.into()),
+            // Only `replace` could give another error.
             _ => Ok(true),
         }
     }
@@ -173,11 +184,9 @@ impl Joining<'_> {
         }
     }
 
-    /// Whether the node was using `key` when it was first given this invitation. Records that key at the first time.
-    ///
-    /// An invitation from before the node's present key must not replace that key: its issuer may be the very machine that
-    /// the change has shut out.
-    fn is_fresh(&self, key: Option<Fingerprint>) -> Result<bool, KeyFileError> {
+    /// Records that the node uses `key` when it is given this invitation, unless it was given it before. Returns whether `key`
+    /// is the recorded one.
+    fn record(&self, key: Option<Fingerprint>) -> Result<bool, KeyFileError> {
         let Some(data_dir) = self.data_dir else { return Ok(true) };
         let file = StateFile::new(data_dir.join("joined"), GIVEN_BYTES_MAX);
         let failed = |error| keys::file_error(file.path(), &error);

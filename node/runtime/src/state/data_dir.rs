@@ -116,7 +116,7 @@ impl DataDir {
     /// Whether the node has ever joined `mesh`, or met a peer there.
     pub(crate) fn has_had_peers(&self, mesh: &MeshName) -> bool {
         banyan_transport::keys::bootstrap_file(&self.path).exists()
-            || super::members::has_members(self, mesh)
+            || super::members::mesh_with_members(self).as_ref() == Some(mesh)
             || self.address_book(mesh).contacts().next().is_some()
     }
 

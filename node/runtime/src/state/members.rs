@@ -56,12 +56,12 @@ pub(crate) fn open_members(dir: Option<&DataDir>, mesh: &MeshName) -> (SavedMemb
     open(dir, mesh, "members", "the list of members")
 }
 
-/// Whether `members` names a peer. The file stays as it is, even if it is damaged.
-pub(super) fn has_members(dir: &DataDir, mesh: &MeshName) -> bool {
+/// The mesh of `members`, if that names a peer. The file stays as it is, even if it is damaged.
+pub(crate) fn mesh_with_members(dir: &DataDir) -> Option<MeshName> {
     let bytes = StateFile::new(dir.path().join("members"), BYTES_MAX).read_in_place().ok().flatten();
-    let Ok(saved) = serde_json::from_slice::<OfMesh<SavedMembers>>(&bytes.unwrap_or_default()) else { return false };
+    let saved = serde_json::from_slice::<OfMesh<SavedMembers>>(&bytes?).ok()?;
     let SavedMembers { live, unseen, gone, .. } = saved.content;
-    saved.mesh == *mesh && live.len() + unseen.len() + gone.len() > 0
+    (live.len() + unseen.len() + gone.len() > 0).then_some(saved.mesh)
 }
 
 /// Reads `forgotten`, and starts its writer.

@@ -77,10 +77,17 @@ impl History {
     pub(super) fn handle_change(&mut self, before: &[Fingerprint], after: &[Fingerprint]) {
         self.is_generated = false;
         self.removed.retain(|key| !after.contains(key));
-        // A node that keeps none of its keys has moved to another mesh, and may move back.
-        if before.iter().any(|key| after.contains(key)) {
-            self.removed.extend(before.iter().filter(|key| !after.contains(key)));
-            self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
-        }
+        self.removed.extend(removed(before, after));
+        self.removed.drain(..self.removed.len().saturating_sub(REMOVED_MAX));
     }
+}
+
+/// Whether a node that changes its keys from `before` to `after` keeps none of them, and thus moves to another mesh.
+pub(super) fn is_move(before: &[Fingerprint], after: &[Fingerprint]) -> bool {
+    !before.is_empty() && !before.iter().any(|key| after.contains(key))
+}
+
+/// The keys that a change from `before` to `after` removes. A move removes none, because the node may move back.
+pub(super) fn removed(before: &[Fingerprint], after: &[Fingerprint]) -> Vec<Fingerprint> {
+    before.iter().filter(|key| !after.contains(key) && !is_move(before, after)).copied().collect()
 }

@@ -12,7 +12,9 @@ use banyan_system::{
 };
 
 use super::{
-    KeyFileError, UserKey, file_error, history::History, invites, key_file, load_keys, read_state, save_keys, write,
+    KeyFileError, UserKey, file_error,
+    history::{self, History},
+    invites, key_file, load_keys, read_state, save_keys, write,
 };
 
 /// What a node's settings say about its keys.
@@ -57,13 +59,15 @@ impl KeyStore {
     }
 
     /// Loads the keys and invitations, and applies the setting. The keyring is empty if the node has no key yet, or is open.
-    /// `has_had_peers` says whether the node has ever been in a mesh.
+    /// `has_had_peers` says whether the node has ever been in a mesh, of any name.
     pub fn load(&mut self, has_had_peers: bool) -> Result<Keyring, LoadError> {
         let mut keyring = self.read_own()?.unwrap_or_default();
         if matches!(self.setting, KeySetting::Open) {
             self.apply_open(&mut keyring, has_had_peers)?;
         }
+        let before = keyring.clone();
         self.apply_keys(&mut keyring)?;
+        self.update_user_key(&before, &keyring);
         if let Some(data_dir) = &self.data_dir {
             invites::load(data_dir, &mut keyring)?;
         }
@@ -84,6 +88,7 @@ impl KeyStore {
             keyring.invite(*id, *invite, 0).expect("they were in a keyring");
         }
         keyring.end_invites_of(current);
+        self.update_user_key(current, &keyring);
         // A full disk must not keep a removed key valid.
         if let Some(data_dir) = &self.data_dir
             && !current.invites().is_empty()
@@ -115,11 +120,12 @@ impl KeyStore {
         changed.history.handle_change(&before.fingerprints(), &after.fingerprints());
         changed.keep_replaced(before, after)?;
         changed.write_own(after)?;
-        match changed.update_copies(after) {
+        match changed.update_setting(before, after) {
             Ok(()) => {}
             Err(error) if self.data_dir.is_none() => return Err(error),
             Err(error) => logging::warn!("the node has saved its keys, but this file is outdated: {error}"),
         }
+        changed.update_user_key(before, after);
         if let Some(data_dir) = &self.data_dir {
             invites::save_or_warn(data_dir, after);
         }
@@ -185,14 +191,24 @@ impl KeyStore {
         Ok(())
     }
 
-    /// Brings the key file of the settings, from which users set up other machines, and the user's key up to date.
-    fn update_copies(&mut self, keyring: &Keyring) -> Result<(), KeyFileError> {
-        if let Some(file) = self.writable_setting() {
-            save_keys(file, keyring)?;
-            self.history.setting = Some(keyring.fingerprints());
-            self.write_own(keyring)?;
+    /// Brings the key file of the settings, from which users set up other machines, up to date.
+    fn update_setting(&mut self, before: &Keyring, after: &Keyring) -> Result<(), KeyFileError> {
+        // Other nodes may read the same file, and must not move with this one.
+        let moves_alone = self.data_dir.is_some() && history::is_move(&before.fingerprints(), &after.fingerprints());
+        let Some(file) = self.writable_setting().filter(|_| !moves_alone) else { return Ok(()) };
+        save_keys(file, after)?;
+        self.history.setting = Some(after.fingerprints());
+        self.write_own(after)
+    }
+
+    /// Replaces the user's key if the change from `before` to `after` removes it.
+    fn update_user_key(&self, before: &Keyring, after: &Keyring) {
+        let removed = history::removed(&before.fingerprints(), &after.fingerprints());
+        if let Some(user_key) = self.user_key.as_ref().filter(|_| !removed.is_empty())
+            && let Err(error) = user_key.replace_removed(&removed, after, &self.history)
+        {
+            logging::warn!("new nodes of this user will start with a removed key: {error}");
         }
-        self.user_key.as_ref().map_or(Ok(()), |user_key| user_key.replace_removed(keyring, &self.history))
     }
 
     /// The key file of the settings, unless it is read-only or the node's own file.
@@ -204,7 +220,7 @@ impl KeyStore {
 
     /// Keeps a copy of keys that are replaced as a whole, so that a wrong invitation or setting can be undone.
     fn keep_replaced(&self, before: &Keyring, after: &Keyring) -> Result<(), KeyFileError> {
-        let is_replaced = !before.keys().is_empty() && !before.keys().iter().any(|key| after.keys().contains(key));
+        let is_replaced = history::is_move(&before.fingerprints(), &after.fingerprints());
         match &self.data_dir {
             Some(data_dir) if is_replaced => save_keys(&data_dir.join("mesh.key.replaced"), before),
             _ => Ok(()),

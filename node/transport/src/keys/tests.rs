@@ -213,6 +213,37 @@ fn a_users_nodes_share_one_key_and_follow_the_default_node() {
 }
 
 #[test]
+fn no_new_node_gets_a_key_that_an_edit_has_removed() {
+    for is_running in [false, true] {
+        let home = Home::new();
+        let (generated, path) = (keys_of(&home.start_new("node")).remove(0), home.path("given.key"));
+        save_keys(&path, &Keyring::new([generated, key(2)]).expect("few keys")).expect("written");
+        let door = home.start(KeySetting::File(path.clone()));
+        save_keys(&path, &ring(&[2])).expect("written");
+        if is_running {
+            assert_eq!(door.reload(), Ok(true));
+        } else {
+            home.start(KeySetting::File(path));
+        }
+        assert_eq!(keys_of(&home.start_new("later")), [key(2)]);
+    }
+}
+
+#[test]
+fn a_node_that_moves_to_another_mesh_leaves_a_shared_key_file_alone() {
+    let home = Home::new();
+    let path = home.path("shared.key");
+    save_keys(&path, &ring(&[1])).expect("written");
+    let replace = |keyring: &mut Keyring| {
+        *keyring = ring(&[2]);
+        Ok::<_, KeyFileError>(())
+    };
+    home.start(KeySetting::File(path.clone())).change(replace).expect("saved");
+    assert_eq!(load_keys(&path), Ok(ring(&[1])));
+    assert_eq!(keys_of(&home.start(KeySetting::File(path))), [key(2)]);
+}
+
+#[test]
 fn an_edited_key_file_ends_invitations_for_good_unless_keys_were_only_added() {
     for (edited, kept) in [(&[1, 2][..], 1), (&[1, 3, 2], 1), (&[2, 1], 0), (&[1], 0), (&[3], 0)] {
         for is_running in [false, true] {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use banyan_proto::admission::{Keyring, MeshKey};
+use banyan_proto::admission::{Fingerprint, Keyring, MeshKey};
 use banyan_system::{
     logging,
     platform::{
@@ -77,12 +77,17 @@ impl UserKey {
         stored
     }
 
-    /// Replaces the user's key by `keys` if a node has removed it, so that no new node starts with it.
-    pub(super) fn replace_removed(&self, keys: &Keyring, history: &History) -> Result<(), KeyFileError> {
+    /// Replaces the user's key by `keys` if it is among those that a node has just `removed`, so that no new node starts with it.
+    pub(super) fn replace_removed(
+        &self,
+        removed: &[Fingerprint],
+        keys: &Keyring,
+        history: &History,
+    ) -> Result<(), KeyFileError> {
         let Some(folder) = &self.folder else { return Ok(()) };
         let file = self.file(folder);
         let Ok(Some((shared, _))) = read_state(&file) else { return Ok(()) };
-        if shared.fingerprints().iter().any(|key| history.removed.contains(key)) {
+        if shared.fingerprints().iter().any(|key| removed.contains(key)) {
             write(&file, &history.to_text(keys))?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    fs, io,
     path::Path,
 };
 
@@ -29,6 +29,19 @@ struct Stored {
 
 /// The names of each node and the Unix time at which it last took something, by its id.
 type FormerStored = BTreeMap<String, (Names, u64)>;
+
+/// Renames the files in `data_dir` by the suffix `.replaced`, so that the node's next start finds no records.
+///
+/// # Errors
+/// A file cannot be renamed.
+pub fn set_records_aside(data_dir: &Path) -> io::Result<()> {
+    for file in [FILE, FORMER_FILE].map(|name| data_dir.join(name)) {
+        if file.exists() {
+            fs::rename(&file, file.with_extension("replaced"))?;
+        }
+    }
+    Ok(())
+}
 
 impl Files {
     pub(super) fn new(data_dir: Option<&Path>) -> Self {

@@ -14,6 +14,7 @@ use banyan_library::unstable::{Body, SignedRecord, Signer, Table};
 use banyan_system::{lock, logging, state_file::Loss};
 use tokio::sync::watch;
 
+pub use self::file::set_records_aside;
 use self::{exchange::Compared, file::Files};
 use super::{context::Context, error::LibraryError, packages::now_ms, transfer::Transfers};
 
@@ -92,6 +93,13 @@ impl Records {
     pub(crate) async fn settle(self: &Arc<Self>, version: u64) {
         // A failure is logged.
         let _ = self.change(move |_, state| _ = state.settled.insert(version)).await;
+    }
+
+    /// Drops all records, so that only those of the node's next peers count.
+    pub(crate) async fn clear(self: &Arc<Self>) {
+        // A failure is logged.
+        let _ = self.change(|_, state| *state = State::default()).await;
+        *lock(&self.compared) = Compared::default();
     }
 
     /// Why the table may lack receivers. It outlasts restarts, until the user removes the damaged file. Blocks briefly.
