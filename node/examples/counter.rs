@@ -1,6 +1,7 @@
 //! A counter that all nodes share. Each node writes its own count as a retained message, and shows the sum of all counts.
 //!
-//! On several machines: `cargo run -p banyan-node --example counter -- NAME`. Each input line adds 1 to the count.
+//! In several terminals: `cargo run -p banyan-node --example counter -- NAME`. Each input line adds 1 to the count. On several
+//! machines, put the same key from `banyan key new` into each `counter-NAME/mesh.key` first.
 
 use std::collections::BTreeMap;
 

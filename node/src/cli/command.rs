@@ -114,7 +114,7 @@ pub(crate) enum Command {
 
 const EXAMPLES: &str = "EXAMPLES:
   banyan demo                                     watch a demo on this machine
-  banyan run                                      start a node, and find the others on the LAN
+  banyan run                                      start a node; add others with the --join that it prints
   banyan send disk.img                            send a file or folder to every node
   ffmpeg … -f mpegts - | banyan publish cam/1     publish, on one machine
   banyan subscribe cam/1 | ffplay -               subscribe, on any other

@@ -112,7 +112,7 @@ impl From<BuildError> for Failure {
             BuildError::Private(_) => Self::new(
                 Exit::Conflict,
                 message,
-                "leave --open out, or give the open node a --data-dir, a --library and a --config of its own",
+                "leave --open out, or give the open node a --data-dir, a --socket, a --library and a --config of its own",
             ),
             BuildError::Invitation(error) => {
                 let exit =

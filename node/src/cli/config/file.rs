@@ -113,7 +113,9 @@ fn secret_in(layer: &Layer) -> Option<&str> {
 fn has_login(source: &str) -> bool {
     let source = source.to_lowercase();
     let Some((_, address)) = source.split_once("rtsp://") else { return false };
-    ["@", "pass=", "passwd=", "password=", "pwd=", "token="].iter().any(|sign| address.contains(sign))
+    ["@", "auth=", "key=", "pass=", "passwd=", "password=", "pw=", "pwd=", "secret=", "token="]
+        .iter()
+        .any(|sign| address.contains(sign))
 }
 
 /// Parses the `text` of a configuration file. `name` identifies the file in errors.

@@ -51,14 +51,14 @@ fn how_to_join(node: &Node, status: &Status) -> String {
         match admission.invite(node.peer_id(), status.addresses.clone(), INVITATION_TIME, INVITATION_USES) {
             Ok(token) => {
                 return format!(
-                    "This is a new, private mesh. Within an hour, add other machines by starting their nodes with\n  \
+                    "The mesh is private. Within an hour, add other machines by starting their nodes with\n  \
                      --join {token}\nLater, `banyan invite` prints a new invitation.\n\n"
                 );
             }
             Err(error) => tracing::warn!("no invitation can be created: {error}"),
         }
     }
-    "This is a new, private mesh. `banyan invite` prints an invitation for another machine.\n\n".to_owned()
+    "The mesh is private. `banyan invite` prints an invitation for another machine.\n\n".to_owned()
 }
 
 fn banner(
