@@ -1,5 +1,5 @@
 """Acknowledged messages for persistent sessions: that they survive kills, and what that costs beside mosquitto."""
-import os, random, struct, subprocess, sys, time
+import atexit, os, random, shutil, struct, subprocess, sys, tempfile, time
 
 from lab import WITH_PASSWORD, Mqtt, background, count, figure, need, now, text, until
 from partners import need_paho
@@ -75,10 +75,15 @@ def flood(client, messages, window):
 def persistent(lab):
     """QoS 1 into the persistent session of an absent client, on one node and on mosquitto with persistence; the best of three runs"""
     need("mosquitto", "mosquitto_sub")
+    # The lab's own folder is in memory, where a sync costs nothing.
+    disk = tempfile.mkdtemp(dir="/var/tmp")
+    atexit.register(shutil.rmtree, disk)
+    for name in [1, 1884, 1885]:
+        os.mkdir(f"{disk}/{name}")
+        os.symlink(f"{disk}/{name}", f"{lab.work}/{name}")
     lab.start([1], flags=["--mqtt", "127.0.0.1:1883"])
     servers = {"banyan": 1883, "mosquitto": 1884, "mosquitto that saves each change": 1885}
     for port, more in [(1884, ""), (1885, "autosave_on_changes true\nautosave_interval 1\n")]:
-        os.mkdir(f"{lab.work}/{port}")
         lab.broker(1, "mosquitto", port, f"persistence true\npersistence_location {lab.work}/{port}/\n{more}")
     # 20 is paho's default window, and 256 the most that a node allows a client of MQTT 5.
     for window, messages in [(1, 500), (20, 5_000), (256, 50_000), (1000, 50_000)]:
