@@ -37,6 +37,19 @@ pub(crate) fn said(node: &Process, words: &[&str]) -> (i32, String, String) {
     (output.status.code().expect("no signal ends it"), text(&output.stdout), text(&output.stderr))
 }
 
+#[test]
+fn a_new_node_that_is_alone_lacks_messages_unless_it_is_its_own_bootstrap() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (own, other) = (listen_address(), listen_address());
+    for (name, more, code) in
+        [("seed", &["--listen", &own, "--bootstrap", &own][..], 0), ("lost", &["--bootstrap", &other], 9)]
+    {
+        let node = Process::start(folder.path(), name, more);
+        let read = said(&node, &["listen", "orders/#", "--since", "5m", "--once"]);
+        assert_eq!(read.0, code, "{read:?}");
+    }
+}
+
 /// Answers the questions `disk/free` on `node` with a shell's `script`.
 fn respond(node: &Process, script: &str) -> Running {
     let mut command = banyan(&["answer", "disk/free", "--socket"]);

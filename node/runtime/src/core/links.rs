@@ -219,6 +219,9 @@ impl Core {
                 let to_self = *reason == DialFailure::SelfDial && !shared;
                 self.mesh.handle_input(now, mesh::Input::BootstrapFailed { index, to_self });
                 if shared || to_self {
+                    if self.bootstraps.borrow().len() == 1 {
+                        self.doors.note_own_bootstrap();
+                    }
                     return self.on_bootstrap_reached();
                 }
                 self.evidence.bootstrap_failure = Some((address.clone(), reason.clone()));

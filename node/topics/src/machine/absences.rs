@@ -210,7 +210,8 @@ impl Topics {
         // A node that is alone does not know who has become a writer meanwhile.
         let unheard = self.unheard_peers();
         if !unheard.is_empty() && !self.has_only_new_values(interest) {
-            let is_missing = interest.has_history() || !self.has_value_for_each_filter(interest);
+            let may_be_only_node = self.is_own_bootstrap && self.missed_peers().is_empty();
+            let is_missing = !may_be_only_node && (interest.has_history() || !self.has_value_for_each_filter(interest));
             for peer in unheard {
                 missed.add(peer, is_missing);
             }

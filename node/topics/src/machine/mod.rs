@@ -115,6 +115,8 @@ pub struct Topics {
     first_met: Option<Micros>,
     /// If this node has had peers, or was told of some: those whose ids it knows, and whose rows have not come.
     expected_peers: Option<Vec<PeerId>>,
+    /// Whether the only bootstrap address leads to this node itself.
+    is_own_bootstrap: bool,
     writers: Writers,
 
     inbox: Inbox,
@@ -187,6 +189,7 @@ impl Topics {
             live_rows: 0,
             first_met: None,
             expected_peers: None,
+            is_own_bootstrap: false,
             writers: Writers::default(),
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),

@@ -242,6 +242,11 @@ impl Topics {
         self.expected_peers = Some(known);
     }
 
+    /// Says that the only bootstrap address leads to this node itself, so that it is no sign of another node.
+    pub const fn note_own_bootstrap(&mut self) {
+        self.is_own_bootstrap = true;
+    }
+
     /// Whether this node has just started, and waits for the rows of the peers that it expects.
     #[doc(hidden)]
     pub fn awaits_peers(&mut self, now: Now) -> bool {

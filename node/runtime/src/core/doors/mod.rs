@@ -89,6 +89,11 @@ impl Doors {
         self.topics.hub.has_woken_within(time)
     }
 
+    /// Passes on that the node's only bootstrap address is its own.
+    pub(super) fn note_own_bootstrap(&self) {
+        self.topics.hub.with(|topics, _| topics.note_own_bootstrap());
+    }
+
     /// Passes on the node's new access rules.
     pub(super) fn set_rules(&self, rules: &Arc<Rules>) {
         self.topics.hub.with(|topics, _| topics.set_rules(Arc::clone(rules)));
