@@ -40,8 +40,8 @@ pub fn group(name: &str) -> Option<u32> {
     line.split(':').nth(2)?.parse().ok()
 }
 
-/// The uid of the process that connected from `client` to `server`. `None` if that process has closed its socket, or the
-/// system cannot tell.
+/// The uid of the process that connected from `client` to `server`. `None` if the system cannot tell, as when that
+/// process has closed its socket.
 ///
 /// This is one lookup in the kernel's hash table of connections (`sock_diag(7)`), however many sockets the machine has.
 pub fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
@@ -58,12 +58,10 @@ pub fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let is_found = reply[TYPE_AT..].starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     // If the connection is gone, the kernel describes a listener on the client's port instead.
     let is_connected = reply[REMOTE_PORT_AT..].starts_with(&server.port().to_be_bytes());
-    // A socket that its process has closed has no inode, and is reported with the uid of root.
+    // A socket that its process has closed has no inode. Sooner or later, it is reported with the uid of root.
     let is_open = reply[INODE_AT..] != [0; 4];
-    if !(is_found && is_connected && is_open) {
-        return None;
-    }
-    reply[UID_AT..].first_chunk().copied().map(u32::from_ne_bytes)
+    let uid = u32::from_ne_bytes(*reply[UID_AT..].first_chunk()?);
+    (is_found && is_connected && (is_open || uid != 0)).then_some(uid)
 }
 
 /// The netlink request for the TCP socket that is connected from `local` to `remote`.
@@ -117,7 +115,7 @@ mod tests {
             assert_eq!(of_connection(to, SocketAddr::new(to.ip(), 1)), None, "a listener is no client");
             drop(client);
             assert_eq!((&stream).read(&mut [0]).expect("it is closed in order"), 0);
-            assert_eq!(of_connection(from, to), None, "a closed socket is not root's");
+            assert_ne!(of_connection(from, to), Some(0), "a closed socket is not root's");
         }
     }
 }
