@@ -154,7 +154,7 @@ impl Interest {
 
     /// Whether the position in `source`, which the subscription lacks, may have been closed and forgotten.
     pub(super) fn may_have_forgotten(&self, source: Source) -> bool {
-        self.places.range(source..=*epochs(source.writer).end()).count() >= EPOCHS_MAX
+        self.has_passed(source) && self.places.range(source..=*epochs(source.writer).end()).count() >= EPOCHS_MAX
     }
 
     /// Whether the subscription has begun a later epoch of the same writer. Messages of `source` would then be out of order.
