@@ -25,22 +25,24 @@ pub(super) struct Files(Option<[StateFile; 2]>);
 struct Stored {
     records: Vec<ByteBuf>,
     settled: BTreeSet<u64>,
+    #[serde(default)]
+    moved_at: u64,
 }
 
 /// The names of each node and the Unix time at which it last took something, by its id.
 type FormerStored = BTreeMap<String, (Names, u64)>;
 
-/// Renames the files in `data_dir` by the suffix `.replaced`, so that the node's next start finds no records.
+/// Renames the files in `data_dir` by the suffix `.replaced`, so that the node's next start is that of a new member.
 ///
 /// # Errors
-/// A file cannot be renamed.
+/// The disk fails.
 pub fn set_records_aside(data_dir: &Path) -> io::Result<()> {
-    for file in [FILE, FORMER_FILE].map(|name| data_dir.join(name)) {
-        if file.exists() {
-            fs::rename(&file, file.with_extension("replaced"))?;
-        }
+    let files = [FILE, FORMER_FILE].map(|name| data_dir.join(name));
+    let files: Vec<_> = files.iter().filter(|file| file.exists()).collect();
+    for file in &files {
+        fs::rename(file, file.with_extension("replaced"))?;
     }
-    Ok(())
+    if files.is_empty() { Ok(()) } else { Files::new(Some(data_dir)).save(&State::after_move()) }
 }
 
 impl Files {
@@ -52,7 +54,7 @@ impl Files {
     pub(super) fn load(&self, signer: &Signer) -> State {
         let Some([file, former]) = &self.0 else { return State::default() };
         let stored: Stored = file.read(|bytes| ciborium::from_reader(bytes)).unwrap_or_default().unwrap_or_default();
-        let mut state = State { table: Table::default(), settled: stored.settled };
+        let mut state = State { table: Table::default(), settled: stored.settled, moved_at: stored.moved_at };
         state.table.merge(stored.records.iter().filter_map(|bytes| signer.verify(bytes)));
 
         // The former file stays, for a downgrade. Its entries give the same records at each start, until they expire.
@@ -72,8 +74,11 @@ impl Files {
         let Some([file, _]) = &self.0 else { return Ok(()) };
         let records = state.table.iter().map(|record| ByteBuf::from(record.bytes())).collect();
         let mut bytes = Vec::new();
-        ciborium::into_writer(&Stored { records, settled: state.settled.clone() }, &mut bytes)
-            .map_err(io::Error::other)?;
+        ciborium::into_writer(
+            &Stored { records, settled: state.settled.clone(), moved_at: state.moved_at },
+            &mut bytes,
+        )
+        .map_err(io::Error::other)?;
         file.write(&bytes)
     }
 

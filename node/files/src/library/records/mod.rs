@@ -38,6 +38,16 @@ pub(crate) struct State {
     pub(crate) table: Table,
     /// The versions of the missed transfers that this node has dealt with. It fetches each only once.
     pub(crate) settled: BTreeSet<u64>,
+    /// The time, as a version, at which the node has last moved to another mesh. Received folders keep the records that they
+    /// came with, and the earlier ones among those belong to the former mesh.
+    pub(crate) moved_at: u64,
+}
+
+impl State {
+    /// The state of a node that moves to another mesh now.
+    fn after_move() -> Self {
+        Self { moved_at: Table::default().next_version(now_ms().max(0).unsigned_abs(), 0), ..Self::default() }
+    }
 }
 
 impl Records {
@@ -98,7 +108,7 @@ impl Records {
     /// Drops all records, so that only those of the node's next peers count.
     pub(crate) async fn clear(self: &Arc<Self>) {
         // A failure is logged.
-        let _ = self.change(|_, state| *state = State::default()).await;
+        let _ = self.change(|_, state| *state = State::after_move()).await;
         *lock(&self.compared) = Compared::default();
     }
 
@@ -118,7 +128,10 @@ impl Records {
             let before = records.state();
             let mut state = State::clone(&before);
             change(&records, &mut state);
-            if state.table.digest() == before.table.digest() && state.settled == before.settled {
+            if state.table.digest() == before.table.digest()
+                && state.settled == before.settled
+                && state.moved_at == before.moved_at
+            {
                 return Ok(());
             }
             let versions: BTreeSet<u64> = state.table.iter().map(|record| record.version).collect();

@@ -156,9 +156,11 @@ impl Keeper {
     /// the first node has all its files.
     async fn take_records_from_mirrors(&mut self) {
         let (mut versions, mut new) = (BTreeSet::new(), Vec::new());
+        let moved_at = self.receiver.records.state().moved_at;
         for local in self.receiver.sent_here().into_iter().filter(|local| local.damage().is_none()) {
             if let Content::Sent(mirror, _) = local.content
                 && !mirror.wishes.record.is_empty()
+                && mirror.wishes.version >= moved_at
                 && versions.insert(mirror.wishes.version)
                 && !self.offered.contains(&mirror.wishes.version)
             {
