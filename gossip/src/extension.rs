@@ -122,28 +122,24 @@ impl RowExtension {
     }
 
     /// The same extension, of a node that [serves history](Self::serves_history).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_history(self) -> Self {
         Self { serves_history: true, ..self }
     }
 
     /// Whether the owner understands the messages about the kept objects of tracks. Other nodes would close the link.
-    #[doc(hidden)]
     #[must_use]
     pub const fn serves_history(&self) -> bool {
         self.serves_history
     }
 
     /// The same extension, of a node that [takes long paths](Self::takes_long_paths).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_long_paths(self) -> Self {
         Self { takes_long_paths: true, ..self }
     }
 
     /// Whether the owner accepts root paths of more than 32 nodes. Other nodes would drop such a message without an answer.
-    #[doc(hidden)]
     #[must_use]
     pub const fn takes_long_paths(&self) -> bool {
         self.takes_long_paths
@@ -162,77 +158,66 @@ impl RowExtension {
     }
 
     /// The same extension, of a node that does or does not [accept probes](Self::accepts_probes).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_probes(self, accepts_probes: bool) -> Self {
         Self { accepts_probes, ..self }
     }
 
     /// Whether the owner is a partner for link probes. Nodes up to version 0.4.0 would close the link.
-    #[doc(hidden)]
     #[must_use]
     pub const fn accepts_probes(&self) -> bool {
         self.accepts_probes
     }
 
     /// The same extension with another [lower bound](Self::uplink_bound).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_uplink_bound(self, uplink_bound: Option<u64>) -> Self {
         Self { uplink_bound, ..self }
     }
 
     /// Bytes a second that the owner can send at least, if its probes have not found the limit of its uplink.
-    #[doc(hidden)]
     #[must_use]
     pub const fn uplink_bound(&self) -> Option<u64> {
         self.uplink_bound
     }
 
     /// The same extension with another [downlink](Self::downlink).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_downlink(self, downlink: Option<u64>) -> Self {
         Self { downlink, ..self }
     }
 
     /// Bytes a second that the owner can receive, as it has measured.
-    #[doc(hidden)]
     #[must_use]
     pub const fn downlink(&self) -> Option<u64> {
         self.downlink
     }
 
     /// The same extension, of an [unwired](Self::is_unwired) node that is behind a tunnel rather than on Wi-Fi.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_tunnel(self, is_tunnel: bool) -> Self {
         Self { is_tunnel, ..self }
     }
 
     /// Whether the owner is a Wi-Fi station. Nodes up to version 0.4.0 say so behind a tunnel too.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_station(&self) -> bool {
         self.is_unwired && !self.is_tunnel
     }
 
     /// The same extension with another digest of the [transfer records](Self::records).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_records(self, records: Option<u64>) -> Self {
         Self { records, ..self }
     }
 
     /// The digest of the owner's transfer records, if it keeps them. It is opaque to gossip.
-    #[doc(hidden)]
     #[must_use]
     pub const fn records(&self) -> Option<u64> {
         self.records
     }
 
     /// The same extension with another number of [publications](Self::publications).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_publications(self, publications: Option<u64>) -> Self {
         Self { publications, ..self }
@@ -240,7 +225,6 @@ impl RowExtension {
 
     /// The number of publications that the owner has begun since its start, if its row omits tracks. Nodes up to version 0.4.0
     /// tell none, and would close the link if they were asked for the names.
-    #[doc(hidden)]
     #[must_use]
     pub const fn publications(&self) -> Option<u64> {
         self.publications

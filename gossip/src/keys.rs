@@ -32,7 +32,6 @@ impl<'a> Signed<'a> {
     }
 
     /// The data to sign for an encoded transfer record.
-    #[doc(hidden)]
     #[must_use]
     pub const fn transfer(mesh: &'a MeshName, record: &'a [u8]) -> Self {
         Self { kind: "transfer", mesh, body: record }

@@ -30,35 +30,23 @@ pub mod op;
 mod own_row;
 mod recent;
 pub mod row;
-mod sort;
+pub mod sort;
 mod suspicion;
 mod sync;
 pub mod table;
 
+pub use backoff::{Backoff, backoff};
 pub use deed::Deed;
 pub use digest::{DIGEST_BYTES_MAX, Said, TrackDigest, TrackKey};
+pub use extension::{RowExtension, SITE_BYTES_MAX, TOPICS_BYTES_MAX};
 pub use gossip::Gossip;
 pub use id::PeerId;
 pub use io::{Applied, Config, Event, Input, LocalPeer, Offence, Output};
 pub use keys::{Ed25519Keys, Keys, Signed};
 pub use message::Message;
+pub use mix::mix_peer;
 pub use name::{Label, MeshName, TrackName};
 pub use op::Reason;
 pub use own_row::RowBody;
 pub use row::{LibraryDigest, Presence, RelayPolicy, Role, Row, TrackEntry};
 pub use suspicion::{Suspected, SuspicionConfig};
-
-/// Items for the other crates of Banyan. They may change in any version.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::{
-        backoff::{Backoff, backoff},
-        extension::{RowExtension, SITE_BYTES_MAX, TOPICS_BYTES_MAX},
-        mix::mix_peer,
-    };
-
-    /// Stable sorting that is compiled once.
-    pub mod sort {
-        pub use crate::sort::{ascending, by, by_cached_key, by_key};
-    }
-}

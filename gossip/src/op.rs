@@ -211,7 +211,6 @@ impl SignedOp {
     /// The op's author, if the op is a routine row update that may be delayed; otherwise `None`. Two kinds of row are not
     /// routine, because they decide whether a peer is alive: the first row of an incarnation, which refutes suspicions,
     /// and the row of a peer that has left.
-    #[doc(hidden)]
     #[must_use]
     pub fn routine_row_author(&self) -> Option<PeerId> {
         self.row().filter(|row| row.presence == crate::Presence::Alive && row.version > 1).map(|row| row.peer)

@@ -78,19 +78,16 @@
 //! # Inner modules
 //! The modules `mesh`, `relay`, `count`, `library`, `net` and `cli` are for simulators and fuzzers, and are left out of these pages.
 //! Code that uses their released items will keep compiling, but they may lack new features. The first four come from
-//! [`banyan_proto`] and [`banyan_library`]. `RUSTDOCFLAGS="--cfg doc_internals" cargo doc` shows all six.
+//! [`banyan_proto`] and [`banyan_library`].
 
 // The links above lead to items of the default features.
 #![cfg_attr(not(feature = "video"), allow(rustdoc::broken_intra_doc_links))]
 
 #[doc(inline)]
 pub use banyan_proto::{admission, streams, views};
-// Hidden from rustdoc alone, so that the compiler still asks for their documentation.
-#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub use banyan_proto::{count, mesh, relay};
 
 /// Packages without IO: manifests, pieces, catalogs, downloads and transactions. [`banyan_library`] describes how they fit together.
-#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod library {
     pub use banyan_library::{
         bitfield, cancel, catalog, download, journal, manifest, pace, path, piece, push, scan, sentinel, serve, store,
@@ -110,14 +107,12 @@ pub mod rtsp;
 #[cfg(feature = "net")]
 pub mod api;
 #[cfg(feature = "net")]
-#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod cli;
 #[cfg(feature = "net")]
 mod client;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
 #[cfg(feature = "embed")]
-#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod net;
 #[cfg(feature = "embed")]
 pub mod topics;
@@ -125,9 +120,9 @@ pub mod topics;
 pub use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName};
 #[doc(inline)]
 pub use banyan_library::push::{Accept, Targets};
+pub use banyan_proto::history::{Keep, Position, PositionError};
 #[doc(inline)]
 pub use banyan_proto::relay::{Framing, Integrity, Mark, Mode};
-pub use banyan_proto::unstable::history::{Keep, Position, PositionError};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};
 #[cfg(feature = "video")]
 #[doc(inline)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::mesh::{Mesh, Session};
-use banyan_proto::unstable::history::Register;
+use banyan_proto::history::Register;
 
 use crate::{
     conn::{ConnId, Packet},

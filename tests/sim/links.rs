@@ -2,7 +2,7 @@
 
 use banyan_gossip::{PeerId, Role};
 use banyan_node::{
-    mesh::{self, Control, Input, Output, Session, supersedes, unstable::Extension},
+    mesh::{self, Control, Extension, Input, Output, Session, supersedes},
     relay::epochs::Publication,
 };
 

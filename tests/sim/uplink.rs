@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use banyan_proto::unstable::Allowance;
+use banyan_proto::Allowance;
 
 use crate::{
     conn::{ConnId, Packet},

@@ -43,7 +43,6 @@ pub trait Links {
         &[]
     }
     /// The number of peers that the node's trees have dialled in the second before `now`.
-    #[doc(hidden)]
     fn recent_dials(&self, _now: Instant) -> u32 {
         0
     }

@@ -63,27 +63,20 @@ mod source;
 mod wire;
 
 pub use config::{Config, LinkSettings};
+pub use directive::{Directive, Effect};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
 pub use io::{Context, Input, Links, Output};
+pub use load::{LIGHT_BYTES_PER_S, SHARE_OF_TWO};
 pub use load::{Load, SHARE, SHARE_ALONE};
 pub use machine::{CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict};
+pub use machine::{
+    crowd::{DOUBLING, Offers},
+    notice_delay,
+};
+pub use message::path_max_of;
 pub use message::{BACKUPS_MAX, CALLED_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
 #[expect(deprecated, reason = "they are released")]
 pub use retired::{LENDER_SLOTS, LENDERS_MAX, Stripes};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;
-
-/// Items for the other crates of Banyan. They may change in any version.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::{
-        directive::{Directive, Effect},
-        load::{LIGHT_BYTES_PER_S, SHARE_OF_TWO},
-        machine::{
-            crowd::{DOUBLING, Offers},
-            notice_delay,
-        },
-        message::path_max_of,
-    };
-}

@@ -37,7 +37,6 @@ impl Load {
     }
 
     /// Whether the track's rate is too low to load a link noticeably.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_light(&self) -> bool {
         self.rate < LIGHT_BYTES_PER_S && !self.takes_all()
@@ -68,7 +67,6 @@ impl Load {
     }
 
     /// The inherited estimate of the uplink, if it is *tight*: it has no headroom for a second child.
-    #[doc(hidden)]
     #[must_use]
     pub fn tight_uplink(&self) -> Option<u64> {
         self.uplink.filter(|uplink| self.fitting_with_headroom(*uplink) <= 1)
@@ -81,7 +79,6 @@ impl Load {
     }
 
     /// Whether a link's `speed` is known, and too low for one copy of the track.
-    #[doc(hidden)]
     #[must_use]
     pub fn exceeds(&self, speed: Option<u64>) -> bool {
         speed.is_some_and(|speed| !self.fits_alone(speed))

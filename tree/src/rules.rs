@@ -62,7 +62,6 @@ impl Rules {
     }
 
     /// As [`Rules::allow`], for the name of a topic or a question.
-    #[doc(hidden)]
     #[must_use]
     pub fn allow_name(&self, right: Right, name: &str, peer: &PeerId, tags: Option<&BTreeMap<String, String>>) -> bool {
         let first = self.0.iter().find(|rule| rule.pattern.matches(name));
@@ -73,7 +72,6 @@ impl Rules {
     }
 
     /// Whether there are no rules, so that everything is allowed.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -81,7 +79,6 @@ impl Rules {
 
     /// Whether `proxy` may publish every name that begins with `prefix` and that `publisher` may publish. Each peer comes with its
     /// tags. A rule counts even if an earlier rule hides it, which errs towards `false`. A peer with unknown tags has no tags.
-    #[doc(hidden)]
     #[must_use]
     pub fn allow_proxy(&self, prefix: &str, publisher: Tagged<'_>, proxy: Tagged<'_>) -> bool {
         let mut rules = self.0.iter().filter(|rule| rule.pattern.overlaps(prefix));

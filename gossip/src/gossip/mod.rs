@@ -150,7 +150,6 @@ impl Gossip {
     }
 
     /// Takes the author of the last suspicion that this node has refuted.
-    #[doc(hidden)]
     pub const fn take_accuser(&mut self) -> Option<PeerId> {
         self.accuser.take()
     }
@@ -205,14 +204,12 @@ impl Gossip {
 
     /// The changes of the table since the last call; `None` if they were not recorded. The next ones are recorded if
     /// `keeps_recording`.
-    #[doc(hidden)]
     pub fn take_changes(&mut self, keeps_recording: bool) -> Option<crate::table::Changes> {
         self.table.take_changes(keeps_recording)
     }
 
     /// Like [`Input::Update`], but also sets the row's extension.
     /// Changed depths and counts are published later in a larger mesh, and with `relaxed` some seconds late.
-    #[doc(hidden)]
     pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
         self.own.extension = Some(extension);
         self.own.relaxed = relaxed;
@@ -222,7 +219,6 @@ impl Gossip {
 
     /// Queues a table comparison with `peer`, behind those already queued.
     /// Comparisons run one at a time: while many rows change, each may transfer a whole table.
-    #[doc(hidden)]
     pub fn queue_comparison(&mut self, now: Instant, peer: PeerId) {
         if self.deferred_syncs.len() < DEFERRED_SYNCS_MAX && self.deferred_syncs.iter().all(|(_, other)| *other != peer)
         {
@@ -232,7 +228,6 @@ impl Gossip {
     }
 
     /// Pushes the ops that wait for their batch, so that a message which is sent next does not overtake them.
-    #[doc(hidden)]
     pub fn flush(&mut self, now: Instant) {
         self.push.close_batch(now);
         self.push_if_due(now);

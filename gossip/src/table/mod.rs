@@ -18,7 +18,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-#[doc(hidden)]
 pub use self::changes::Changes;
 pub use self::tracks::Publication;
 pub(crate) use self::{entry::Entry, sums::bucket};
@@ -102,7 +101,6 @@ impl PeerTable {
     }
 
     /// When this node learned that `peer` has died or left; `None` for a live or unknown peer.
-    #[doc(hidden)]
     #[must_use]
     pub fn gone_since(&self, peer: &PeerId) -> Option<Instant> {
         self.entries.get(peer)?.tombstone_since()
@@ -143,77 +141,66 @@ impl PeerTable {
     }
 
     /// The extension of a live peer's row. `None` if the peer is not live, or runs version 0.1.0.
-    #[doc(hidden)]
     #[must_use]
     pub fn extension(&self, peer: &PeerId) -> Option<&RowExtension> {
         self.entries.get(peer)?.extension()
     }
 
     /// Whether a live peer is on Wi-Fi or behind a tunnel. A copy that it relays crosses a shared medium twice.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unwired(&self, peer: &PeerId) -> bool {
         self.extension(peer).is_some_and(RowExtension::is_unwired)
     }
 
     /// Whether the live `peer` is a Wi-Fi station.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_station(&self, peer: &PeerId) -> bool {
         self.extension(peer).is_some_and(RowExtension::is_station)
     }
 
     /// The uplink of the live `peer`, or else a lower bound of it, in bytes a second.
-    #[doc(hidden)]
     #[must_use]
     pub fn known_uplink(&self, peer: &PeerId) -> Option<u64> {
         self.live(peer)?.uplink.or_else(|| self.extension(peer)?.uplink_bound())
     }
 
     /// The measured downlink of the live `peer`, in bytes a second.
-    #[doc(hidden)]
     #[must_use]
     pub fn downlink(&self, peer: &PeerId) -> Option<u64> {
         self.extension(peer)?.downlink()
     }
 
     /// The extension of a peer's last row, also if the peer is dead or has left.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_extension(&self, peer: &PeerId) -> Option<&RowExtension> {
         self.entries.get(peer)?.signed_row()?.extension()
     }
 
     /// Whether a live peer may follow tracks that neither its row nor its digest names.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_sparse(&self, peer: &PeerId) -> bool {
         self.extension(peer).is_some_and(RowExtension::is_sparse)
     }
 
     /// The number of live peers whose rows are [sparse](Self::is_sparse).
-    #[doc(hidden)]
     #[must_use]
     pub const fn sparse_len(&self) -> usize {
         self.derived.sparse
     }
 
     /// The number of live peers whose rows have no extension.
-    #[doc(hidden)]
     #[must_use]
     pub const fn legacy_len(&self) -> usize {
         self.derived.legacy
     }
 
     /// Whether the signed row of `peer` lists `track`, so that all nodes see the entry. `false` if only this node was told.
-    #[doc(hidden)]
     #[must_use]
     pub fn lists(&self, peer: &PeerId, track: &TrackName) -> bool {
         self.entries.get(peer).is_some_and(|entry| entry.lists(track))
     }
 
     /// Overrides the entries of `peer` for the tracks in `parts`. Meant for copies of the table that are only displayed.
-    #[doc(hidden)]
     pub fn overlay(&mut self, now: Instant, peer: PeerId, parts: impl IntoIterator<Item = (TrackName, TrackEntry)>) {
         if self.live(&peer).is_some() {
             self.change(now, peer, |entry| entry.overlay(parts));

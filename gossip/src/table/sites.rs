@@ -24,7 +24,6 @@ impl SiteIndex {
     }
 }
 
-#[doc(hidden)]
 impl PeerTable {
     /// The site of a live peer, if its row names one.
     #[must_use]

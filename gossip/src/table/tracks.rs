@@ -59,13 +59,11 @@ impl Publication {
     }
 
     /// The peers of [`Self::reserved_at`] if `is_reserved`, and otherwise those of [`Self::open_at`]. No row is copied for it.
-    #[doc(hidden)]
     pub fn peers_at(&self, depth: u8, is_reserved: bool) -> impl Iterator<Item = &PeerId> {
         self.at(depth, is_reserved).filter_map(Candidate::peer)
     }
 
     /// The peers that have a slot for an ordinary join, down to depth `deepest`; the shallowest first.
-    #[doc(hidden)]
     pub fn open_down_to(&self, deepest: u8) -> impl Iterator<Item = &PeerId> {
         let depths = std::iter::successors(self.depth_from(0), |depth| self.depth_from(depth.checked_add(1)?));
         depths.take_while(move |depth| *depth <= deepest).flat_map(|depth| self.peers_at(depth, false))

@@ -7,10 +7,9 @@ use std::{
 };
 
 use banyan_gossip::{
-    Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, RowBody,
+    Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, RowBody, RowExtension,
     op::UserEvent,
     table::{PeerTable, Status},
-    unstable::RowExtension,
 };
 
 use crate::keys::TestKeys;

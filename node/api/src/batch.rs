@@ -1,6 +1,6 @@
 //! The output for several small objects, or for one large object, on its way into a response.
 
-use banyan_proto::unstable::Rope;
+use banyan_proto::Rope;
 use bytes::{Bytes, BytesMut};
 
 /// Available objects are batched into one chunk up to this size, in bytes.

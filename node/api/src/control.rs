@@ -14,7 +14,7 @@ use axum::{
     routing::{get, post, put},
 };
 use banyan_proto::{
-    mesh::unstable::VERDICTS_MAX,
+    mesh::VERDICTS_MAX,
     views::{
         control::{
             Capacity, CapacityRequest, Config, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told,

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use axum::{body::Body, http::Uri, response::Response};
 use banyan_gossip::{Label, TrackName};
-use banyan_proto::unstable::{
+use banyan_proto::{
     Rope,
     history::{Digest, Position},
 };

@@ -128,13 +128,11 @@ impl Http {
     }
 
     /// Counts the port's viewers in `audience`, and admits its passes.
-    #[doc(hidden)]
     pub fn audience(self, audience: Audience) -> Self {
         Self { audience, ..self }
     }
 
     /// Admits the programs that have one of `tokens`, and nobody who has neither that nor the password.
-    #[doc(hidden)]
     pub fn tokens(self, tokens: Option<Tokens>) -> Self {
         Self { tokens, ..self }
     }

@@ -1,6 +1,6 @@
 //! A large payload as the content of a JSON string. It is encoded in small steps, so that a slow client holds no copy of it.
 
-use banyan_proto::unstable::Rope;
+use banyan_proto::Rope;
 use bytes::Bytes;
 use data_encoding::BASE64;
 

@@ -12,7 +12,7 @@ use axum::{
 };
 use banyan_proto::{
     admission::{Fingerprint, KeyringError, MeshKey},
-    unstable::parse_invite_id,
+    parse_invite_id,
     views::keys::{InstallRequest, InvitationList, InviteRequest, InviteView},
 };
 use banyan_runtime::handle::admission::INVITE_MAX;

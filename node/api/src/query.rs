@@ -8,9 +8,9 @@ use axum::{
 };
 use banyan_gossip::Label;
 use banyan_proto::{
-    mesh::unstable::RECEIVERS_MAX,
+    history::Keep,
+    mesh::RECEIVERS_MAX,
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
-    unstable::history::Keep,
 };
 use banyan_runtime::{FollowFrom, From, Since};
 use banyan_system::text;

@@ -11,7 +11,7 @@ use axum::{
     routing::{get, post},
 };
 use banyan_proto::{
-    unstable::ms,
+    ms,
     views::{
         peers::PeerName,
         topics::{AnswerView, Payload, QuestionView, Replied},

@@ -12,7 +12,8 @@ use axum::{
 };
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    unstable::{Rope, history::Position},
+    Rope,
+    history::Position,
     views::{
         View,
         topics::{ObjectView, Payload},

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use banyan_proto::unstable::history::Position;
+use banyan_proto::history::Position;
 
 /// Maximum number of runs. Beyond it a client that confirms nothing is placed too early, until it has caught up.
 const RUNS_MAX: usize = 4096;

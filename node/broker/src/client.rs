@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{ConnectionId, unstable::Origin};
+use banyan_mqtt::{ConnectionId, Origin};
 use banyan_system::ports;
 use banyan_topics::Handle;
 use banyan_transport::tls::Certificate;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_mqtt::unstable::{Access, Acl, LineError, Passwords};
+use banyan_mqtt::{Access, Acl, LineError, Passwords};
 use banyan_runtime::settings_file::{note_certificate, note_reading};
 use banyan_system::{logging, problems::Problems, spawn_blocking};
 use banyan_transport::tls::Certificate;

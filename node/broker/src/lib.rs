@@ -24,10 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{
-    Limits, Server,
-    unstable::{Access, Policy},
-};
+use banyan_mqtt::{Access, Limits, Policy, Server};
 use banyan_runtime::{Node, service::Service};
 use banyan_system::{logging, ports::Clients, repeats::Repeats};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -91,7 +88,6 @@ impl Mqtt {
     }
 
     /// Listens on several ports.
-    #[doc(hidden)]
     pub async fn bind_all(first: Listen, others: &[Listen], settings: Settings) -> Result<Self, MqttListenError> {
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for listen in [first].iter().chain(others) {

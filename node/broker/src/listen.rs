@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use banyan_mqtt::unstable::Exemptions;
+use banyan_mqtt::Exemptions;
 use banyan_system::logging;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{ConnectionId, Server, unstable::Disk};
+use banyan_mqtt::{ConnectionId, Disk, Server};
 use banyan_runtime::topics::{Hub, Pulse};
 use banyan_system::{lock, logging};
 use banyan_topics::{Now, Topics};

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::unstable::{ClientStatus, Mishap};
+use banyan_mqtt::{ClientStatus, Mishap};
 use banyan_system::problems::{Kind, Report};
 use tokio::time::sleep;
 

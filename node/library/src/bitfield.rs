@@ -93,7 +93,6 @@ impl PieceSet {
     }
 
     /// The pieces of this set that `other` lacks, in order.
-    #[doc(hidden)]
     pub fn without(&self, other: &Self) -> impl Iterator<Item = Piece> {
         let words = self.words.iter().zip(other.words.iter().chain(std::iter::repeat(&0)));
         (0..).zip(words).flat_map(|(at, (own, other))| Ones(own & !other).map(move |bit| Piece(at * 64 + bit)))

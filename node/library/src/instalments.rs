@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 /// What it takes to put one file in place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

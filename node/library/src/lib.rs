@@ -12,9 +12,7 @@
 //!
 //! Nothing here does IO or looks at a clock. Programs depend on `banyan-node`, which re-exports these modules in `library`.
 
-#[doc(hidden)]
 pub mod attributes;
-#[doc(hidden)]
 pub mod author;
 pub mod bitfield;
 pub mod cancel;
@@ -47,47 +45,42 @@ pub mod transaction;
 pub mod unpack;
 pub mod wire;
 mod wishes;
-
-/// Items for the other crates of this workspace only. They may change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::changes::{Change, Changes, Removal, Terms};
-    pub use crate::download::ring::FOLLOWED;
-    pub use crate::download::seeders::{CongestedSeeders, Swarm};
-    pub use crate::download::surroundings::{Position, Surroundings};
-    pub use crate::excludes::{Excludes, NameRules, TooManyRules};
-    pub use crate::instalments::Need;
-    pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
-    pub use crate::link_paths::{Hop, resolves};
-    pub use crate::path::fold;
-    pub use crate::piece::{hash_piece, hashes_of_pieces};
-    pub use crate::question::{Dialect, Place, Question, Request};
-    pub use crate::records::{
-        Body, KnownReceiver, Location, MissedTransfer, Record, SignedRecord, Signer, StandingTransfer, Withdrawal,
-        description::{Description, DescriptionId, Permits},
-        duties::{Duty, DutyState, Report, Task},
-        table::{Buckets, REMEMBERED_S, TABLE_BYTES_MAX, Table},
-    };
-    pub use crate::sending::{
-        Heading, Sender, Subject,
-        audience::{Audience, Known, Names, Standing},
-        reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
-        recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
-        roll::{Respondents, Roll, Signal, TARGETS_MAX},
-        rounds::{Condition, Ending, Rounds, Step},
-        summary::{SUMMARIES_MAX, Summary},
-    };
-    pub use crate::shift::{ANCHOR_BYTES, Versions, anchor, search};
-    pub use crate::store::{
-        Status, checked_path,
-        conformance::check as check_store,
-        ops::{is_zero, stretches},
-        raw_names,
-    };
-    pub use crate::target::Target;
-    pub use crate::transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
-    pub use crate::transaction::mirror::{
-        Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
-    };
-    pub use crate::wishes::{LINK_LIST_TOLD_BYTES_MAX, Wishes};
-}
+pub use changes::{Change, Changes, Removal, Terms};
+pub use download::ring::FOLLOWED;
+pub use download::seeders::{CongestedSeeders, Swarm};
+pub use download::surroundings::{Position, Surroundings};
+pub use excludes::{Excludes, NameRules, TooManyRules};
+pub use instalments::Need;
+pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
+pub use link_paths::{Hop, resolves};
+pub use path::fold;
+pub use piece::{hash_piece, hashes_of_pieces};
+pub use question::{Dialect, Place, Question, Request};
+pub use records::{
+    Body, KnownReceiver, Location, MissedTransfer, Record, SignedRecord, Signer, StandingTransfer, Withdrawal,
+    description::{Description, DescriptionId, Permits},
+    duties::{Duty, DutyState, Report, Task},
+    table::{Buckets, REMEMBERED_S, TABLE_BYTES_MAX, Table},
+};
+pub use sending::{
+    Heading, Sender, Subject,
+    audience::{Audience, Known, Names, Standing},
+    reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
+    recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
+    roll::{Respondents, Roll, Signal, TARGETS_MAX},
+    rounds::{Condition, Ending, Rounds, Step},
+    summary::{SUMMARIES_MAX, Summary},
+};
+pub use shift::{ANCHOR_BYTES, Versions, anchor, search};
+pub use store::{
+    Status, checked_path,
+    conformance::check as check_store,
+    ops::{is_zero, stretches},
+    raw_names,
+};
+pub use target::Target;
+pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
+pub use transaction::mirror::{
+    Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
+};
+pub use wishes::{LINK_LIST_TOLD_BYTES_MAX, Wishes};

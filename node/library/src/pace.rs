@@ -98,7 +98,6 @@ impl Pace {
     }
 
     /// A pacer for reliable tracks instead of packages.
-    #[doc(hidden)]
     #[must_use]
     pub const fn of_tracks(now: Instant) -> Self {
         Self { reaction: OF_TRACKS, ..Self::new(now) }

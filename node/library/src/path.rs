@@ -203,7 +203,6 @@ fn by_parts(a: &str, b: &str) -> Ordering {
 }
 
 /// Folds case and Unicode composition, so that names which some file systems treat as equal compare equal.
-#[doc(hidden)]
 #[must_use]
 pub fn fold(text: &str) -> String {
     if text.is_ascii() {

@@ -91,7 +91,6 @@ pub(crate) fn verify_parts(
 ///
 /// # Panics
 /// If no piece begins at `offset`, or `bytes` is too long.
-#[doc(hidden)]
 #[must_use]
 pub fn hash_piece(file_bytes: u64, offset: u64, bytes: &[u8]) -> Hash {
     hash_parts(file_bytes, offset, &[bytes])
@@ -107,7 +106,6 @@ fn hash_parts(file_bytes: u64, offset: u64, parts: &[impl AsRef<[u8]>]) -> Hash 
 }
 
 /// The hashes of a file of `size` bytes, from the [`hash_piece`] of each piece.
-#[doc(hidden)]
 #[must_use]
 pub fn hashes_of_pieces(size: u64, pieces: Vec<Hash>) -> FileHashes {
     match pieces[..] {

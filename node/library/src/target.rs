@@ -22,7 +22,6 @@ pub enum Target {
 
 impl Target {
     /// Whether the node `peer`, which has `label` and `tags`, is one of these.
-    #[doc(hidden)]
     pub fn matches(&self, peer: &PeerId, label: Option<&str>, tags: &BTreeMap<String, String>) -> bool {
         match self {
             Self::All => true,

@@ -42,7 +42,7 @@ mod packets;
 mod psi;
 pub mod remux;
 pub mod rtmp;
-mod rtsp;
+pub mod rtsp;
 mod segments;
 mod service;
 mod ts;
@@ -58,29 +58,17 @@ use bytes::Bytes;
 
 pub use container::{Container, is_media};
 pub use cutter::Cutter;
-
-/// Items for the other crates of this workspace only. They may change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::{
-        remux::{
-            convert::Converter,
-            follower::{Follower, Unplayable},
-            inspector::{Inspector, Shortfall},
-            muxer::{is_share, share_title},
-            playback::{Playback, PlaybackError},
-            push::Pushed,
-            reel::{Cut, Reel},
-        },
-        segments::Segments,
-        service::{Service, ServiceError},
-    };
-
-    /// RTSP without IO.
-    pub mod rtsp {
-        pub use crate::rtsp::*;
-    }
-}
+pub use remux::{
+    convert::Converter,
+    follower::{Follower, Unplayable},
+    inspector::{Inspector, Shortfall},
+    muxer::{is_share, share_title},
+    playback::{Playback, PlaybackError},
+    push::Pushed,
+    reel::{Cut, Reel},
+};
+pub use segments::Segments;
+pub use service::{Service, ServiceError};
 
 /// A piece of a stream, to be published as one object.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -21,21 +21,13 @@ mod record;
 mod server;
 mod session;
 
+pub use access::{Access, Acl, Exemptions, LineError, Origin, Passwords};
 pub use limits::Limits;
+pub use limits::Policy;
 pub use server::Server;
+pub use server::{ClientStatus, Mishap, UnreadableSessions};
 pub use session::ConnectionId;
-use unstable::{Access, Disk};
-
-/// The types that only `banyan-node` needs.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::{
-        access::{Access, Acl, Exemptions, LineError, Origin, Passwords},
-        limits::Policy,
-        server::{ClientStatus, Mishap, UnreadableSessions},
-        session::acks::Disk,
-    };
-}
+pub use session::acks::Disk;
 
 /// Largest CONNECT packet, in bytes.
 const CONNECT_BYTES_MAX: usize = 128 * 1024;

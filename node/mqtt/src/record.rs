@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use banyan_gossip::PeerId;
 use banyan_topics::{
-    Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker,
-    unstable::{ADOPTED, FACT, GUESS},
+    ADOPTED, Draft, FACT, GUESS, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker,
 };
 use bytes::Bytes;
 

@@ -6,11 +6,29 @@ pub mod admission;
 mod batch;
 pub mod count;
 mod lag;
-#[doc(hidden)]
 pub mod mdns;
 pub mod mesh;
 pub mod relay;
 pub mod streams;
-#[doc(hidden)]
-pub mod unstable;
+mod time;
 pub mod views;
+
+pub use admission::{
+    handshake::hinting_nonce,
+    invite::{invite_id_text, parse_invite_id},
+};
+pub use batch::COPY_BELOW_BYTES;
+pub use lag::{
+    Gauge,
+    judge::judge_lag,
+    meter::LagMeter,
+    watch::{HoldupWatch, Reminders},
+};
+pub use relay::{
+    allowance::Allowance,
+    assembler::Rope,
+    epochs::SharedLine,
+    history,
+    track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
+};
+pub use time::{age_ms, ms};

@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
-use banyan_proto::mesh::{Control, message::CONTROL_BYTES_MAX, unstable::Extension};
+use banyan_proto::mesh::{Control, Extension, message::CONTROL_BYTES_MAX};
 use banyan_system::logging;
 use banyan_transport::host::{ConnectionId, Host, Stream};
 use bytes::{BufMut, Bytes, BytesMut};

@@ -92,7 +92,7 @@ impl EventLog {
     }
 
     fn ms(&self, at: Instant) -> u64 {
-        banyan_proto::unstable::age_ms(at, self.started)
+        banyan_proto::age_ms(at, self.started)
     }
 
     fn lock(&self) -> MutexGuard<'_, Past> {

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::Label;
 use banyan_proto::{
+    history::{self, Digest, Follow, Position},
     relay::{Framing, epochs::PlaceId},
-    unstable::history::{self, Digest, Follow, Position},
 };
 use banyan_system::now_ms;
 use bytes::Bytes;
@@ -124,14 +124,12 @@ impl Follower {
     }
 
     /// The position in an earlier publication from which the publication `epoch` repeats it, if it does.
-    #[doc(hidden)]
     #[must_use]
     pub fn repeats(&self, epoch: u64) -> Option<Position> {
         self.shared.lock().epochs.repeats(epoch)
     }
 
     /// How far the follower may fall behind the current publication before it skips; `None` if it never does.
-    #[doc(hidden)]
     pub fn max_delay(&self) -> Option<std::time::Duration> {
         self.follow.line()?.lock().max_delay()
     }
@@ -148,7 +146,6 @@ impl Follower {
     }
 
     /// As [`Follower::next`], without copying an object.
-    #[doc(hidden)]
     pub async fn take_next(&mut self) -> Result<Taken<Followed>, NodeError> {
         loop {
             let changed = self.shared.changed.times();
@@ -169,13 +166,11 @@ impl Follower {
     }
 
     /// Makes [`Start::Oldest`] reach back as far as a log's files do. Call it before the first item is read.
-    #[doc(hidden)]
     pub const fn begin_in_store(&mut self) {
         self.follow.begin_in_store();
     }
 
     /// Waits until this node has a publication of the track, from a parent or of its own.
-    #[doc(hidden)]
     pub fn until_fed(&self) -> impl Future<Output = ()> + Send + use<> {
         let shared = Arc::clone(&self.shared);
         async move {
@@ -190,7 +185,6 @@ impl Follower {
     }
 
     /// Makes each publication count as undelivered until [`Follower::confirm`] is called after its end.
-    #[doc(hidden)]
     pub const fn need_confirmation(&mut self) {
         self.account.need_confirmation();
     }
@@ -203,25 +197,21 @@ impl Follower {
     }
 
     /// A handle by which the follower tells how many objects have reached their destination.
-    #[doc(hidden)]
     pub fn written(&self) -> Written {
         self.account.written()
     }
 
     /// A handle by which a named follower tells how far it has written.
-    #[doc(hidden)]
     pub fn written_position(&self) -> WrittenPosition {
         WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.place() }
     }
 
     /// Confirms that the publication which has just ended has reached its final destination.
-    #[doc(hidden)]
     pub fn confirm(&self) {
         self.account.close();
     }
 
     /// The next item, if one is available without waiting.
-    #[doc(hidden)]
     pub fn take_ready(&mut self) -> Result<Option<Taken<Followed>>, NodeError> {
         if let Some(object) = self.follow.next_ahead() {
             return Ok(Some(self.record(object)));

@@ -20,7 +20,6 @@ pub mod publisher;
 pub mod resumable;
 mod retrying;
 mod seeds;
-#[doc(hidden)]
 pub mod service;
 pub mod settings_file;
 mod state;

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    mesh::unstable::{Goal, Tally},
+    mesh::{Goal, Tally},
     relay::{Mark, OBJECT_BYTES_MAX, Track},
     views::delivery::Delivery,
 };
@@ -119,7 +119,6 @@ impl Publisher {
     }
 
     /// Starts recording the track's receivers, in addition to those already in `waiting`.
-    #[doc(hidden)]
     pub fn observe(mut self, waiting: Option<Tally>) -> Self {
         let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
         let task = banyan_system::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
@@ -134,7 +133,6 @@ impl Publisher {
     }
 
     /// Completes with the error when the publication is taken over, also while nothing is sent.
-    #[doc(hidden)]
     pub fn taken_over(&self) -> impl Future<Output = NodeError> + Send + use<> {
         let (line, track) = (Arc::clone(&self.line), self.track.clone());
         async move {
@@ -243,7 +241,6 @@ impl Publisher {
     }
 
     /// As `deliver`, but gives up after `patience` without progress. With `pauses`, the track is paused rather than completed.
-    #[doc(hidden)]
     pub async fn deliver_within(mut self, patience: Duration, pauses: bool) -> Result<Delivery, NodeError> {
         let wait = Wait { goal: Goal::Consumed, patience, limit: Duration::MAX };
         let watch = self.end_and_wait(if pauses { Ending::Paused } else { Ending::Complete }, wait).await?;
@@ -256,7 +253,6 @@ impl Publisher {
     }
 
     /// As [`Publisher::finish`]. After a short publication, also checks that no other publisher has taken the receivers.
-    #[doc(hidden)]
     pub async fn finish_unrivalled(mut self) -> Result<(), NodeError> {
         if self.begun.elapsed() >= RIVAL_GOSSIP_TIME {
             return self.finish().await;

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use banyan_proto::{
+    history::{Fault, Resume, Step},
     relay::Mark,
-    unstable::history::{Fault, Resume, Step},
     views::delivery::Delivery,
 };
 use bytes::Bytes;

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_system::logging;
 use banyan_transport::host::{self, DialFailure, Host, Multiaddr, Protocol};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};

@@ -141,13 +141,11 @@ impl Subscriber {
 
     /// The number of publications that this subscriber left for a newer one before their end arrived. The subscriber
     /// missed at least one object of each.
-    #[doc(hidden)]
     pub fn cut_short(&self) -> u64 {
         self.place.shared.lock().epochs.cut_short(self.place.id)
     }
 
     /// Resumes an ended subscription, to wait for the next publication.
-    #[doc(hidden)]
     pub fn await_next(&mut self) {
         self.leave_line();
         self.account.resume();
@@ -156,57 +154,48 @@ impl Subscriber {
     }
 
     /// Makes the delivery count as failed unless it is confirmed; see [`Account::need_confirmation`].
-    #[doc(hidden)]
     pub const fn need_confirmation(&mut self) {
         self.account.need_confirmation();
     }
 
     /// A handle by which the subscriber tells how many objects have reached their destination.
-    #[doc(hidden)]
     pub fn written(&self) -> Written {
         self.account.written()
     }
 
     /// Unsubscribes, and returns the subscriber's entry in the delivery ledger. The entry stays open until it is confirmed
     /// or dropped.
-    #[doc(hidden)]
     pub fn into_account(self) -> Account {
         self.account.end();
         self.account
     }
 
     /// The number of objects missed because the subscriber started after them; see [`Account::skipped`].
-    #[doc(hidden)]
     pub const fn skipped(&self) -> u64 {
         self.account.skipped()
     }
 
     /// The epoch of the current publication.
-    #[doc(hidden)]
     pub fn epoch(&self) -> Option<u64> {
         self.current.as_ref().map(|(line, _)| line.epoch)
     }
 
     /// Whether the current publication has lost its publisher. [`Item::OriginLost`] says so only after the stored objects.
-    #[doc(hidden)]
     pub fn lacks_publisher(&self) -> bool {
         self.is_paused() || self.is_interrupted() || self.place.shared.lock().origin_lost
     }
 
     /// Whether the current publication is reliable.
-    #[doc(hidden)]
     pub fn is_reliable(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().mode() == Mode::Reliable)
     }
 
     /// How far the subscriber may fall behind the current publication before it skips; `None` if it never does.
-    #[doc(hidden)]
     pub fn max_delay(&self) -> Option<Duration> {
         self.current.as_ref()?.0.lock().max_delay()
     }
 
     /// Whether the current publication has start points for late readers.
-    #[doc(hidden)]
     pub fn has_start_points(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| !line.lock().marks().is_empty())
     }
@@ -232,7 +221,6 @@ impl Subscriber {
     }
 
     /// As [`Subscriber::next`], without copying an object.
-    #[doc(hidden)]
     pub async fn take_next(&mut self) -> Taken<Item> {
         self.consume();
         loop {
@@ -399,25 +387,21 @@ impl Subscriber {
     }
 
     /// Whether a publication is being read whose end has not arrived.
-    #[doc(hidden)]
     pub fn lacks_end(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().end().is_none())
     }
 
     /// Whether the current publication was interrupted, so that another may continue the track.
-    #[doc(hidden)]
     pub fn is_interrupted(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_interrupted())
     }
 
     /// Whether a gap that ends at `to` includes the object that stands for an interruption.
-    #[doc(hidden)]
     pub fn is_interrupted_at(&self, to: u64) -> bool {
         self.is_interrupted() && self.current.as_ref().is_some_and(|(line, _)| line.lock().end() == Some(to))
     }
 
     /// Whether the current publication's source has paused and may come back.
-    #[doc(hidden)]
     pub fn is_paused(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_paused())
     }

@@ -1,6 +1,6 @@
 //! What a local reader takes from a ring, before an object is copied for it.
 
-use banyan_proto::unstable::Rope;
+use banyan_proto::Rope;
 
 /// The next item `T` of a reader. An object stays in the ring's memory, so that any number of slow readers cost no more than one.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{TrackName, unstable::sort};
+use banyan_gossip::{TrackName, sort};
 use banyan_runtime::logfile::track_of_position;
 use banyan_system::platform::{
     files::{make_private_dir, open_plain},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::Reminders;
+use banyan_proto::Reminders;
 use futures::future::try_join_all;
 use tokio::time::sleep;
 

@@ -14,7 +14,7 @@ use super::{
     render::{style::Style, table::table},
 };
 use crate::{
-    mesh::unstable::RECEIVERS_MAX,
+    mesh::RECEIVERS_MAX,
     views::{
         checkup::Waited,
         delivery::{Delivered, Receiver, ReceiverState},

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, convert::Infallible, time::Duration};
 
-use banyan_gossip::{TrackName, unstable::sort};
+use banyan_gossip::{TrackName, sort};
 use tokio::time::{sleep, timeout};
 
 use super::{

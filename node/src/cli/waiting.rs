@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::client::Client;
 use crate::views::Track;

@@ -16,7 +16,7 @@ use banyan_api::{
     records::{Record, RecordReader},
 };
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Step;
+use banyan_proto::history::Step;
 use banyan_system::lock;
 use bytes::Bytes;
 use http_body_util::BodyExt;

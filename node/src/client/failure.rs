@@ -1,6 +1,6 @@
 //! Why a request or a command has failed.
 
-use banyan_proto::unstable::history::Fault;
+use banyan_proto::history::Fault;
 
 use crate::views::ErrorView;
 

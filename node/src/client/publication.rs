@@ -7,7 +7,7 @@ use banyan_api::{
     receivers::{PREFER, PREFER_RECEIVERS},
     subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
 };
-use banyan_proto::unstable::history::Position;
+use banyan_proto::history::Position;
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};

@@ -9,7 +9,7 @@ use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
-use banyan_proto::unstable::history::{Replay, Resume, Step};
+use banyan_proto::history::{Replay, Resume, Step};
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::body::Frame;
 use tokio::{

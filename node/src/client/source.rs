@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_media::unstable::PlaybackError;
+use banyan_media::PlaybackError;
 use banyan_video::{
     ingest::{
         film,

@@ -3,7 +3,6 @@
 //! Users name targets in their log filters, and read them in JSON logs. So a target does not depend on which crate holds the
 //! code: `banyan_transport::host` logs as `banyan_node::net::host`.
 
-#[doc(hidden)]
 pub use tracing;
 
 pub use crate::{log_debug as debug, log_error as error, log_info as info, log_warn as warn};

@@ -18,7 +18,7 @@ use std::{
     sync::Mutex,
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use crate::{
     lock, logging,

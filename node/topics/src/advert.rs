@@ -1,6 +1,6 @@
 //! The advert: the field of a node's gossip row that summarises its topics and questions.
 
-use banyan_gossip::unstable::TOPICS_BYTES_MAX;
+use banyan_gossip::TOPICS_BYTES_MAX;
 
 use crate::{Filter, RECORDS, Topic, wire::Field};
 

@@ -70,14 +70,12 @@ impl Gap {
     }
 
     /// The epoch of a lost writer, if it is known to have ended.
-    #[doc(hidden)]
     #[must_use]
     pub const fn ended_epoch(&self) -> Option<u64> {
         self.ended
     }
 
     /// Whether the listener has asked for the past, and has got nothing of that epoch. It may have had it all before.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_of_past(&self) -> bool {
         self.is_of_past

@@ -38,7 +38,6 @@ pub struct Loaded {
 }
 
 /// A last value or a message of the write-ahead log that is to be saved, with its lag. It shares the message's memory.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Record {
     pub(crate) message: Arc<Message>,
@@ -76,7 +75,6 @@ pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
 ///
 /// # Errors
 /// [`UnknownFormat`].
-#[doc(hidden)]
 pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
     if HEADER.starts_with(file) {
         return Ok((Loaded::default(), file != HEADER));

@@ -28,19 +28,12 @@ pub use machine::{
     Answer, Handle, Now, Outcome, Output, Packer, PeerRow, Presence, Question, Stats, StreamId, Subscription, Tags,
     Topics, Unpacker,
 };
+pub use machine::{Positions, SharedMessages};
+pub use message::{ADOPTED, FACT, GUESS, RETRACTION, SKEW_US_MAX};
 pub use message::{Draft, Message, MessageId};
 pub use name::{Filter, Topic, is_plain_text};
-
-/// The types that only other crates of Banyan need.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::{
-        machine::{Positions, SharedMessages},
-        message::{ADOPTED, FACT, GUESS, RETRACTION, SKEW_US_MAX},
-        scope::Scope,
-        values::SESSION_COPIES,
-    };
-}
+pub use scope::Scope;
+pub use values::SESSION_COPIES;
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.
 type Micros = i64;

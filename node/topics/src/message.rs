@@ -124,7 +124,6 @@ pub struct Message {
 
 impl Message {
     /// Wraps a draft that is handed to one client, and is in no log.
-    #[doc(hidden)]
     #[must_use]
     pub fn unlogged(draft: Draft) -> Self {
         let id = MessageId { writer: PeerId::from_key_bytes([0; 32]), epoch: 0, number: 0 };
@@ -162,21 +161,18 @@ impl Message {
     }
 
     /// The draft from which the message was written.
-    #[doc(hidden)]
     #[must_use]
     pub const fn draft(&self) -> &Draft {
         &self.draft
     }
 
     /// Whether the message is the will of the client that has this `record`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_will_of(&self, record: &Topic) -> bool {
         self.will.as_ref().is_some_and(|will| will.record == *record)
     }
 
     /// Whether the message is the will of an MQTT client, or takes one back.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_will(&self) -> bool {
         self.will.is_some()

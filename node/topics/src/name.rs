@@ -40,7 +40,6 @@ impl Topic {
     }
 
     /// Whether the topic is one that nodes use among themselves.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_record(&self) -> bool {
         self.0.starts_with(RECORDS)

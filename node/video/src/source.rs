@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{Follower, Unplayable, is_share};
+use banyan_media::{Follower, Unplayable, is_share};
 use banyan_runtime::{
     End, Item, Node, NodeError, Start, SubscribeOptions, Subscriber,
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use banyan_node::{
     MeshName, PeerId,
     admission::{Binding, Dialing, HELLO_BYTES, Keyring, Listening, MeshKey, Token},
-    mesh::{Control, unstable::Extension},
+    mesh::{Control, Extension},
     relay::{Decoder, Frame, Opening},
 };
 use bytes::BytesMut;

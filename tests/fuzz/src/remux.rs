@@ -2,7 +2,7 @@
 
 use std::{io::Cursor, time::Duration};
 
-use banyan_media::unstable::{
+use banyan_media::{
     Converter, Follower, Inspector, Playback, Segments, Service,
     rtsp::{Description, Message, Messages, Receiver, without_rtp},
 };

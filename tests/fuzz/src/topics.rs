@@ -3,10 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{
-    Limits, Server,
-    unstable::{Acl, Passwords},
-};
+use banyan_mqtt::{Acl, Limits, Passwords, Server};
 use banyan_topics::{Config, Draft, Now, Output, PeerRow, Presence, Subscription, Tags, Topics, journal};
 
 /// The input in pieces, each with a byte that says what to do with it.

@@ -5,7 +5,7 @@ use banyan_node::{
     mesh::inspect,
     relay::{Start, epochs::PlaceId},
 };
-use banyan_proto::unstable::history::{Follow, Followed, Position};
+use banyan_proto::history::{Follow, Followed, Position};
 
 use crate::{queue::MS, world::World};
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::{
-    mesh::unstable::{Handed, Replica},
+    mesh::{Handed, Replica},
     relay::{Decoder, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
 };
-use banyan_proto::unstable::history::{Fetch, HistoryMessage, Lending, history_share};
+use banyan_proto::history::{Fetch, HistoryMessage, Lending, history_share};
 
 use super::{Line, LocalTrack};
 use crate::{

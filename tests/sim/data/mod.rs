@@ -19,7 +19,7 @@ use banyan_node::{
     mesh::{Input, Whereabouts},
     relay::{Epochs, Opening, epochs::PlaceId},
 };
-use banyan_proto::unstable::history::Follow;
+use banyan_proto::history::Follow;
 
 pub(crate) use self::{connections::DataConnections, resumable::Resumption};
 use self::{

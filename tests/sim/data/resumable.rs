@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_gossip::TrackName;
 use banyan_node::relay::{Integrity, Mark, Mode, Terms, Track, TrackConfig};
-use banyan_proto::unstable::history::{Keep, Replay};
+use banyan_proto::history::{Keep, Replay};
 
 use super::Line;
 use crate::{

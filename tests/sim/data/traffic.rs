@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use banyan_gossip::TrackName;
 use banyan_node::mesh::{
-    Input,
+    Input, behind_if_blocked,
     offload::Volume,
-    unstable::behind_if_blocked,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 

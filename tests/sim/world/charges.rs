@@ -1,6 +1,6 @@
 //! Accounting: which prices of [`costs`] apply to which work. Nothing is charged before [`World::enable_costs`].
 
-use banyan_node::mesh::unstable::Extension;
+use banyan_node::mesh::Extension;
 
 use super::World;
 use crate::{conn::Packet, costs, host::Arrival, processor::SocketUse, queue::Nanos};

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Row, TrackEntry, unstable::sort};
+use banyan_gossip::{PeerId, Row, TrackEntry, sort};
 
 use super::{
     Tree,

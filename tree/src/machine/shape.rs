@@ -7,7 +7,7 @@
 //! | one child, or the track is unpaced | *tight*: free places are rare | [`Shape::is_tight`] |
 //! | one child, also of an unpaced track | a *chain* | [`Shape::is_chain`] |
 
-use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
+use banyan_gossip::{PeerId, RowExtension, table::PeerTable};
 
 use crate::{Load, wire::ChildLimit};
 

@@ -85,7 +85,6 @@ impl Tree {
     }
 
     /// Processes one directive.
-    #[doc(hidden)]
     pub fn handle_directive(&mut self, now: Instant, cx: &mut Context<'_>, directive: Directive) -> Effect {
         if self.left {
             return Effect::None;

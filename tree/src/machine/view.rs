@@ -157,14 +157,12 @@ impl Tree {
     }
 
     /// Whether `child` is shed, and gets only the bandwidth that the other children leave.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_deferred(&self, child: &PeerId) -> bool {
         self.children.is_deferred(child)
     }
 
     /// The number of children that the uplink is known to carry.
-    #[doc(hidden)]
     #[must_use]
     pub const fn proven_children(&self) -> u16 {
         self.fit.proven()
@@ -177,14 +175,12 @@ impl Tree {
     }
 
     /// Whether a former child of `lost` has sent this node a join request, or is fed by this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_met_orphan_of(&self, lost: &PeerId) -> bool {
         self.children.has_met_orphan_of(lost)
     }
 
     /// The parent that this node has lost; `None` once the node has a new parent.
-    #[doc(hidden)]
     #[must_use]
     pub const fn lost_parent(&self) -> Option<PeerId> {
         self.upstream.lost()

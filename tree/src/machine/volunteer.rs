@@ -10,7 +10,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, RelayPolicy, Role, Row, unstable::backoff};
+use banyan_gossip::{PeerId, RelayPolicy, Role, Row, backoff};
 
 use super::{Part, Tree};
 use crate::{

@@ -12,8 +12,8 @@ use banyan_gossip::{
     table::PeerTable,
 };
 use banyan_tree::{
-    Config, Context, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source, Tree,
-    unstable::{Directive, Effect},
+    Config, Context, Directive, Effect, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source,
+    Tree,
 };
 
 /// Linked with everyone but these.

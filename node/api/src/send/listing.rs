@@ -8,10 +8,10 @@ use std::{
 
 use banyan_files::library::{Links, Listing};
 use banyan_library::{
+    Excludes, Sender,
     path::PART_BYTES_MAX,
     sentinel::{SENTINEL, Title},
     transaction::{HOME, PACKAGE_MARKER},
-    unstable::{Excludes, Sender},
 };
 use banyan_system::platform::files::canonical;
 

@@ -9,7 +9,7 @@ use axum::{
     response::Response,
 };
 use banyan_files::library::{Library, LibraryError, Links, Listing, Order};
-use banyan_library::unstable::{Excludes, NameRules, Removal, Wishes};
+use banyan_library::{Excludes, NameRules, Removal, Wishes};
 use banyan_proto::views::{
     library::JobView,
     sending::{LinkTreatment, SendRequest},

@@ -19,7 +19,7 @@ fn store(dir: &tempfile::TempDir) -> FsStore {
 #[test]
 fn real_disk_keeps_the_contract() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    banyan_library::unstable::check_store(&store(&dir));
+    banyan_library::check_store(&store(&dir));
 }
 
 #[cfg(unix)]

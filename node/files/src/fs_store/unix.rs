@@ -14,11 +14,9 @@ use std::{
 };
 
 use banyan_library::{
+    Status, checked_path as checked,
+    raw_names::{escape, unescape},
     store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, path_of},
-    unstable::{
-        Status, checked_path as checked,
-        raw_names::{escape, unescape},
-    },
 };
 use banyan_system::{logging, platform::files::is_hole};
 use rustix::{

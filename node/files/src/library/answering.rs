@@ -1,7 +1,7 @@
 //! Passes the requests of peers to the part of the library that they concern.
 
 use banyan_gossip::PeerId;
-use banyan_library::{unstable::Question, wire::Offer};
+use banyan_library::{Question, wire::Offer};
 use futures::future::BoxFuture;
 
 use super::{

@@ -62,42 +62,33 @@ pub enum LibraryError {
     ProgramFailed(String),
     /// The source of a sending cannot be read, or cannot be a package.
     #[error("{0}")]
-    #[doc(hidden)]
     BadSource(String),
     /// No node is meant by a sending.
     #[error("{0}")]
-    #[doc(hidden)]
     NoTarget(String),
     /// A node that is meant by a sending cannot hold its links.
     #[error("a receiver cannot hold links or such names: it has version 0.1.1 or older, or runs on Windows")]
-    #[doc(hidden)]
     NoLinks,
     /// A sending has not ended within its time.
     #[error("{0}")]
-    #[doc(hidden)]
     TimedOut(String),
     /// A sending is to delete files, and its source has none.
     #[error("{0} has no files, and an empty source may delete nothing")]
     EmptySource(String),
     /// A sending has left out paths that could not be read.
     #[error("{0}")]
-    #[doc(hidden)]
     LeftOut(String),
     /// A sending may have missed machines, because the list of earlier receivers is lost.
     #[error("{0}")]
-    #[doc(hidden)]
     ReceiversForgotten(String),
     /// No standing transfer has this name.
     #[error("there is no standing transfer called {0}")]
-    #[doc(hidden)]
     NoTransfer(String),
     /// A transfer has arrived, but no node can pass it on to those that come later.
     #[error("{0}")]
-    #[doc(hidden)]
     NotStanding(String),
     /// The source of a transfer is this node's copy of the standing transfer that it would replace.
     #[error("{0} is kept by a standing transfer, which undoes changes to its files")]
-    #[doc(hidden)]
     KeptByTransfer(String),
     /// The node has stopped.
     #[error("the node has stopped")]

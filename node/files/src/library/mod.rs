@@ -37,9 +37,9 @@ use std::{
 };
 
 use banyan_library::{
+    Signer,
     catalog::AllowList,
     push::{Accept, Targets},
-    unstable::Signer,
 };
 use banyan_proto::views::{
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
@@ -85,7 +85,6 @@ pub struct Library {
 impl Library {
     /// Opens the folders, starts the tasks, and resumes interrupted downloads. The error names the folder at fault.
     // A future is compiled in the crate that awaits it, with all that it spawns. The box keeps the library's tasks in this one.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn start<'a>(
         signer: Signer,
@@ -154,31 +153,26 @@ impl Library {
 
     /// The digest for this node's first row; `None` if it shares no folder. The catalog is still empty then, but peers must not
     /// take the node for one without a library.
-    #[doc(hidden)]
     pub fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
         self.packages.has_folders().then(|| self.packages.inventory().announced.digest())
     }
 
     /// The digest of the transfer records, for this node's first row.
-    #[doc(hidden)]
     pub fn records_digest(&self) -> u64 {
         self.records.state().table.digest()
     }
 
     /// Lets `remove` delete this node's recordings.
-    #[doc(hidden)]
     pub fn set_recorder(&self, remove: RemoveRecording) {
         self.receiver.set_recorder(remove);
     }
 
     /// Whether any folder has been shared since the node started.
-    #[doc(hidden)]
     pub fn is_used(&self) -> bool {
         self.cx.is_used()
     }
 
     /// Each shared folder with its state. Touches no disk.
-    #[doc(hidden)]
     pub fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
         self.packages.folder_states()
     }
@@ -292,7 +286,6 @@ impl Library {
     ///
     /// # Errors
     /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
-    #[doc(hidden)]
     pub async fn send(&self, order: Order, command: Option<mpsc::Sender<Errand>>) -> Result<JobView, LibraryError> {
         self.check_running()?;
         self.sender.send(order, command).await
@@ -302,7 +295,6 @@ impl Library {
     ///
     /// # Errors
     /// A choice selects no node that is off.
-    #[doc(hidden)]
     pub async fn offline_nodes(
         &self,
         choices: &[String],
@@ -328,7 +320,6 @@ impl Library {
     }
 
     /// One job, with what it has changed at each receiver if it is a sending.
-    #[doc(hidden)]
     pub fn report(&self, id: u64) -> Result<JobReport, LibraryError> {
         Ok(self.find(id)?.report())
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_gossip::{LibraryDigest, PeerId};
-use banyan_library::unstable::{Names, Position};
+use banyan_library::{Names, Position};
 use banyan_proto::views::{Event, Peer};
 use banyan_system::{activity::Activity, logging, pace::SharedPace, problems::Problems};
 use banyan_transport::{

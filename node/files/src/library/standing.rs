@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
-use banyan_library::unstable::{
+use banyan_gossip::{PeerId, sort};
+use banyan_library::{
     Audience, Body, DutyState, Known, Location, Question, Report, SignedRecord, Standing, Task, Withdrawal,
 };
 use banyan_proto::views::transfers::{HolderView, TransferView, TransfersView};
@@ -37,7 +37,6 @@ impl Library {
     ///
     /// # Errors
     /// No transfer has that name, or the node has stopped.
-    #[doc(hidden)]
     pub async fn transfers(&self, name: Option<&str>) -> Result<TransfersView, LibraryError> {
         self.check_running()?;
         self.sender.meet_peers().await;
@@ -49,7 +48,6 @@ impl Library {
     ///
     /// # Errors
     /// No transfer has that name, several folders have one, or no other node has confirmed the withdrawal.
-    #[doc(hidden)]
     pub async fn withdraw(&self, name: &str, deletes: bool) -> Result<TransfersView, LibraryError> {
         self.check_running()?;
         self.sender.meet_peers().await;
@@ -76,7 +74,6 @@ impl Library {
     }
 
     /// Forgets the transfers and receivers of the mesh that the node has just left. The files stay.
-    #[doc(hidden)]
     pub async fn leave_transfers(&self) {
         self.records.clear().await;
     }
@@ -85,7 +82,6 @@ impl Library {
     ///
     /// # Errors
     /// The node has stopped.
-    #[doc(hidden)]
     pub async fn lacks_transfer(&self, name: &str) -> Result<Option<String>, LibraryError> {
         self.check_running()?;
         self.records.catch_up().await;

@@ -8,7 +8,7 @@ pub mod merged;
 
 use std::collections::BTreeSet;
 
-use banyan_gossip::{LibraryDigest, unstable::sort};
+use banyan_gossip::{LibraryDigest, sort};
 use serde::{Deserialize, Serialize};
 
 use super::{

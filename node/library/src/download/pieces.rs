@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use banyan_gossip::{PeerId, unstable::mix_peer};
+use banyan_gossip::{PeerId, mix_peer};
 
 use crate::{
     bitfield::PieceSet,

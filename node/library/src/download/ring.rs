@@ -126,13 +126,11 @@ impl Ring {
 
 impl Download {
     /// Makes this node a member of a ring. `members` are the others, the nearest upstream first. The caller takes down the sources that are left out.
-    #[doc(hidden)]
     pub fn join_ring(&mut self, members: Vec<PeerId>) {
         self.ring.members = members;
     }
 
     /// The members of the ring to follow now. `None` without a ring, and while this node divides the pieces within a site.
-    #[doc(hidden)]
     pub fn ring_sources(&mut self, now: Instant) -> Option<Vec<PeerId>> {
         if self.ring.members.is_empty() || self.site.is_some() {
             return None;

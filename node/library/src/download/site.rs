@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::{
     Download,
@@ -94,7 +94,6 @@ impl Site {
 
 impl Download {
     /// Sets the locations of the peers. With `None` all sources are treated alike.
-    #[doc(hidden)]
     pub fn set_surroundings(&mut self, now: Instant, around: Option<Surroundings>) {
         // A node that is alone in its site has nobody to share with.
         let around = around.filter(Surroundings::has_near);

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::backoff;
+use banyan_gossip::backoff;
 
 use super::{CORRUPT_MAX, Config, Fault, RequestId, goodput::Goodput};
 use crate::bitfield::PieceSet;

@@ -22,7 +22,6 @@ const START_SHARED: Duration = Duration::from_secs(4);
 
 impl Download {
     /// Sets the id of this node, which decides the pieces that the download begins with.
-    #[doc(hidden)]
     pub const fn set_own_id(&mut self, me: PeerId) {
         self.me = me;
     }

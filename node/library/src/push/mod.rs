@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use self::turns::Turn;
 use super::{
@@ -135,7 +135,6 @@ impl Offers {
     }
 
     /// Creates the state of a push to targets that form a ring.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_ring(sizes: impl IntoIterator<Item = u32>, meant: impl IntoIterator<Item = PeerId>) -> Self {
         let offers = Self::new(sizes, u64::MAX, meant);
@@ -144,7 +143,6 @@ impl Offers {
     }
 
     /// Lets the target `peer` see all pieces for the rest of the push. The pieces that it was offered are offered to others.
-    #[doc(hidden)]
     pub fn exempt(&mut self, now: Instant, peer: PeerId) {
         if self.exempt.contains(&peer) {
             return;
@@ -250,7 +248,6 @@ impl Offers {
 
     /// Whether every target has more than half of what the best one has, and half of what has left the source. No narrow link
     /// holds such a ring up. In an update only the latter tells, since all targets begin with most of the package.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_keeping_up(&self) -> bool {
         let best = self.peers.values().map(|peer| peer.have_bytes).max().unwrap_or(0);

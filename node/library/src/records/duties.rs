@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use serde::{Deserialize, Serialize};
 
 use super::{

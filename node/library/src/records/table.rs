@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use serde::{Deserialize, Serialize};
 
 use super::{Body, KnownReceiver, Location, LocationId, Record, SignedRecord, StandingTransfer, short_hash};

@@ -116,7 +116,6 @@ impl Index {
     }
 
     /// The entries of the package in `dir`, used to detect whether a scan changes them.
-    #[doc(hidden)]
     #[must_use]
     pub fn part(&self, dir: &str) -> Self {
         let prefix = format!("{dir}/");

@@ -13,7 +13,6 @@ mod links;
 mod rebuild;
 
 pub use index::Index;
-#[doc(hidden)]
 pub use rebuild::rebuild;
 
 /// The file that holds a package's manifest, and so its file modes, on a disk that cannot store modes.
@@ -212,7 +211,6 @@ pub fn scan<S: Store>(
 ///
 /// # Errors
 /// [`ScanError`].
-#[doc(hidden)]
 pub fn scan_contents<S: Store>(
     store: &S,
     dir: &str,

@@ -3,7 +3,7 @@
 //! Users may have added files since the fetch, so this module guesses which files belong to the package. Each guess is
 //! checked against the id, so a manifest that is found is always the right one.
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::{Found, Index, ScanError, hash_file, kept_modes};
 use crate::{

@@ -218,7 +218,6 @@ impl Serve {
     }
 
     /// Limits the blocks for `peer` to `bytes`. The limit is dropped when the peer's queue is empty.
-    #[doc(hidden)]
     pub fn limit_blocks(&mut self, peer: PeerId, bytes: u64) {
         if let Some(queue) = self.peers.get_mut(&peer) {
             queue.block_bytes = u32::try_from(bytes).ok().filter(|bytes| (1..BLOCK_BYTES).contains(bytes));

@@ -13,7 +13,6 @@
 
 pub(crate) mod conformance;
 pub(crate) mod ops;
-#[doc(hidden)]
 pub mod raw_names;
 
 #[cfg(test)]
@@ -59,7 +58,6 @@ pub struct Metadata {
 }
 
 /// The [`Metadata`] of a path, with what not every disk has.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
     /// What every disk has.
@@ -242,7 +240,6 @@ pub trait Store {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     fn mode(&self, path: &str) -> Result<Option<u32>, StoreError> {
         let _ = path;
         Ok(None)
@@ -252,26 +249,22 @@ pub trait Store {
     ///
     /// # Errors
     /// The path does not exist, or the disk fails.
-    #[doc(hidden)]
     fn restrict(&self, path: &str, mode: u32) -> Result<(), StoreError> {
         let _ = (path, mode);
         Ok(())
     }
 
     /// Sets the modification time, in nanoseconds since 1970, as far as the disk allows it.
-    #[doc(hidden)]
     fn set_modified(&self, file: &Self::File, modified_ns: i64) {
         let _ = (file, modified_ns);
     }
 
     /// Lets the disk begin to write `bytes` bytes from `offset`, so that a later sync waits less. Makes nothing durable.
-    #[doc(hidden)]
     fn begin_sync(&self, file: &Self::File, offset: u64, bytes: u64) {
         let _ = (file, offset, bytes);
     }
 
     /// Lets the system drop the synced content of a file from its cache.
-    #[doc(hidden)]
     fn uncache(&self, file: &Self::File) {
         let _ = file;
     }
@@ -292,7 +285,6 @@ pub trait Store {
     ///
     /// # Errors
     /// As [`Store::metadata`].
-    #[doc(hidden)]
     fn status(&self, path: &str) -> Result<Option<Status>, StoreError> {
         let Some(found) = self.metadata(path)? else { return Ok(None) };
         Ok(Some(Status {
@@ -310,35 +302,30 @@ pub trait Store {
     ///
     /// # Errors
     /// The error that such a change would meet, as far as the store can tell.
-    #[doc(hidden)]
     fn check_writable(&self, dir: &str) -> Result<(), StoreError> {
         let _ = dir;
         Ok(())
     }
 
     /// Whether two folders give the same group and access rights to what is made in them, as far as the store can tell.
-    #[doc(hidden)]
     fn bequeath_alike(&self, one: &str, other: &str) -> bool {
         let _ = (one, other);
         true
     }
 
     /// Whether what this process makes in the folder `dir` gets `group`, or can be given it.
-    #[doc(hidden)]
     fn can_give_group(&self, dir: &str, group: u32) -> bool {
         let _ = (dir, group);
         true
     }
 
     /// Gives a file or folder `group`, as far as this process may.
-    #[doc(hidden)]
     fn set_group(&self, path: &str, group: u32) {
         let _ = (path, group);
     }
 
     /// The status of many `paths` below `dir`, faster than one by one if they are sorted. This is only
     /// a shortcut: the result may be short, and the caller has to look at each path itself that it has nothing for.
-    #[doc(hidden)]
     fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
         let _ = (dir, paths);
         Vec::new()
@@ -394,7 +381,6 @@ pub trait Store {
     ///
     /// # Errors
     /// One of them is missing, or the disk fails.
-    #[doc(hidden)]
     fn exchange(&self, one: &str, other: &str) -> Result<bool, StoreError> {
         let _ = (one, other);
         Ok(false)
@@ -404,7 +390,6 @@ pub trait Store {
     ///
     /// # Errors
     /// The disk has no hard links, or fails.
-    #[doc(hidden)]
     fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {
         let _ = from;
         Err(StoreError::from_io(to, io::ErrorKind::Unsupported.into()))
@@ -414,7 +399,6 @@ pub trait Store {
     ///
     /// # Errors
     /// The disk has no symbolic links, or fails.
-    #[doc(hidden)]
     fn symbolic_link(&self, text: &str, path: &str) -> Result<(), StoreError> {
         let _ = text;
         Err(StoreError::from_io(path, io::ErrorKind::Unsupported.into()))
@@ -424,7 +408,6 @@ pub trait Store {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     fn link_text(&self, path: &str) -> Result<Option<String>, StoreError> {
         let _ = path;
         Ok(None)
@@ -434,14 +417,12 @@ pub trait Store {
     ///
     /// # Errors
     /// The path does not exist or is a link, or the disk fails.
-    #[doc(hidden)]
     fn set_mode(&self, path: &str, mode: u32) -> Result<(), StoreError> {
         let _ = (path, mode);
         Ok(())
     }
 
     /// Sets the modification time of a folder or of a symbolic link itself, as far as the disk allows it.
-    #[doc(hidden)]
     fn set_time(&self, path: &str, modified_ns: i64) {
         let _ = (path, modified_ns);
     }
@@ -472,7 +453,6 @@ pub fn parts(path: &str) -> Result<Vec<&str>, StoreError> {
 ///
 /// # Errors
 /// [`StoreError::BadPath`].
-#[doc(hidden)]
 pub fn checked_path(path: &str) -> Result<&str, StoreError> {
     let has_bad_part = || path.as_bytes().split(|byte| *byte == b'/').any(|part| matches!(part, b"" | b"." | b".."));
     if !path.is_empty() && (path.len() > PATH_BYTES_MAX || has_bad_part() || !raw_names::is_canonical(path)) {

@@ -51,7 +51,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn whereabouts(&self, name: &str) -> Result<Option<Whereabouts>, TransactionError> {
         layout::check_name(name)?;
         let marker = layout::read_marker(&self.store, self.id, name, PACKAGE_MARKER)?;
@@ -62,7 +61,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The package is busy, the library is read-only, or the disk fails.
-    #[doc(hidden)]
     pub fn record_home(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a check")?;
         if self.whereabouts(name)? == Some(Whereabouts::Unrecorded) {

@@ -38,7 +38,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// As [`Library::install`].
-    #[doc(hidden)]
     pub fn install_reporting(
         self: &Arc<Self>,
         name: &str,
@@ -64,7 +63,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The errors of [`Library::install`] that are caused by the package.
-    #[doc(hidden)]
     pub fn try_install(
         &self,
         name: &str,
@@ -79,7 +77,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, the operation was cancelled, or the disk fails.
-    #[doc(hidden)]
     pub fn take_inventory(
         &self,
         name: &str,
@@ -120,7 +117,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn users_files(&self, name: &str, in_package: bool) -> Result<Listing, TransactionError> {
         let mut listing = Listing::default();
         if in_package && self.owned(name)?.is_some() {

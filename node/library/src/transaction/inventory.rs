@@ -215,7 +215,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, the audit was cancelled, or the disk fails.
-    #[doc(hidden)]
     pub fn audit_package(
         &self,
         name: &str,
@@ -238,7 +237,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The audit was cancelled, or the disk fails.
-    #[doc(hidden)]
     pub fn audit_against(
         &self,
         name: &str,
@@ -252,7 +250,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, the audit was cancelled, or the disk fails.
-    #[doc(hidden)]
     pub fn audit_installed(
         &self,
         name: &str,

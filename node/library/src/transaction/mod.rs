@@ -77,7 +77,6 @@ pub use download::Download;
 pub use intent::Intent;
 pub use layout::{INSTALLED_DIR, LibraryId, OWN_DIR};
 pub use recovery::{Recovered, Recovery};
-#[doc(hidden)]
 pub use {
     home::{HOME, Whereabouts},
     inventory::{Audit, Depth, modified_ns},

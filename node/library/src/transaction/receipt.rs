@@ -75,7 +75,6 @@ impl Receipt {
 
 impl<S: Store> Library<S> {
     /// The library's id.
-    #[doc(hidden)]
     pub const fn id(&self) -> LibraryId {
         self.id
     }
@@ -84,7 +83,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn fetched(&self, name: &str) -> Result<Option<PackageId>, TransactionError> {
         layout::check_name(name)?;
         Ok(layout::read_any_marker(&self.store, name, PACKAGE_MARKER)?.map(|(_, package)| package))
@@ -94,7 +92,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn receipt(&self, name: &str) -> Result<Option<Receipt>, TransactionError> {
         let Some(package) = self.fetched(name)? else { return Ok(None) };
         let bytes = match read_all(&self.store, &path_of(name, RECEIPT), RECEIPT_BYTES_MAX) {
@@ -108,7 +105,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The package is busy, the library is read-only, or the disk fails.
-    #[doc(hidden)]
     pub fn add_receipt(self: &Arc<Self>, name: &str, receipt: &Receipt) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a check")?;
         if self.owned(name)? != Some(receipt.manifest.id()) {
@@ -122,7 +118,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The package is busy, the library is read-only, or the disk fails.
-    #[doc(hidden)]
     pub fn disown(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a change of owner")?;
         for record in [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY] {

@@ -22,7 +22,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn unchanged(
         &self,
         name: &str,

@@ -24,7 +24,6 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 pub use archives::Archives;
-#[doc(hidden)]
 pub use installer::Installer;
 pub use sink::{Sink, Target};
 pub use source::{ReadSeek, Source, SourceFile};
@@ -148,14 +147,12 @@ pub trait Unpacker {
     fn unpack(&self, package: &dyn Source, into: &mut Sink<'_>) -> Result<(), UnpackError>;
 
     /// Unpackers to try in turn if this one fails because of the package's content. Each of them unpacks fewer archives.
-    #[doc(hidden)]
     fn fallbacks(&self, package: &dyn Source) -> Vec<Box<dyn Unpacker>> {
         let _ = package;
         Vec::new()
     }
 
     /// The archives that stay packed because their format is unsupported.
-    #[doc(hidden)]
     fn left_packed(&self, package: &dyn Source) -> Vec<String> {
         let _ = package;
         Vec::new()

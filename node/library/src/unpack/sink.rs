@@ -105,18 +105,15 @@ pub trait Target {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     fn restrict(&mut self, path: &str, mode: u32) -> Result<(), StoreError> {
         let _ = (path, mode);
         Ok(())
     }
     /// Sets the modification time of the most recently created file, in nanoseconds since 1970.
-    #[doc(hidden)]
     fn set_modified(&mut self, modified_ns: i64) {
         let _ = modified_ns;
     }
     /// Whether this target discards all writes.
-    #[doc(hidden)]
     fn is_dry(&self) -> bool {
         false
     }

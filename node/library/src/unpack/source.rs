@@ -38,14 +38,12 @@ pub trait Source {
     }
 
     /// A file's (permission bits, modification time in nanoseconds since 1970). Each is `None` if it is unknown.
-    #[doc(hidden)]
     fn attributes(&self, file: &SourceFile) -> (Option<u32>, Option<i64>) {
         let _ = file;
         (None, None)
     }
 
     /// The permission bits of a folder, if they are known.
-    #[doc(hidden)]
     fn folder_mode(&self, folder: &str) -> Option<u32> {
         let _ = folder;
         None

@@ -108,7 +108,6 @@ impl Follower {
     }
 
     /// Whether a whole picture has been read, and waits for the first sound.
-    #[doc(hidden)]
     pub fn holds_picture(&mut self) -> bool {
         self.reader.queue().is_some_and(|queue| queue.holds_picture())
     }

@@ -15,7 +15,7 @@ pub struct Pushed {
 }
 
 impl Pushed {
-    /// Marks the output for [`is_share`](crate::unstable::is_share), and gives it as much of `title` as fits.
+    /// Marks the output for [`is_share`](crate::is_share), and gives it as much of `title` as fits.
     pub fn mark_as_share(&mut self, title: &str) {
         let mut title = title.to_owned();
         while title.len() > TITLE_BYTES_MAX {

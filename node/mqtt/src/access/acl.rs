@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use banyan_topics::{Filter, Topic, unstable::Scope};
+use banyan_topics::{Filter, Scope, Topic};
 
 use super::{LineError, lines};
 

@@ -36,7 +36,6 @@ impl Mishap {
 
 impl Server {
     /// The next mishap, with the id of its client.
-    #[doc(hidden)]
     pub fn poll_mishap(&mut self) -> Option<(Arc<str>, Mishap)> {
         self.mishaps.pop_first()
     }

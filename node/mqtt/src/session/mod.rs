@@ -211,7 +211,7 @@ pub(crate) struct Copied {
     pub(crate) at: Instant,
     /// The session's claim, its edits, whether the copy is partial, and the version of its queue.
     pub(crate) version: [u64; 4],
-    /// The [closed epochs](banyan_topics::unstable::Positions::closed_epochs) of the copy's positions.
+    /// The [closed epochs](banyan_topics::Positions::closed_epochs) of the copy's positions.
     pub(crate) epochs: u64,
     /// How much of the queue the copy has, in bytes.
     pub(crate) queue_bytes: usize,

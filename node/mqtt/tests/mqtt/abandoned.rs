@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_mqtt::{Limits, unstable::Policy};
+use banyan_mqtt::{Limits, Policy};
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 

@@ -1,6 +1,6 @@
 //! Passwords and rights, in the files of mosquitto.
 
-use banyan_mqtt::unstable::{Access, Acl, Exemptions, Origin, Passwords};
+use banyan_mqtt::{Access, Acl, Exemptions, Origin, Passwords};
 use mqtt_proto::{
     QoS,
     v5::{self, ConnectReasonCode as Code, DisconnectReasonCode as Reason, Packet},

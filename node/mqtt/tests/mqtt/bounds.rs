@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use banyan_mqtt::{
-    Limits,
-    unstable::{Disk, Policy},
-};
+use banyan_mqtt::{Disk, Limits, Policy};
 use banyan_topics::{Config, LARGE_PAYLOAD_BYTES_MAX};
 use banyan_tree::Rules;
 use mqtt_proto::{

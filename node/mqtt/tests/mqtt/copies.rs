@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use banyan_mqtt::{
-    Limits, Server,
-    unstable::{Access, Acl, Mishap},
-};
+use banyan_mqtt::{Access, Acl, Limits, Mishap, Server};
 use banyan_topics::Config;
 use banyan_tree::Rules;
 use mqtt_proto::{Pid, QoS, v5};

@@ -1,7 +1,7 @@
 //! A node crashes with acknowledged messages that another node has not read. Persistent sessions get them when it returns, and
 //! exactly the clients that lack one are reported.
 
-use banyan_mqtt::unstable::Mishap;
+use banyan_mqtt::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_mqtt::unstable::{Disk, Mishap};
+use banyan_mqtt::{Disk, Mishap};
 use banyan_topics::Config;
 use mqtt_proto::{QoS, v5::Packet};
 

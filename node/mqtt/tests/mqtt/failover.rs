@@ -1,6 +1,6 @@
 //! Two or three servers that act as one.
 
-use banyan_mqtt::unstable::Mishap;
+use banyan_mqtt::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 

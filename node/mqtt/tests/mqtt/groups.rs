@@ -1,6 +1,6 @@
 //! Shared subscriptions with members on several nodes.
 
-use banyan_mqtt::unstable::Mishap;
+use banyan_mqtt::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::{
     Pid, QoS,

@@ -1,6 +1,6 @@
 //! Nodes that stop in good order.
 
-use banyan_mqtt::unstable::Mishap;
+use banyan_mqtt::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 

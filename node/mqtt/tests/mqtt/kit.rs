@@ -6,10 +6,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{
-    ConnectionId, Limits, Server,
-    unstable::{Access, Exemptions, Origin, Policy},
-};
+use banyan_mqtt::{Access, ConnectionId, Exemptions, Limits, Origin, Policy, Server};
 use banyan_topics::{Config, Draft, Now, Topics};
 use mqtt_proto::{
     Pid, QoS, QosPid,

@@ -7,10 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{
-    ConnectionId, Limits, Server,
-    unstable::{Access, Disk, Mishap, Policy},
-};
+use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Mishap, Policy, Server};
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
 use crate::{device::Device, races::Moment};

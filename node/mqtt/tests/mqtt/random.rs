@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use banyan_mqtt::unstable::Mishap;
+use banyan_mqtt::Mishap;
 use banyan_testkit::Seeds;
 use banyan_topics::Config;
 use mqtt_proto::QoS;

@@ -1,6 +1,6 @@
 //! When rights are checked: as a message is queued, as it is delivered, and as a will is sent.
 
-use banyan_mqtt::unstable::{Access, Acl, Passwords};
+use banyan_mqtt::{Access, Acl, Passwords};
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_mqtt::unstable::Mishap;
+use banyan_mqtt::Mishap;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 

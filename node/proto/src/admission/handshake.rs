@@ -173,7 +173,6 @@ impl Listening {
     }
 
     /// Whether the dialer's hello has a hint that fits one of this end's keys.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_hinted(&self) -> bool {
         self.is_hinted

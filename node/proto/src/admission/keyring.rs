@@ -165,14 +165,12 @@ impl Keyring {
     }
 
     /// The fingerprints of the keys, that of the key in use first.
-    #[doc(hidden)]
     #[must_use]
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
         self.keys.iter().map(MeshKey::fingerprint).collect()
     }
 
     /// Whether this keyring admits every node that one with the keys `before` has admitted. Without a key that was anybody.
-    #[doc(hidden)]
     #[must_use]
     pub fn accepts_all(&self, before: &[Fingerprint]) -> bool {
         before.is_empty() == self.keys.is_empty() && before.iter().all(|key| self.position(*key).is_ok())
@@ -180,7 +178,6 @@ impl Keyring {
 
     /// Whether an invitation from the time of the keys `before` still holds: none of them was removed, and the same is in use.
     /// It would otherwise hand the new key to a machine that the change is to shut out.
-    #[doc(hidden)]
     #[must_use]
     pub fn honours_invites_from(&self, before: &[Fingerprint]) -> bool {
         self.accepts_all(before) && self.keys.first().map(MeshKey::fingerprint).as_ref() == before.first()
@@ -188,7 +185,6 @@ impl Keyring {
 
     /// Drops the invitations of `before`, an earlier state of this keyring, if the keys have changed so that they
     /// [no longer hold](Self::honours_invites_from).
-    #[doc(hidden)]
     pub fn end_invites_of(&mut self, before: &Self) {
         if !self.honours_invites_from(&before.fingerprints()) {
             self.revoke(|id| before.invites.contains_key(id));
@@ -196,7 +192,6 @@ impl Keyring {
     }
 
     /// Drops the invitations whose ids are selected.
-    #[doc(hidden)]
     pub fn revoke(&mut self, is_selected: impl Fn(&InviteId) -> bool) {
         self.invites.retain(|id, _| !is_selected(id));
     }

@@ -5,15 +5,12 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, TrackName, unstable::sort};
+use banyan_gossip::{PeerId, TrackName, sort};
 use banyan_tree::Right;
 
 use super::{Gauge, LASTING, Pace, wire::tag};
 use crate::{
-    mesh::{
-        Mesh, inspect,
-        unstable::{Answers, Receipt},
-    },
+    mesh::{Answers, Mesh, Receipt, inspect},
     views::{
         lag::{Lag, LagState, MemberLag},
         peers::PeerName,
@@ -29,7 +26,7 @@ pub(super) struct Place {
     pub(super) takes_inquiries: bool,
 }
 
-/// The lag of all members of a publication, from the `answers` to its [inquiry](crate::mesh::unstable::Inquiry::for_lag).
+/// The lag of all members of a publication, from the `answers` to its [inquiry](crate::mesh::Inquiry::for_lag).
 #[must_use]
 pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) -> Lag {
     let place = |peer: &PeerId, parent: Option<PeerId>| Place {

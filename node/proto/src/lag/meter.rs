@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::{Gauge, LASTING, Pace, Timeline, wire};
 use crate::relay::{

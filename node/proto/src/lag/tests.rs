@@ -16,7 +16,7 @@ use super::{
     watch::{HoldupWatch, Reminders},
 };
 use crate::{
-    mesh::unstable::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject},
+    mesh::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject},
     relay::{
         Frame, Mode, Start, Track, TrackConfig,
         ring::Position,

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 use banyan_gossip::{PeerId, TrackName};
 
 use super::{Gauge, Pace, Timeline, timeline::STEPS};
-use crate::mesh::unstable::{Inquiry, SUBJECTS_MAX, Statement, Subject};
+use crate::mesh::{Inquiry, SUBJECTS_MAX, Statement, Subject};
 
 /// The number of objects that marks a subject as a request for gauges. A publication that has not begun has none.
 const MARK: u64 = u64::MAX;

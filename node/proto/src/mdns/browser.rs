@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::Backoff;
+use banyan_gossip::Backoff;
 
 use super::{
     Output, SERVICE, jitter,

@@ -89,13 +89,11 @@ impl Extension {
 
 impl Mesh {
     /// Handles an extension message from the linked peer `from`.
-    #[doc(hidden)]
     pub fn handle_extension(&mut self, now: Instant, from: PeerId, message: Extension) {
         self.answer_inquiry(now, from, message, Statement::default());
     }
 
     /// Handles an extension message. If it holds a [new inquiry](Mesh::new_inquiry), `own` is this node's answer.
-    #[doc(hidden)]
     pub fn answer_inquiry(&mut self, now: Instant, from: PeerId, message: Extension, own: Statement) {
         if self.links.link(&from).is_none() {
             return;
@@ -120,7 +118,6 @@ impl Mesh {
     }
 
     /// The next message to send, and its receiver. Poll it along with [`Mesh::poll_output`].
-    #[doc(hidden)]
     pub fn poll_extension(&mut self) -> Option<(PeerId, Extension)> {
         self.extensions.pop_front()
     }

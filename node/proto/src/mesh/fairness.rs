@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{State, StuckReason, Tree, unstable::Directive};
+use banyan_tree::{Directive, State, StuckReason, Tree};
 
 use super::{Mesh, extension::Extension};
 

@@ -120,14 +120,12 @@ impl Forgotten {
 
 impl Mesh {
     /// The members that are gone for good.
-    #[doc(hidden)]
     #[must_use]
     pub const fn forgotten(&self) -> &Forgotten {
         &self.forgotten
     }
 
     /// Merges `verdicts`, and returns those that were news.
-    #[doc(hidden)]
     pub fn merge_forgotten(&mut self, verdicts: Vec<Verdict>) -> Vec<Verdict> {
         let news = self.forgotten.merge(verdicts);
         for verdict in news.iter().filter(|verdict| !verdict.has_returned) {
@@ -137,7 +135,6 @@ impl Mesh {
     }
 
     /// What users are told of a `peer` that has `status` in the peer table: a dead peer that is forgotten has left.
-    #[doc(hidden)]
     #[must_use]
     pub fn membership(&self, peer: &PeerId, status: Status) -> Status {
         if status == Status::Dead && self.forgotten.contains(peer) { Status::Left } else { status }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::unstable::Directive;
+use banyan_tree::Directive;
 
 use super::{ByeReason, Control, Event, Forwarded, Input, Mesh, Output};
 
@@ -67,14 +67,12 @@ impl Mesh {
     }
 
     /// Follows an [`Input::Ring`] whose newest object has arrived only in part.
-    #[doc(hidden)]
     pub fn handle_partial_object(&mut self, now: Instant, track: &TrackName) {
         self.direct_tree(now, track, Directive::NewestIsPartial);
         self.settle(now);
     }
 
     /// Like [`Input::Discovered`], for a multicast announcement. All members receive it, so the dial is delayed at random.
-    #[doc(hidden)]
     pub fn handle_announcement(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>) {
         self.connector.on_discovered(now, peer, addresses, true);
     }
@@ -82,7 +80,6 @@ impl Mesh {
     /// Handles the answer of `found` at `addresses`, where another peer was expected. Returns whether this node knows
     /// `found` from its table or its address book, and so dials it: a router may have reassigned the members' addresses.
     /// An unknown node may belong to another mesh of the same name, which a link would merge with this one.
-    #[doc(hidden)]
     pub fn handle_wrong_peer(&mut self, now: Instant, found: PeerId, addresses: Vec<String>) -> bool {
         let is_known = self.table().row(&found).is_some() || self.connector.is_redialled(&found);
         if is_known {

@@ -41,19 +41,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, table::PeerTable, unstable::sort};
-use banyan_tree::{
-    Context, SlotPool, Tree,
-    unstable::{Directive, Effect},
-};
+use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, sort, table::PeerTable};
+use banyan_tree::{Context, Directive, Effect, SlotPool, Tree};
 
 use census::Census;
+pub use census::{
+    Question, Returns,
+    inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
+    tally::{Goal, RECEIVERS_MAX, Tally},
+};
 use deeds::Deeds;
 use explain::offload::{Forwarded, Offload};
 pub use explain::{inspect, offload, repairs, select, why};
-use extension::Extension;
+pub use extension::Extension;
 use fairness::Fairness;
-use forgotten::Forgotten;
+pub use forgotten::{Forgotten, VERDICTS_MAX, Verdict};
+pub use history::{Ages, History};
 pub use io::{CAPACITY_CEILING, Config, Event, Input, Output, RequestError, TRACKS_MAX};
 pub use links::{
     Link, LinkConfig, Links,
@@ -64,31 +67,16 @@ pub use links::{
 use links::{WatchEvent, backpressure::Backpressure, connector::Connector};
 pub use message::{ByeReason, Control};
 use prefixes::Prefixes;
+pub use prefixes::WatchId;
+pub use replica::{Handed, Replica, Tended};
 use rows::{budget::Budget, listing::Listing, parts::Parts, search::Searches};
+pub use sites::Notice;
 use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
+pub use uplink::{lag::behind_if_blocked, probe::ProbeMessage};
 use volunteer::SummonLimiter;
 pub use whereabouts::Whereabouts;
-
-/// Items for the drivers of this workspace: the node and the simulator. They may change in any version.
-#[doc(hidden)]
-pub mod unstable {
-    pub use super::{
-        census::{
-            Question, Returns,
-            inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
-            tally::{Goal, RECEIVERS_MAX, Tally},
-        },
-        extension::Extension,
-        forgotten::{Forgotten, VERDICTS_MAX, Verdict},
-        history::{Ages, History},
-        prefixes::WatchId,
-        replica::{Handed, Replica, Tended},
-        sites::Notice,
-        uplink::{lag::behind_if_blocked, probe::ProbeMessage},
-    };
-}
 
 /// Gossip, trees and links of one node.
 pub struct Mesh {

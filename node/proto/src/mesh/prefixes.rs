@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, TrackName, unstable::backoff};
+use banyan_gossip::{PeerId, Role, TrackName, backoff};
 use banyan_tree::Right;
 
 use super::{
@@ -114,7 +114,6 @@ impl Prefixes {
 
 impl Mesh {
     /// Begins to watch for tracks below `prefix` that have a publisher, now or later. `None` if the node has too many watches.
-    #[doc(hidden)]
     pub fn watch_prefix(&mut self, now: Instant, prefix: TrackName) -> Option<WatchId> {
         if self.prefixes.watches.len() >= WATCHES_MAX {
             return None;
@@ -133,13 +132,11 @@ impl Mesh {
     }
 
     /// Ends a watch.
-    #[doc(hidden)]
     pub fn unwatch_prefix(&mut self, id: WatchId) {
         self.prefixes.watches.remove(&id);
     }
 
     /// The next track that a watch has found. Poll it along with [`Mesh::poll_output`].
-    #[doc(hidden)]
     pub fn poll_found(&mut self) -> Option<(WatchId, TrackName)> {
         self.prefixes.found.pop_front()
     }

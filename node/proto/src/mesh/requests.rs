@@ -10,7 +10,7 @@ use banyan_gossip::{
     LibraryDigest, PeerId, Role, Row, TrackEntry, TrackName,
     op::{UserEvent, UserEventError},
 };
-use banyan_tree::{Right, Rules, Tree, unstable::Directive};
+use banyan_tree::{Directive, Right, Rules, Tree};
 
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
 use crate::relay::{Mode, Terms};
@@ -36,7 +36,6 @@ impl Mesh {
     }
 
     /// Makes new epochs exceed one that this node has used before its restart. Its clock may have been set back since.
-    #[doc(hidden)]
     pub fn recall_epoch(&mut self, epoch: u64) {
         if epoch < EPOCH_SEEN_MAX {
             self.last_epoch = self.last_epoch.max(epoch + self.rng.u64(..EPOCH_STEP_MAX));
@@ -44,7 +43,6 @@ impl Mesh {
     }
 
     /// Tells the node the Unix time, for the epochs of its next publications. A clock that was set back is ignored.
-    #[doc(hidden)]
     pub fn set_wall_clock(&mut self, now: Instant, unix_time: Duration) {
         self.clock_lead = unix_time.saturating_sub(self.clock_since_start(now));
     }
@@ -75,7 +73,6 @@ impl Mesh {
     ///
     /// # Errors
     /// [`RequestError`]: nothing has changed.
-    #[doc(hidden)]
     pub fn resume(
         &mut self,
         now: Instant,
@@ -124,7 +121,6 @@ impl Mesh {
 
     /// Serves one of this node's publications again after it has ended and was withdrawn. `age` is the time since it began.
     /// Returns `false` if that is not possible, for example because the track has another origin.
-    #[doc(hidden)]
     pub fn serve_again(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) -> bool {
         let may = self.leaving.is_none() && self.check_right(Right::Publish, track).is_ok();
         if !may || super::explain::inspect::has_origin(self, track) || self.open_tree(now, track).is_err() {
@@ -158,7 +154,6 @@ impl Mesh {
     }
 
     /// The epoch that the tree of `track` follows, or is about to: the greatest that a live peer serves with the right to do so.
-    #[doc(hidden)]
     #[must_use]
     pub fn latest_epoch(&self, track: &TrackName) -> Option<u64> {
         for (epoch, origin, publication) in self.table().publications(track).rev() {
@@ -170,7 +165,6 @@ impl Mesh {
     }
 
     /// Another live peer that publishes `track`, and has not ended that publication.
-    #[doc(hidden)]
     #[must_use]
     pub fn other_origin(&self, track: &TrackName) -> Option<PeerId> {
         self.table().publications(track).map(|(_, origin, _)| origin).find(|origin| {
@@ -193,7 +187,6 @@ impl Mesh {
     }
 
     /// Whether a new publication should expect a child. Sparse rows do not show the subscribers that wait.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_be_awaited(&self, track: &TrackName, epoch: u64) -> bool {
         self.table().sparse_len() > 0 || self.is_awaited(track, epoch)
@@ -201,7 +194,6 @@ impl Mesh {
 
     /// Whether this node, as a late joiner, need not fetch the beginning of a young publication for other subscribers. That
     /// is so if none is awaited and uplinks limit the mesh. The beginning would then delay everybody behind the same link.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_skip_beginning(&self, track: &TrackName, epoch: u64) -> bool {
         self.are_members_listed(track)
@@ -225,7 +217,6 @@ impl Mesh {
     }
 
     /// Gives up this node's publication of `track` without ending it. For the members that is an outage of the origin.
-    #[doc(hidden)]
     pub fn abandon(&mut self, now: Instant, track: &TrackName) {
         self.tree_input(now, track, banyan_tree::Input::Leave);
         self.settle(now);
@@ -330,14 +321,12 @@ impl Mesh {
     }
 
     /// Puts the digest of this node's transfer records into its row.
-    #[doc(hidden)]
     pub fn set_records(&mut self, now: Instant, digest: u64) {
         self.row_changed |= self.records.replace(digest) != Some(digest);
         self.settle(now);
     }
 
     /// Puts the encoded summary of this node's topics and questions into its row.
-    #[doc(hidden)]
     pub fn set_topics(&mut self, now: Instant, advert: Vec<u8>) {
         self.row_changed |= self.topics != advert;
         self.topics = advert;
@@ -345,7 +334,6 @@ impl Mesh {
     }
 
     /// Puts the version of this node's program into its row.
-    #[doc(hidden)]
     pub fn set_version(&mut self, now: Instant, version: &'static str) {
         self.version = Some(version);
         self.row_changed = true;

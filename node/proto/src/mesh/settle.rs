@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{Offence, PeerId, RowBody, TrackName};
-use banyan_tree::{Source, State, Tree, unstable::Directive};
+use banyan_tree::{Directive, Source, State, Tree};
 
 use super::{ByeReason, Control, Event, Mesh, Output};
 use crate::relay::Mode;
@@ -85,7 +85,6 @@ impl Mesh {
     }
 
     /// The tracks that changes of the table have concerned since the last call.
-    #[doc(hidden)]
     pub fn take_concerned(&mut self) -> BTreeSet<TrackName> {
         self.trees.take_concerned()
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackKey, TrackName};
-use banyan_tree::{Output, Tree, unstable::Offers};
+use banyan_tree::{Offers, Output, Tree};
 
 /// All trees, by track.
 #[derive(Debug, Default)]

@@ -56,7 +56,6 @@ impl Assembler {
     }
 
     /// As [`Assembler::take`], without a copy.
-    #[doc(hidden)]
     pub fn take_ropes<'a>(&mut self, chunk: &'a Chunk) -> impl Iterator<Item = (u64, Rope)> + use<'a> {
         let is_whole = chunk.first && chunk.last;
         let assembled = if is_whole { None } else { self.append_piece(chunk) };

@@ -100,7 +100,6 @@ impl Feed {
 
     /// The budget for the next [`Feed::fill`], if `usual` is the driver's. The start frame goes alone: in a batch it can take
     /// seconds to cross a shared link, and the child would give up on this parent.
-    #[doc(hidden)]
     #[must_use]
     pub const fn batch_bytes(&self, usual: usize) -> usize {
         if self.start.is_some() { 0 } else { usual }

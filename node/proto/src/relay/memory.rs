@@ -6,7 +6,7 @@
 //!
 //! [`RingConfig::bytes_max`]: super::ring::RingConfig::bytes_max
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 /// Maximum total bytes in a node's rings. On a reliable track, unacknowledged objects are kept even beyond this limit.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -66,7 +66,6 @@ impl Shares {
 
 /// The memory that each kept track may take beyond its share. `kept` is what each takes now, and `others` is the memory of
 /// the remaining tracks. Repairs need the ordinary share of `bytes_max`, so history gets only what those shares leave.
-#[doc(hidden)]
 #[must_use]
 pub fn history_share(kept: &[usize], others: usize, bytes_max: usize, total_max: usize) -> usize {
     let ordinary: usize = kept.iter().map(|memory| bytes_max.min(*memory)).sum();

@@ -12,7 +12,7 @@ pub mod epochs;
 pub mod feed;
 pub mod frame;
 mod framing;
-pub(crate) mod history;
+pub mod history;
 pub mod marks;
 pub mod memory;
 pub mod opening;

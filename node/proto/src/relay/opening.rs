@@ -57,7 +57,6 @@ impl Opening {
     }
 
     /// Whether the sender wants kept objects rather than to be a child.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_fetch(&self) -> bool {
         self.ticket == FETCH_TICKET

@@ -273,7 +273,6 @@ impl Acks {
 
     /// The frame that tells a former parent to send no more objects, which would cross a narrow link a second time. The frame
     /// repeats the last acknowledgement, so parents of earlier versions ignore it. A live track needs none: its child leaves at once.
-    #[doc(hidden)]
     #[must_use]
     pub fn moved(&self) -> Option<Frame> {
         self.last_acked.map(Frame::Ack)

@@ -6,32 +6,23 @@ pub mod checkup;
 pub mod control;
 pub mod delivery;
 mod events;
-#[doc(hidden)]
 pub mod forgetting;
 mod health;
 pub mod keys;
-#[doc(hidden)]
 pub mod lag;
 pub mod library;
 pub mod log;
 pub mod open;
 pub mod peers;
-#[doc(hidden)]
 pub mod problems;
 pub mod repairs;
 pub mod reports;
 pub mod schemas;
-#[doc(hidden)]
 pub mod sending;
-#[doc(hidden)]
 pub mod sites;
-#[doc(hidden)]
 pub mod standing;
-#[doc(hidden)]
 pub mod topics;
-#[doc(hidden)]
 pub mod transfers;
-#[doc(hidden)]
 pub mod uploads;
 pub mod why;
 
@@ -43,7 +34,7 @@ use serde::{Deserialize, Serialize};
 pub use events::{Event, EventView};
 pub use health::Health;
 
-pub(crate) use crate::unstable::ms;
+pub(crate) use crate::ms;
 
 /// A view with the name of its schema.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -84,7 +84,6 @@ pub struct NarrowLink {
 }
 
 impl NarrowLink {
-    #[doc(hidden)]
     #[must_use]
     pub fn new(track: String, (from, to): (String, String), carries: u64, needs: u64) -> Self {
         Self { track, from, to, carries_bytes_per_s: carries, needs_bytes_per_s: needs }

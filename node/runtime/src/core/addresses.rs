@@ -13,8 +13,9 @@ use std::{
 };
 
 use banyan_gossip::{
+    backoff,
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
-    unstable::{backoff, sort},
+    sort,
 };
 use banyan_transport::host::{Multiaddr, Protocol};
 

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use banyan_proto::mesh::{select, unstable::Question};
+use banyan_proto::mesh::{Question, select};
 use tokio::sync::oneshot;
 
 use super::Core;

@@ -1,4 +1,4 @@
-//! Forgetting members: spreads and stores the [table](banyan_proto::mesh::unstable::Forgotten), and applies it to this node.
+//! Forgetting members: spreads and stores the [table](banyan_proto::mesh::Forgotten), and applies it to this node.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::{Label, PeerId, table::Status};
 use banyan_proto::{
-    mesh::unstable::{Extension, Verdict},
+    mesh::{Extension, Verdict},
     views::Event,
 };
 use banyan_system::{logging, now_ms};

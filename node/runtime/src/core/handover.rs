@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_proto::mesh::unstable::{Goal, Handed};
+use banyan_proto::mesh::{Goal, Handed};
 use banyan_system::{logging, text::some_of};
 use tokio::time::sleep;
 

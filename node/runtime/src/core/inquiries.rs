@@ -7,8 +7,8 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    mesh::unstable::{Answers, Extension, Inquiry, Statement, Subject},
-    unstable::age_ms,
+    age_ms,
+    mesh::{Answers, Extension, Inquiry, Statement, Subject},
 };
 use banyan_system::logging;
 
@@ -132,7 +132,7 @@ impl Core {
         let Some((id, answers)) = self.mesh.poll_statements() else { return false };
         let now = Instant::now();
         let statements = &answers.statements;
-        if statements.len() >= banyan_proto::mesh::unstable::RECEIVERS_MAX {
+        if statements.len() >= banyan_proto::mesh::RECEIVERS_MAX {
             logging::warn!(
                 answers = statements.len(),
                 "a query to the mesh reached its limit: replies from further nodes are ignored"

@@ -7,11 +7,8 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    mesh::{
-        inspect,
-        unstable::{Answers, Inquiry, Question},
-    },
-    unstable::judge_lag,
+    judge_lag,
+    mesh::{Answers, Inquiry, Question, inspect},
     views::lag::Lag,
 };
 use tokio::sync::oneshot;

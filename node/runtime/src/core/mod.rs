@@ -45,13 +45,13 @@ use std::{
 use banyan_gossip::{Keys, PeerId, TrackName};
 use banyan_proto::{
     admission::Fingerprint,
-    mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
+    history::Fetch,
+    mesh::{self, Mesh, Question, inspect, message::Probed, repairs::RepairLog},
     relay::{
         Opening, TrackConfig,
         memory::{RINGS_BYTES_MAX, Shares},
         pull::Begin,
     },
-    unstable::history::Fetch,
     views::{
         Event, OffloadView, Peers, Status, Tracks, TreeView,
         repairs::Repairs,

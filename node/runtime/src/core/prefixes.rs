@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::TrackName;
-use banyan_proto::mesh::{TRACKS_MAX, unstable::WatchId};
+use banyan_proto::mesh::{TRACKS_MAX, WatchId};
 use tokio::sync::mpsc;
 
 use super::Core;

@@ -7,11 +7,10 @@ use std::{
 };
 
 use banyan_gossip::{
-    Event, PeerId, Row,
+    Event, PeerId, Row, sort,
     table::{PeerTable, Status},
-    unstable::sort,
 };
-use banyan_proto::{admission::Fingerprint, unstable::age_ms, views::Peer};
+use banyan_proto::{admission::Fingerprint, age_ms, views::Peer};
 
 use crate::state::members::{SavedGone, SavedMembers};
 

@@ -6,9 +6,9 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_library::unstable::Position;
+use banyan_library::Position;
 use banyan_proto::{
-    mesh::{inspect, unstable::Notice},
+    mesh::{Notice, inspect},
     views::{
         Event,
         sites::{NarrowLink, Sites},

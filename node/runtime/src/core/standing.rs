@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Instant};
 
-use banyan_gossip::{PeerId, TrackName, table::Status as PeerStatus, unstable::sort};
+use banyan_gossip::{PeerId, TrackName, sort, table::Status as PeerStatus};
 use banyan_proto::{
     mesh::inspect,
     views::{

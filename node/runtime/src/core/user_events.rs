@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::{PeerId, op::UserEvent};
 use banyan_proto::{
-    mesh::unstable::{Ages, Extension, History},
+    mesh::{Ages, Extension, History},
     views::Event,
 };
 use banyan_system::{logging, now_ms};

@@ -17,10 +17,10 @@ use std::{
 };
 
 use banyan_proto::{
+    Allowance, COPY_BELOW_BYTES,
     mesh::offload::Volume,
     relay::{Feed, Frame, feed::Filled},
     streams::Batch,
-    unstable::{Allowance, COPY_BELOW_BYTES},
 };
 use banyan_system::{
     activity::Stopwatch,

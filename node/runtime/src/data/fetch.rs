@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
+    history::{Fetch, Lending},
     relay::{Decoder, Opening},
-    unstable::history::{Fetch, Lending},
 };
 use banyan_system::pace::SharedPace;
 use bytes::BytesMut;

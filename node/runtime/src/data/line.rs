@@ -15,12 +15,13 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
+    SharedLine,
+    history::Losses,
     relay::{
         Epochs, Start, Track,
         epochs::{Late, PlaceId, Publication},
         track::{ReaderId, ReaderKind, StoredObjects},
     },
-    unstable::{SharedLine, history::Losses},
 };
 use banyan_system::{activity::Stopwatch, lock};
 use tokio::sync::{mpsc, oneshot};

@@ -11,15 +11,15 @@ use std::{
 
 use banyan_gossip::Keys;
 use banyan_proto::{
+    LIVE_ACK_BYTES, LIVE_ACK_INTERVAL,
     relay::{
         Decoder, Frame, Integrity, Mode, Opening, Pull, Terms, Track, TrackConfig,
         pull::{AckStep, Acks, Begin, PullError},
         seal::Scope,
     },
-    unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
 };
 use banyan_system::activity::Activity;
-use banyan_tree::unstable::notice_delay;
+use banyan_tree::notice_delay;
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{

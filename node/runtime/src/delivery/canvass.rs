@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{TrackName, unstable::Backoff};
+use banyan_gossip::{Backoff, TrackName};
 use banyan_proto::{
-    mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
+    age_ms,
+    mesh::{Goal, SUBJECTS_MAX, Subject, Tally},
     relay::Mode,
-    unstable::age_ms,
 };
 use banyan_system::lock;
 use futures::future::try_join_all;

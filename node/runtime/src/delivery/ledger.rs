@@ -12,7 +12,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    mesh::unstable::{Receipt, Subject},
+    mesh::{Receipt, Subject},
     relay::epochs::PlaceId,
 };
 use banyan_system::lock;

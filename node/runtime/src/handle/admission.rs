@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::{
     admission::{Fingerprint, Invite, InviteId, KeyringError, MeshKey, Token},
-    unstable::invite_id_text,
+    invite_id_text,
     views::keys::{KeyView, KeysView, OpenInvitation},
 };
 use banyan_system::{now_ms, random};
@@ -62,7 +62,6 @@ impl Admission {
     }
 
     /// The fingerprint of the key in use, or `open` if there is no key.
-    #[doc(hidden)]
     #[must_use]
     pub fn summary(&self) -> String {
         self.door.keyring().keys().first().map_or_else(|| "open".to_owned(), |key| key.fingerprint().to_string())
@@ -100,7 +99,6 @@ impl Admission {
     }
 
     /// Reads the key file again. Returns whether the keys have changed.
-    #[doc(hidden)]
     pub fn reload(&self) -> Result<bool, KeyError> {
         self.door.reload()
     }
@@ -118,7 +116,6 @@ impl Admission {
     }
 
     /// The invitations that can still be used, sorted by their expiry.
-    #[doc(hidden)]
     #[must_use]
     pub fn invitations(&self) -> Vec<OpenInvitation> {
         let (now_ms, keyring) = (now_ms(), self.door.keyring());
@@ -137,7 +134,6 @@ impl Admission {
     ///
     /// # Errors
     /// [`KeyringError::Spent`] if this node has no such invitation that can still be used. See also [`KeyError`].
-    #[doc(hidden)]
     pub fn revoke(&self, id: InviteId) -> Result<(), KeyError> {
         self.door.change(|keyring| {
             keyring.invited(id, now_ms()).ok_or(KeyringError::Spent)?;
@@ -150,7 +146,6 @@ impl Admission {
     ///
     /// # Errors
     /// See [`KeyError`].
-    #[doc(hidden)]
     pub fn revoke_all(&self) -> Result<(), KeyError> {
         self.door.change(|keyring| {
             keyring.revoke(|_| true);

@@ -13,7 +13,7 @@ use banyan_gossip::{
     Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy,
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
 };
-use banyan_library::{catalog::AllowList, push::Accept, unstable::Signer};
+use banyan_library::{Signer, catalog::AllowList, push::Accept};
 use banyan_proto::{
     admission::{Keyring, MeshKey, Token},
     mesh::{self, Mesh},
@@ -270,7 +270,6 @@ impl Builder {
     }
 
     /// Has the whole mesh forget each peer that this node has seen dead for `time`. Default: never.
-    #[doc(hidden)]
     #[must_use]
     pub const fn forget_after(mut self, time: Option<Duration>) -> Self {
         self.forget_after = time;
@@ -341,7 +340,6 @@ impl Builder {
     }
 
     /// The program to run when something that was pushed is in place.
-    #[doc(hidden)]
     #[must_use]
     pub fn library_on_arrival(mut self, program: Option<PathBuf>) -> Self {
         self.library_on_arrival = program;
@@ -349,7 +347,6 @@ impl Builder {
     }
 
     /// The folder that takes what is sent to this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn library_inbox(mut self, folder: Option<PathBuf>) -> Self {
         self.library_inbox = folder;
@@ -357,7 +354,6 @@ impl Builder {
     }
 
     /// The settings of topics.
-    #[doc(hidden)]
     #[must_use]
     pub fn topics(mut self, settings: topics::Settings) -> Self {
         self.topics = settings;

@@ -2,8 +2,8 @@
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
+    history::Keep,
     relay::{Mode, Track},
-    unstable::history::Keep,
 };
 use tokio::sync::mpsc;
 
@@ -30,7 +30,7 @@ impl Node {
         self.publish_as(track, Publishing { terms: options.terms(), keep: Some(keep), ..Publishing::default() }).await
     }
 
-    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a [`Position`](banyan_proto::unstable::history::Position) on.
+    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a [`Position`](banyan_proto::history::Position) on.
     /// Objects that this node lacks are fetched from the members that hold them.
     ///
     /// # Errors
@@ -42,13 +42,11 @@ impl Node {
 
     /// The names of the tracks below `prefix` that have a publisher, now or later; `None` if too many prefixes are watched. A name
     /// may come more than once. The queue ends when the node stops, or if it is not read.
-    #[doc(hidden)]
     pub async fn watch_prefix(&self, prefix: TrackName) -> Result<Option<mpsc::Receiver<TrackName>>, NodeError> {
         self.ask(|reply| Request::WatchPrefix(prefix, reply)).await
     }
 
     /// An empty ring for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.
-    #[doc(hidden)]
     pub async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
         let mut track = Track::new_resumed_origin(self.ask(Request::TrackConfig).await?, mode, first);
         track.set_keep(keep);

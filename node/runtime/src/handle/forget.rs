@@ -44,7 +44,6 @@ impl Node {
     ///
     /// # Errors
     /// [`ForgetError`]: nobody was forgotten.
-    #[doc(hidden)]
     pub async fn forget(&self, names: &[String]) -> Result<Vec<PeerName>, ForgetError> {
         let members = self.members().await?;
         let mut chosen = Members::new();
@@ -64,7 +63,6 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
-    #[doc(hidden)]
     pub async fn forget_peers(&self, peers: Vec<(PeerId, Option<String>)>) -> Result<(), NodeError> {
         self.ask(|reply| Request::Control(ControlRequest::Forget(peers, reply))).await
     }
@@ -74,7 +72,6 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
-    #[doc(hidden)]
     pub async fn dismiss(&self, kind: &str, subject: Option<&str>) -> Result<Vec<Problem>, NodeError> {
         let dismissed = self.problems().dismiss(kind, subject);
         let mut blamed = Vec::new();

@@ -9,7 +9,7 @@ use banyan_files::library::set_records_aside;
 use banyan_gossip::PeerId;
 use banyan_proto::{
     admission::{Fingerprint, Keyring, KeyringError, MeshKey, Token},
-    unstable::invite_id_text,
+    invite_id_text,
 };
 use banyan_system::{logging, platform::files::write_private, state_file::StateFile};
 use banyan_transport::{

@@ -1,7 +1,7 @@
 //! The lag of a track's members.
 
 use banyan_gossip::TrackName;
-use banyan_proto::{mesh::unstable::Question, views::lag::Lag};
+use banyan_proto::{mesh::Question, views::lag::Lag};
 
 use super::node::Node;
 use crate::{
@@ -12,32 +12,27 @@ use crate::{
 
 impl Node {
     /// How far each member of a track is behind. All nodes are queried, which takes at most 1.5 s, or 3 s in a crowd.
-    #[doc(hidden)]
     pub async fn lag(&self, track: &TrackName) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Census(Subject::Question(Question::Track(track.clone())), reply)).await?;
         self.ask(|reply| Request::Lag(LagRequest::Members(track.clone(), reply))).await?
     }
 
     /// The members that were last found to hold up this node's publication. No node is queried.
-    #[doc(hidden)]
     pub async fn known_holders(&self, track: &TrackName) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Holders(track.clone(), reply))).await?
     }
 
     /// The id below which all named followers are known to have this node's publication `epoch`; `None` without any.
-    #[doc(hidden)]
     pub async fn confirmed_objects(&self, track: &TrackName, epoch: u64) -> Result<Option<u64>, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Confirmed { track: track.clone(), epoch, reply })).await
     }
 
     /// The node's questions for the store of its publication `epoch`.
-    #[doc(hidden)]
     pub async fn attach_store(&self, track: &TrackName, epoch: u64) -> Result<Store, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Store { track: track.clone(), epoch, reply })).await?
     }
 
     /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named followers lack of them.
-    #[doc(hidden)]
     pub async fn pause_stored(&self, track: &TrackName, epoch: u64, objects: u64) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Pause { track: track.clone(), epoch, objects, reply })).await?
     }

@@ -10,9 +10,9 @@ use std::{
 use banyan_files::library::{Library, LibraryError};
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    mesh::unstable::Question,
+    mesh::Question,
+    ms,
     streams::{OpenError, StreamConfig, StreamId},
-    unstable::ms,
     views::{
         self, Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
         checkup::Ping,
@@ -127,25 +127,21 @@ impl Node {
     }
 
     /// The node's topics.
-    #[doc(hidden)]
     pub const fn hub(&self) -> &Arc<Hub> {
         &self.topics
     }
 
     /// The node's list of problems.
-    #[doc(hidden)]
     pub fn problems(&self) -> &Problems {
         &self.topics.problems
     }
 
     /// The node's permanent sources.
-    #[doc(hidden)]
     pub const fn cameras(&self) -> &Cameras {
         &self.cameras
     }
 
     /// Who watches at this node, and what it records.
-    #[doc(hidden)]
     pub const fn video(&self) -> &VideoStatus {
         &self.video
     }
@@ -181,7 +177,6 @@ impl Node {
     }
 
     /// The peers in the local peer table, without a census.
-    #[doc(hidden)]
     pub async fn known_peers(&self) -> Option<Vec<views::Peer>> {
         Some(self.ask(Request::Peers).await.ok()?.peers)
     }
@@ -196,7 +191,6 @@ impl Node {
     }
 
     /// The tracks that this node knows without asking: its own, and those that rows list.
-    #[doc(hidden)]
     pub async fn known_tracks(&self) -> Result<Tracks, NodeError> {
         self.ask(Request::Tracks).await
     }
@@ -231,7 +225,6 @@ impl Node {
     }
 
     /// The sites and the links between them: of the whole mesh, or of one track.
-    #[doc(hidden)]
     pub async fn sites(&self, track: Option<&TrackName>) -> Result<banyan_proto::views::sites::Sites, NodeError> {
         if let Some(track) = track {
             self.census(Subject::Question(Question::Track(track.clone()))).await?;
@@ -240,13 +233,11 @@ impl Node {
     }
 
     /// The current values of the gauges in the metrics.
-    #[doc(hidden)]
     pub async fn figures(&self) -> Result<Figures, NodeError> {
         self.ask(Request::Figures).await
     }
 
     /// The node's counters.
-    #[doc(hidden)]
     pub fn meters(&self) -> &Meters {
         &self.meters
     }
@@ -331,7 +322,6 @@ impl Node {
     }
 
     /// Publishes a track in any of the ways that [`Publishing`] describes.
-    #[doc(hidden)]
     pub async fn publish_as(&self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
         // The wait is usually one hop of gossip. A subscriber that comes during it gets the previous publication instead.
@@ -373,7 +363,6 @@ impl Node {
     }
 
     /// The library, to send something: that needs no shared folder.
-    #[doc(hidden)]
     pub fn sender(&self) -> Library {
         self.library.clone()
     }

@@ -10,13 +10,11 @@ use crate::{core::Request, types::NodeError, video::Recording};
 
 impl Node {
     /// The tracks whose recordings this node may serve.
-    #[doc(hidden)]
     pub async fn recorded_tracks(&self) -> Result<Vec<String>, NodeError> {
         self.ask(|reply| Request::Subscribable(self.video.recorded_tracks(), reply)).await
     }
 
     /// This node's recordings of `track`, the oldest first. Fails if the rules forbid subscribing to the track.
-    #[doc(hidden)]
     pub async fn recordings(&self, track: &TrackName) -> Result<Arc<[Recording]>, NodeError> {
         if self.ask(|reply| Request::Subscribable(vec![track.to_string()], reply)).await?.is_empty() {
             return Err(NodeError::Forbidden { track: track.clone(), right: Right::Subscribe });

@@ -1,7 +1,7 @@
 //! The node's status and peers as the API shows them: with the peers that are lost, and with the node's problems.
 
 use banyan_proto::{
-    mesh::unstable::Question,
+    mesh::Question,
     views::standing::{PeerList, StatusReport},
 };
 
@@ -16,7 +16,6 @@ use crate::{
 
 impl Node {
     /// How the node and its tracks are doing.
-    #[doc(hidden)]
     pub async fn standing(&self) -> Result<Standing, NodeError> {
         self.ask(Request::Standing).await
     }
@@ -26,7 +25,6 @@ impl Node {
     }
 
     /// As [`Node::status`], with the counts of suspected and lost peers, and the node's problems.
-    #[doc(hidden)]
     pub async fn status_report(&self) -> Result<StatusReport, NodeError> {
         let standing = self.standing().await?;
         let problem_list = self.problems().list();
@@ -45,7 +43,6 @@ impl Node {
     }
 
     /// As [`Node::peers`], with each peer's version and age, and with the dead peers that the table has dropped.
-    #[doc(hidden)]
     pub async fn peer_list(&self) -> Result<PeerList, NodeError> {
         self.ask(|reply| Request::Census(Subject::Question(Question::Slots), reply)).await?;
         self.ask(Request::PeerList).await

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
-use banyan_proto::mesh::unstable::Tally;
+use banyan_proto::mesh::Tally;
 use tokio::time::sleep;
 
 use super::node::Node;
@@ -46,7 +46,6 @@ impl Node {
     }
 
     /// Waits until at least `wanted` receivers wait for `track`, and returns them. Returns `None` at once if `wanted` is 0.
-    #[doc(hidden)]
     pub async fn wait_for_receivers(&self, track: &TrackName, wanted: usize) -> Result<Option<Tally>, NodeError> {
         if wanted == 0 {
             return Ok(None);
@@ -85,7 +84,6 @@ impl Node {
     }
 
     /// A description of the unmet part of `condition`; `None` if the condition is met.
-    #[doc(hidden)]
     pub async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
         Ok(match condition {
             Condition::Ready => self.standing().await?.unready().map(str::to_owned),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use banyan_gossip::{TrackName, unstable::sort};
+use banyan_gossip::{TrackName, sort};
 use serde::{Deserialize, Serialize};
 
 use super::{

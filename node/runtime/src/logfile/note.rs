@@ -9,7 +9,7 @@
 use std::io;
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Position;
+use banyan_proto::history::Position;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{File, hash};

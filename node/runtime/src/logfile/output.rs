@@ -6,7 +6,7 @@
 use std::io;
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::{Digest, Position};
+use banyan_proto::history::{Digest, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{

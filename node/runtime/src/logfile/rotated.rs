@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, io};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::{About, File, FileId, Folder, names};
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Position;
+use banyan_proto::history::Position;
 
 use super::{
     About, File, FileId, Folder, History,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use banyan_proto::mesh::{AddressBook, unstable::History};
+use banyan_proto::mesh::{AddressBook, History};
 use banyan_system::{
     now_ms,
     platform::files::{make_private_dir, private},

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use banyan_gossip::{MeshName, PeerId};
-use banyan_proto::{mesh::unstable::Verdict, views::Peer};
+use banyan_proto::{mesh::Verdict, views::Peer};
 use banyan_system::state_file::StateFile;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

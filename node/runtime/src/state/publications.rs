@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::{REGISTERED_MAX, Register};
+use banyan_proto::history::{REGISTERED_MAX, Register};
 use banyan_system::{
     logging, now_ms,
     platform::files::private,

@@ -37,7 +37,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use banyan_library::unstable::Target;
+pub use banyan_library::Target;
 pub(crate) use problems::WRITER_ABSENT;
 
 pub use self::pulse::Pulse;

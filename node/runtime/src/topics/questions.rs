@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Target;
+use banyan_library::Target;
 use banyan_proto::views::Peer;
 use banyan_topics::{Answer, Presence, Question, Tags, Topic, TopicError};
 use bytes::Bytes;

@@ -3,7 +3,6 @@
 use super::settings::{Kind, Setting, arguments};
 
 /// Every setting of `banyan run` as a table in Markdown, in the order of the help. A test holds the manual equal to it.
-#[doc(hidden)]
 #[must_use]
 pub fn manual_table() -> String {
     let mut table = String::from("| setting | meaning |\n|---|---|\n");

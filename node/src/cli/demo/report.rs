@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use crate::{
     cli::render::{

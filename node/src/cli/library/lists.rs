@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_library::unstable::{Excludes, TooManyRules, raw_names::escape};
+use banyan_library::{Excludes, TooManyRules, raw_names::escape};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::exit::{Exit, Failure, Outcome};

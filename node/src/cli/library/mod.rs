@@ -9,7 +9,7 @@ mod transfers;
 mod wait;
 mod watch;
 
-use banyan_library::unstable::Sender;
+use banyan_library::Sender;
 use hyper::Method;
 
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Remove, Root, Start};

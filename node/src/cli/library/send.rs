@@ -16,7 +16,7 @@ use banyan_api::{
     },
 };
 use banyan_files::library::{LibraryError, Links, Listing, Order};
-use banyan_library::unstable::{Excludes, NameRules, Removal, Wishes};
+use banyan_library::{Excludes, NameRules, Removal, Wishes};
 use banyan_system::{
     platform::Signal,
     text::{self, some_of},

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use clap::{Args, ValueEnum};
 
 use crate::{

@@ -1,6 +1,6 @@
 //! The lag of a track's members as text.
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{

@@ -1,6 +1,6 @@
 //! The log of repairs as a table.
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::{
     clock::Clock,

@@ -1,6 +1,6 @@
 //! Sites and the links between them. With a single site nothing is shown.
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{bit_rate, short, style::Style, table::table};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{

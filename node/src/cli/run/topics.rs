@@ -7,10 +7,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 #[cfg(feature = "mqtt")]
 use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen};
 #[cfg(feature = "mqtt")]
-use banyan_mqtt::{
-    Limits,
-    unstable::{Access, Policy},
-};
+use banyan_mqtt::{Access, Limits, Policy};
 use banyan_runtime::topics::Settings as TopicSettings;
 use banyan_system::text;
 use banyan_topics::Config;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use crate::{
     cli::render::{short, sites::entered_site},

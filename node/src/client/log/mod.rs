@@ -16,7 +16,7 @@ use std::{
 
 use banyan_api::subscribe::PAUSED;
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::{Resume, Step};
+use banyan_proto::history::{Resume, Step};
 use banyan_runtime::logfile::{DiskFile, DiskFolder, History, Publication, Start, Tail};
 use banyan_system::{lock, now_ms, spawn_blocking};
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_proto::views::problems::{EndedProblem, Problem, Severity};
 
 use super::{Kind, Report};

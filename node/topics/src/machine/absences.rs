@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::{
     Now, Presence, Topics,
@@ -228,7 +228,6 @@ impl Topics {
 
     /// The writers that are out of reach, and whose messages of the last `time` a listener with `filters` has not got to
     /// their end. A listener gets their messages or a gap only later, so one that ends now may lack messages.
-    #[doc(hidden)]
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
         let levels = Levels::matching_any(filters);
@@ -288,7 +287,6 @@ impl Topics {
     }
 
     /// Whether `node` is live in the peer table.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_live_row(&self, node: &PeerId) -> bool {
         self.rows.get(node) == Some(&Presence::Live)

@@ -27,7 +27,6 @@ impl Topics {
     /// Says that this node has lost stored values, or, unless it `is_certain`, that it may have lost values or its notes. Call it
     /// after [`Topics::unpack_writers`]. Returns whether it has had any. The notes must then be saved before the values, whose
     /// rewrite ends the evidence.
-    #[doc(hidden)]
     pub fn note_damaged_values(&mut self, now: Now, is_certain: bool) -> bool {
         self.advance(now);
         self.writers.stand_in_for_nobody();
@@ -49,14 +48,12 @@ impl Topics {
     }
 
     /// Whether this node tells listeners of a certain loss.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_lost_values(&self) -> bool {
         self.damaged_levels() != Levels::NONE
     }
 
     /// Stops telling them.
-    #[doc(hidden)]
     pub fn dismiss_lost_values(&mut self) {
         self.set_damage(Damage::default());
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::{
     Now, Topics,
@@ -31,7 +31,6 @@ impl Topics {
     }
 
     /// The [dead writers](Self::dead_writers), and all nodes that a listener has missed.
-    #[doc(hidden)]
     pub fn absent_writers(&mut self, now: Now) -> Vec<PeerId> {
         self.advance(now);
         self.sweep_missed();
@@ -43,7 +42,6 @@ impl Topics {
     }
 
     /// Sets the members that are gone for good. One that returns is noted anew.
-    #[doc(hidden)]
     pub fn set_forgotten(&mut self, now: Now, mut peers: BTreeSet<PeerId>) {
         self.advance(now);
         peers.remove(&self.me.writer);
@@ -54,7 +52,6 @@ impl Topics {
     }
 
     /// Whether `peer` is gone for good.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_forgotten(&self, peer: &PeerId) -> bool {
         self.writers.forgotten.contains(peer) && !self.has_live_row(peer)

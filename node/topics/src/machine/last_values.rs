@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_tree::Right;
 
 use super::{
@@ -109,7 +109,6 @@ impl Topics {
     }
 
     /// Like [`Topics::take_unsaved`], but with the write-ahead log, and no value is copied.
-    #[doc(hidden)]
     pub fn take_records(&mut self, all: bool) -> (Vec<Record>, bool) {
         let all = std::mem::take(&mut self.values.needs_rewrite) || all;
         let unsaved = std::mem::take(&mut self.values.unsaved);

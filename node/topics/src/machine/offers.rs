@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_tree::Right;
 
 use super::{
@@ -160,7 +160,6 @@ impl Lending {
 
 impl Topics {
     /// The message `id`, if this node's log or its copies still hold it.
-    #[doc(hidden)]
     #[must_use]
     pub fn logged(&self, id: MessageId) -> Option<Arc<Message>> {
         let log = if id.source() == self.me { &self.log } else { &self.copies.all.get(&id.source())?.log };

@@ -21,7 +21,6 @@ const EPOCHS_MAX: usize = 8;
 
 impl Topics {
     /// The logs of the last epochs that have had messages, each for [`Topics::unpack_log`].
-    #[doc(hidden)]
     #[must_use]
     pub fn pack_logs(&self) -> Vec<Vec<u8>> {
         let earlier = self.copies.own_past(self.me.writer).rev();
@@ -60,7 +59,6 @@ impl Topics {
     }
 
     /// Takes a log that this node has packed `age` ago, before a restart. Returns `None` if it is malformed.
-    #[doc(hidden)]
     pub fn unpack_log(&mut self, now: Now, age: Duration, mut input: &[u8]) -> Option<()> {
         self.advance(now);
         let then = self.now - micros(age);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::{
     Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
@@ -226,7 +226,6 @@ impl Topics {
     }
 
     /// Says that this node was stalled, so that its peers may have taken it for dead, and its rows are old.
-    #[doc(hidden)]
     pub fn note_stall(&mut self, now: Now) {
         self.advance(now);
         self.stalled = self.now;
@@ -237,7 +236,6 @@ impl Topics {
 
     /// Says that this node has had the peers `known`, or was told of an address. Its first listeners wait for a peer before
     /// [`Item::Synced`](crate::Item::Synced).
-    #[doc(hidden)]
     pub fn expect_peers(&mut self, known: Vec<PeerId>) {
         self.expected_peers = Some(known);
     }
@@ -248,14 +246,12 @@ impl Topics {
     }
 
     /// Whether this node has just started, and waits for the rows of the peers that it expects.
-    #[doc(hidden)]
     pub fn awaits_peers(&mut self, now: Now) -> bool {
         self.advance(now);
         self.expected_peers.is_some() && self.now < self.expected_rows_due()
     }
 
     /// The former peers of a node that has started lately, and has met no peer since.
-    #[doc(hidden)]
     #[must_use]
     pub fn missed_peers(&self) -> &[PeerId] {
         match &self.expected_peers {

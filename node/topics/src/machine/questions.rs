@@ -314,7 +314,6 @@ impl Topics {
     }
 
     /// The name under which an open question was asked.
-    #[doc(hidden)]
     #[must_use]
     pub fn name_of_question(&self, question: u64) -> Option<&Topic> {
         let open = self.questions.open.get(&question)?;

@@ -250,7 +250,6 @@ impl Topics {
     }
 
     /// The nodes that may have answered questions called `name`, and were not seen to leave, but have no row any more.
-    #[doc(hidden)]
     #[must_use]
     pub fn forgotten_responders(&mut self, now: Now, name: &Topic) -> Vec<PeerId> {
         self.advance(now);
@@ -265,7 +264,6 @@ impl Topics {
     }
 
     /// The writers and responders that have gone without stopping in good order, and are neither back nor forgotten.
-    #[doc(hidden)]
     #[must_use]
     pub fn dead_writers(&self) -> Vec<PeerId> {
         let mut dead = Vec::new();
@@ -283,7 +281,6 @@ impl Topics {
 
     /// For each writer the worst gap that a running listener or MQTT client has got since the last call. A doubt counts only if
     /// the epoch has ended, since the messages may still come otherwise, and if it has written more than records.
-    #[doc(hidden)]
     pub fn take_losses(&mut self) -> Vec<Gap> {
         let mut losses = Vec::new();
         for (writer, gap) in std::mem::take(&mut self.inbox.losses) {
@@ -320,7 +317,6 @@ impl Topics {
     }
 
     /// Whether this node has a note on `peer`.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_noted(&self, peer: PeerId) -> bool {
         self.writers.notes.range(epochs(peer)).next().is_some()
@@ -335,34 +331,29 @@ impl Topics {
     }
 
     /// Whether [`Topics::pack_writers`] has news.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_unsaved_writers(&self) -> bool {
         self.writers.is_unsaved
     }
 
     /// Whether those news are of this node's own messages. They must be saved at once, or a crash could go unreported.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_unsaved_epoch(&self) -> bool {
         self.writers.is_own_unsaved
     }
 
     /// A count that rises with each message whose loss by a crash would go unreported until the notes are saved again.
-    #[doc(hidden)]
     #[must_use]
     pub const fn epoch_mark(&self) -> u64 {
         self.writers.uncovered
     }
 
     /// Lets further messages of the same first levels cause [`Topics::has_unsaved_epoch`] at most once in each `interval`.
-    #[doc(hidden)]
     pub fn set_epoch_save_interval(&mut self, interval: Duration) {
         self.writers.least_reach = micros(interval).min(MEMORY) * 2;
     }
 
     /// The notes on writers, for [`Topics::unpack_writers`].
-    #[doc(hidden)]
     pub fn pack_writers(&mut self, now: Now) -> Vec<u8> {
         self.advance(now);
         (self.writers.is_unsaved, self.writers.is_own_unsaved) = (false, false);
@@ -386,7 +377,6 @@ impl Topics {
     }
 
     /// Takes the notes that this node has packed `age` ago, before a restart. Returns `None` if they are malformed.
-    #[doc(hidden)]
     pub fn unpack_writers(&mut self, now: Now, age: Duration, mut input: &[u8]) -> Option<()> {
         self.advance(now);
         let kept = Levels::take(&mut input, 0)?;

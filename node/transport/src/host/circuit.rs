@@ -143,20 +143,17 @@ impl Transport for Circuits {
 
 impl Host {
     /// Opens a stream for a circuit, on the link's connection.
-    #[doc(hidden)]
     pub async fn open_circuit(&self, peer: PeerId) -> Result<Stream, OpenError> {
         self.open(peer, Vec::new(), Bulk::Circuit).await
     }
 
     /// Like [`Host::try_dial`], over a circuit to `peer`.
     #[must_use]
-    #[doc(hidden)]
     pub fn try_dial_circuit(&self, dial: u64, peer: PeerId, circuit: Circuit) -> bool {
         self.commands.try_send(Command::DialCircuit { dial, peer, circuit }).is_ok()
     }
 
     /// Treats `circuit` as an incoming connection. Drops it if the command queue is full.
-    #[doc(hidden)]
     pub fn accept_circuit(&self, circuit: Circuit) {
         let _ = self.commands.try_send(Command::AcceptCircuit { circuit });
     }

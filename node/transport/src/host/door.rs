@@ -20,7 +20,7 @@ use banyan_proto::{
         ANSWER_BYTES, Admitted, Binding, Dialing, Fingerprint, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring,
         Listening, MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
     },
-    unstable::hinting_nonce,
+    hinting_nonce,
 };
 use banyan_system::{lock, logging, now_ms, random};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -139,7 +139,6 @@ impl Door {
     }
 
     /// The keys and invitations.
-    #[doc(hidden)]
     pub fn keyring(&self) -> MutexGuard<'_, Keyring> {
         lock(&self.0.keyring)
     }
@@ -171,7 +170,6 @@ impl Door {
     }
 
     /// The nodes that were refused recently, and have not been admitted since.
-    #[doc(hidden)]
     pub fn strangers(&self) -> Vec<Stranger> {
         lock(&self.0.strangers).recent(Instant::now())
     }

@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Shutdown, SocketAddr},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_system::{logging, platform::network::reuse_closed_port};
 use libp2p::{Multiaddr, Swarm, core::transport::ListenerId, multiaddr::Protocol};
 use socket2::{Domain, Socket, Type};

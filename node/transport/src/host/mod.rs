@@ -253,7 +253,6 @@ pub enum HostEvent {
         stream: Stream,
     },
     /// A peer opened a stream to read topics or to ask questions.
-    #[doc(hidden)]
     Topics {
         /// The remote peer, authenticated.
         peer: PeerId,
@@ -261,7 +260,6 @@ pub enum HostEvent {
         stream: Stream,
     },
     /// A peer opened a stream to ask for a circuit, or to deliver one.
-    #[doc(hidden)]
     Circuit {
         /// The remote peer, authenticated.
         peer: PeerId,
@@ -298,10 +296,8 @@ pub enum HostEvent {
         addresses: Vec<Multiaddr>,
     },
     /// The interfaces of this machine, or their ranking, have changed.
-    #[doc(hidden)]
     InterfacesChanged,
     /// New streams to a peer use a better network path than the streams that are already open.
-    #[doc(hidden)]
     Moved {
         /// The peer.
         peer: PeerId,
@@ -375,7 +371,6 @@ impl Host {
     }
 
     /// The swarm's metrics, named `libp2p_…`.
-    #[doc(hidden)]
     pub fn metrics(&self) -> Arc<Registry> {
         Arc::clone(&self.metrics)
     }
@@ -393,7 +388,6 @@ impl Host {
 
     /// Returns the id of the mesh node that answers at `address`. Makes no link, because a second link to a peer would
     /// replace the first. Must not be awaited by the task that reads the events.
-    #[doc(hidden)]
     pub async fn identify(&self, address: Multiaddr) -> Result<PeerId, DialFailure> {
         let (reply, answer) = oneshot::channel();
         // If the command cannot be sent, `reply` is dropped, and the wait below fails.
@@ -431,7 +425,6 @@ impl Host {
 
     /// Opens a stream for topics on the link's connection. A separate connection would be wasteful: a node may read
     /// from hundreds of peers, mostly only a few bytes.
-    #[doc(hidden)]
     pub async fn open_topics(&self, peer: PeerId) -> Result<Stream, OpenError> {
         self.open(peer, Vec::new(), Bulk::Topics).await
     }
@@ -457,7 +450,6 @@ impl Host {
 
     /// Replaces the data connections to `peer` if one of its `addresses` offers a better network path; see
     /// [`HostEvent::Moved`]. Does nothing while the command queue is full.
-    #[doc(hidden)]
     pub fn seek_better_way(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
         let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
     }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, unstable::Backoff};
+use banyan_gossip::{Backoff, PeerId};
 use banyan_system::logging;
 use libp2p::{Multiaddr, swarm::ConnectionId};
 

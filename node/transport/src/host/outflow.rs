@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_proto::unstable::Allowance;
+use banyan_proto::Allowance;
 use banyan_system::{logging, platform::network::limit_unsent};
 use futures::io::{AsyncRead, AsyncWrite};
 use libp2p::tcp::tokio::TcpStream;

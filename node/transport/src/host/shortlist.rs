@@ -11,7 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use libp2p::{
     Multiaddr, Transport,
     core::transport::{DialOpts, ListenerId, TransportError, TransportEvent},

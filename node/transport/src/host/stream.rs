@@ -32,7 +32,6 @@ impl Stream {
     }
 
     /// Whether the peer runs on this machine, so that its traffic does not use the uplink.
-    #[doc(hidden)]
     pub const fn is_same_machine(&self) -> bool {
         self.same_machine
     }
@@ -41,7 +40,6 @@ impl Stream {
     /// incoming data. Until the stream is dropped, the reader must read promptly when woken, or announce a pause by
     /// reading into an empty buffer. A link's connection is never driven this way, since control messages must not
     /// depend on a data reader.
-    #[doc(hidden)]
     pub const fn drive(&mut self) {
         self.drives = !self.on_link;
     }

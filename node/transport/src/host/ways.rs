@@ -10,7 +10,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_proto::mesh::uplink::Card;
 use banyan_system::platform::{
     Medium,

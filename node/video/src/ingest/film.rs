@@ -2,7 +2,7 @@
 
 use std::{fs::File, io, time::Duration};
 
-use banyan_media::unstable::{Playback, PlaybackError};
+use banyan_media::{Playback, PlaybackError};
 use banyan_system::spawn_blocking;
 use bytes::Bytes;
 use tokio::{

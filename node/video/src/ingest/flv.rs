@@ -4,8 +4,8 @@ use std::{fmt, time::Duration};
 
 use banyan_gossip::TrackName;
 use banyan_media::{
+    Pushed,
     remux::{FlvError, Kind},
-    unstable::Pushed,
 };
 use banyan_runtime::{Node, NodeError};
 use banyan_system::logging;

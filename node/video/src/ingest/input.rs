@@ -7,7 +7,7 @@ use std::{
     process::{ExitStatus, Stdio},
 };
 
-use banyan_media::unstable::{Inspector, Service, Shortfall, rtsp::without_rtp};
+use banyan_media::{Inspector, Service, Shortfall, rtsp::without_rtp};
 use banyan_system::platform::network::bound_for_group;
 use bytes::{Bytes, BytesMut};
 use tokio::{

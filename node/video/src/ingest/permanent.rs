@@ -57,7 +57,6 @@ impl PermanentSource {
     }
 
     /// As [`Self::publish`], but pauses the track and returns when `stop` is cancelled.
-    #[doc(hidden)]
     pub async fn publish_until(self, node: Node, stop: CancellationToken) {
         let runs = Runs { source: &self, node: &node, camera: node.cameras().add(&self.track), stop };
         tokio::select! {

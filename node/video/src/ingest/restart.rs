@@ -2,7 +2,7 @@
 
 use std::{io, ops::ControlFlow, time::Duration};
 
-use banyan_gossip::unstable::Backoff;
+use banyan_gossip::Backoff;
 use tokio::time::Instant;
 
 /// The initial delay before a source is restarted.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{Follower, Segments, Unplayable};
+use banyan_media::{Follower, Segments, Unplayable};
 use banyan_runtime::{Node, Start};
 use bytes::Bytes;
 use tokio::{

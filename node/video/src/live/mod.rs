@@ -9,7 +9,7 @@ pub mod turnout;
 pub mod usher;
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::Unplayable;
+use banyan_media::Unplayable;
 use banyan_runtime::NodeError;
 
 pub use audience::Audience;

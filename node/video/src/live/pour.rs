@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_media::{
-    Container,
-    unstable::{Converter, Unplayable},
-};
+use banyan_media::{Container, Converter, Unplayable};
 use banyan_runtime::{Node, Start};
 use bytes::Bytes;
 use tokio::time::timeout;

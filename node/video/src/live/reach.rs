@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_system::platform::{Medium, network};
 
 /// How the interfaces of containers and virtual machines begin, in lower case. Only this machine reaches their networks.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, TrackName, unstable::sort};
+use banyan_gossip::{PeerId, TrackName, sort};
 use banyan_proto::views::View;
 use banyan_runtime::{
     Node, NodeError,

@@ -132,7 +132,7 @@ fn number(bytes: &[u8], at: usize, length: usize) -> Option<u64> {
 mod tests {
     use std::io::Cursor;
 
-    use banyan_media::unstable::Converter;
+    use banyan_media::Converter;
 
     use super::*;
 

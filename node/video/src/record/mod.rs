@@ -26,7 +26,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::Reel;
+use banyan_media::Reel;
 use banyan_runtime::{
     Node, Start,
     service::Service,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{Cut, Follower, Reel, is_share, share_title};
+use banyan_media::{Cut, Follower, Reel, is_share, share_title};
 use banyan_runtime::video::{RecorderStatus, SHORT_OUTAGE};
 use banyan_system::{lock, logging, spawn_blocking};
 use tokio::{sync::mpsc, time::sleep};

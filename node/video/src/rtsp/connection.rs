@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use banyan_media::unstable::rtsp::{Message, Messages, Response};
+use banyan_media::rtsp::{Message, Messages, Response};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,

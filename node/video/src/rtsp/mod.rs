@@ -11,7 +11,7 @@ pub mod server;
 
 use std::{io, time::Duration};
 
-use banyan_media::unstable::rtsp::{Description, Message, Receiver, Response, parameter};
+use banyan_media::rtsp::{Description, Message, Receiver, Response, parameter};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 use url::Url;

@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use banyan_media::unstable::rtsp::{parameter, receiver_report};
+use banyan_media::rtsp::{parameter, receiver_report};
 use banyan_system::platform::network::{bound_for_group, share_port};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::{io::ReadBuf, net::UdpSocket};

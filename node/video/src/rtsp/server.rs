@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{
+use banyan_media::{
     Follower,
     rtsp::{Message, Messages, Request, Sender, parameter},
 };

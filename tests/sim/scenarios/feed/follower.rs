@@ -4,7 +4,7 @@ use std::fmt;
 
 use banyan_gossip::TrackName;
 use banyan_node::relay::{Start, epochs::PlaceId};
-use banyan_proto::unstable::history::{Followed, Position};
+use banyan_proto::history::{Followed, Position};
 
 use super::{
     publisher::is_ready,

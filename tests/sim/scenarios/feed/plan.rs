@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_node::relay::Mode;
-use banyan_proto::unstable::history::Keep;
+use banyan_proto::history::Keep;
 
 use crate::queue::{MS, Nanos, SECOND};
 

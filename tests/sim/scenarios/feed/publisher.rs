@@ -2,7 +2,7 @@
 
 use banyan_gossip::TrackName;
 use banyan_node::relay::{Mark, Mode};
-use banyan_proto::unstable::history::{Keep, Replay};
+use banyan_proto::history::{Keep, Replay};
 
 use super::{
     STEP,

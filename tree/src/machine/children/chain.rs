@@ -16,7 +16,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use crate::{Context, ShedFor, machine::Tree};
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::Child;
 use crate::{Context, machine::Tree, message::TRY_INSTEAD_MAX};

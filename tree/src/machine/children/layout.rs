@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use banyan_gossip::{PeerId, table::PeerTable, unstable::sort};
+use banyan_gossip::{PeerId, sort, table::PeerTable};
 
 use super::rank::Ranked;
 use crate::{Context, ShedFor, machine::Tree, message::TRY_INSTEAD_MAX};

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, Row, unstable::sort};
+use banyan_gossip::{PeerId, Row, sort};
 
 use super::{Child, Join};
 use crate::{Context, machine::Tree, wire::ChildLimit};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::{Child, Shed, Stage};
 use crate::{Context, DetachReason, Event, Message, Output, ShedFor, machine::Tree};

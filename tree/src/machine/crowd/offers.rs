@@ -9,7 +9,6 @@ use crate::{Context, directive::Effect, machine::Tree};
 
 impl Tree {
     /// Which linked peers this node needs offers from.
-    #[doc(hidden)]
     #[must_use]
     pub fn offers(&self) -> Offers {
         let needs_parent = self.upstream.goal().is_some_and(|goal| goal.must_move);
@@ -35,7 +34,6 @@ impl Tree {
     }
 
     /// Whether the track is so busy that a pause of a few hundred milliseconds would be noticed.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_fast(&self) -> bool {
         self.crowd.fast_until.is_some() || !self.shape.is_light()

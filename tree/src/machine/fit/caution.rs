@@ -25,7 +25,6 @@ impl Tree {
     ///
     /// A live track with several objects a second may be a still picture, whose next frame is a hundred times as large. A
     /// reliable track may burst too, but its window then holds the publisher back.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_proved_light(&self) -> bool {
         let may_be_video = self.is_fast() && !self.shape.is_reliable;
@@ -54,7 +53,6 @@ impl Tree {
     }
 
     /// Whether this node stays a leaf for now, because its link is much slower than the others.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_slow_member(&self) -> bool {
         self.fit.slow_links.1 && self.part == Part::Member && self.is_weight_unknown()

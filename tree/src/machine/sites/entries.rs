@@ -2,11 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{
-    PeerId, Role, Row, TrackEntry,
-    table::PeerTable,
-    unstable::{backoff, sort},
-};
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, backoff, sort, table::PeerTable};
 
 use super::{IN_SITE_TIMEOUT, has_site, is_beyond_site};
 use crate::{
@@ -26,7 +22,6 @@ impl Tree {
     }
 
     /// Whether this node is its site's entry: its parent is in another site, and its own site has other members.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_entry(&self, peers: &PeerTable) -> bool {
         self.parent().is_some_and(|parent| is_beyond_site(peers, &self.me, &parent))

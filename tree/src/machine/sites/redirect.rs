@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, table::PeerTable, unstable::sort};
+use banyan_gossip::{PeerId, sort, table::PeerTable};
 
 use super::order::Rank;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::{IN_SITE_TIMEOUT, RETRY, has_site};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use crate::{
     Context, Output, Source,

@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, unstable::backoff};
+use banyan_gossip::{PeerId, backoff};
 
 use super::{
     Upstream,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, Presence, RelayPolicy, Row, TrackDigest};
-use banyan_tree::{Context, Input, Output, unstable::Directive};
+use banyan_tree::{Context, Directive, Input, Output};
 
 use super::{Happening, World, ms_since, number, short, unsigned};
 

@@ -11,11 +11,11 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    Description, Outcome, Permits, Sender, Subject, Wishes,
     download::{Progress, SourceState, Why},
     manifest::PackageId,
     sentinel::Title,
     transaction::Cancel,
-    unstable::{Description, Outcome, Permits, Sender, Subject, Wishes},
 };
 use banyan_proto::views::{
     Event,

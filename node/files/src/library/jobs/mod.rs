@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use banyan_library::{manifest::PackageId, unstable::Subject};
+use banyan_library::{Subject, manifest::PackageId};
 use banyan_proto::views::library::JobView;
 use banyan_system::lock;
 

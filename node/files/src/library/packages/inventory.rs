@@ -5,11 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
+    Sender,
     catalog::{AllowList, Catalog, ENTRIES_MAX, Entry, Holding},
     manifest::PackageId,
-    unstable::Sender,
 };
 use banyan_system::logging;
 

@@ -5,14 +5,14 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_library::{
+    Sender,
     catalog::{
         Holding,
         merged::{ListedTitle, ListedVersion},
     },
     manifest::PackageId,
-    unstable::Sender,
 };
 use banyan_proto::views::library::{LibraryView, PackageView, TitleView, VersionView};
 

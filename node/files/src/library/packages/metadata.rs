@@ -6,12 +6,12 @@ use std::{
 };
 
 use banyan_library::{
+    ANCHOR_BYTES, anchor,
     attributes::Attributes,
     author::{self, Author},
     catalog::CATALOG_BYTES_MAX,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     piece::Piece,
-    unstable::{ANCHOR_BYTES, anchor},
 };
 
 use super::{

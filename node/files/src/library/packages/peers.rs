@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_gossip::{LibraryDigest, PeerId};
 use banyan_library::{
+    Swarm,
     catalog::{
         Catalog, Holding,
         merged::{ListedTitle, MergedCatalog, TakeError},
     },
     manifest::{Manifest, PackageId},
-    unstable::Swarm,
 };
 
 use super::Packages;

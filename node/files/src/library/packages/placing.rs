@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use banyan_library::{manifest::Manifest, unstable::Sender};
+use banyan_library::{Sender, manifest::Manifest};
 
 use super::{Packages, root::Root};
 use crate::library::{error::LibraryError, jobs::Job};

@@ -11,12 +11,14 @@ use std::{
 };
 
 use banyan_library::{
+    Mirror,
     attributes::Attributes,
     manifest::FileEntry,
+    old_name,
     path::{PART_BYTES_MAX, PackagePath},
     piece::{Hash, PIECE_BYTES},
     store::{Access, Store, StoreError},
-    unstable::{Mirror, old_name, stretches},
+    stretches,
 };
 use banyan_system::{
     lock,

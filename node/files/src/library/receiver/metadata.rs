@@ -3,12 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
+    Question,
     attributes::Attributes,
     author::{self, AUTHORS_MAX, Author},
     manifest::{Manifest, PackageId},
-    unstable::Question,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout, timeout_at};

@@ -7,10 +7,10 @@ use std::{
 };
 
 use banyan_library::{
+    Subject,
     catalog::{Holding, merged::ListedVersion},
     manifest::PackageId,
     unpack::{Archives, Limits},
-    unstable::Subject,
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    NO_LIBRARY, Place, Subject,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::PackageId,
     sentinel::Title,
-    unstable::{NO_LIBRARY, Place, Subject},
     wire::{Offer, PushState},
 };
 use banyan_system::logging;

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use banyan_library::{
-    manifest::PackageId,
-    unstable::{Subject, Swarm},
-};
+use banyan_library::{Subject, Swarm, manifest::PackageId};
 use banyan_system::logging;
 use tokio::{sync::mpsc, time::sleep};
 

@@ -4,11 +4,11 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use banyan_library::{
+    Site,
     manifest::{FileEntry, Manifest},
     piece::{Hash, PIECE_BYTES, Piece},
     store::{Access, Store, path_of},
     transaction::TransactionError,
-    unstable::Site,
 };
 
 use super::Receiver;

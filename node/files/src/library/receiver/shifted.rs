@@ -9,10 +9,11 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    Question, Versions,
     piece::{PIECE_BYTES, Piece},
+    search,
     store::{Access, Metadata, Store},
     transaction::TransactionError,
-    unstable::{Question, Versions, search},
 };
 use tokio::time::timeout;
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Buckets, Question};
+use banyan_library::{Buckets, Question};
 use banyan_system::lock;
 use futures::future::join_all;
 use serde_bytes::{ByteBuf, Bytes};

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use banyan_library::unstable::{Body, KnownReceiver, Names, REMEMBERED_S, Signer, TABLE_BYTES_MAX, Table};
+use banyan_library::{Body, KnownReceiver, Names, REMEMBERED_S, Signer, TABLE_BYTES_MAX, Table};
 use banyan_system::state_file::{Loss, StateFile};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -1,4 +1,4 @@
-//! This node's copy of the [transfer records](banyan_library::unstable::Table): keeps it on the disk, and in step with
+//! This node's copy of the [transfer records](banyan_library::Table): keeps it on the disk, and in step with
 //! the peers' copies (`exchange`).
 
 mod exchange;
@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_library::unstable::{Body, SignedRecord, Signer, Table};
+use banyan_library::{Body, SignedRecord, Signer, Table};
 use banyan_system::{lock, logging, state_file::Loss};
 use tokio::sync::watch;
 

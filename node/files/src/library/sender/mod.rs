@@ -19,9 +19,9 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    Audience, Question, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes,
     catalog::{Entry, Holding},
     manifest::PackageId,
-    unstable::{Audience, Question, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes},
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::{lock, logging};

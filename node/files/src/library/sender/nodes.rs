@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Audience, Known, Names, Question, Standing};
+use banyan_library::{Audience, Known, Names, Question, Standing};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 

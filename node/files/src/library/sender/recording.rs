@@ -7,9 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{
-    Body, Description, KnownReceiver, Location, MissedTransfer, Names, Permits, StandingTransfer,
-};
+use banyan_library::{Body, Description, KnownReceiver, Location, MissedTransfer, Names, Permits, StandingTransfer};
 use serde::{Deserialize, Serialize};
 
 use super::{Order, Sender};

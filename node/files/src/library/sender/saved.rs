@@ -11,7 +11,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Standing;
+use banyan_library::Standing;
 use banyan_system::{lock, logging, platform::files::make_private_dir, state_file::StateFile};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Question;
+use banyan_library::Question;
 use banyan_proto::views::Event;
 use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};

@@ -11,11 +11,11 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    PieceWrite, Synced, Verified, Written,
     download::Input,
     piece::Piece,
     piece::PieceError,
     transaction::{self, TransactionError},
-    unstable::{PieceWrite, Synced, Verified, Written},
 };
 use banyan_system::{lock, logging, spawn, spawn_blocking};
 use bytes::Bytes;

@@ -6,12 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
+    CongestedSeeders, Surroundings, Swarm,
     download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
     manifest::Manifest,
     piece::Piece,
-    unstable::{CongestedSeeders, Surroundings, Swarm},
 };
 use banyan_system::logging;
 use tokio::{

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
+    FOLLOWED, Question, Swarm,
     manifest::{Manifest, PackageId},
-    unstable::{FOLLOWED, Question, Swarm},
 };
 use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{bitfield::PieceSet, manifest::Manifest, piece::Piece, serve::BLOCK_BYTES, unstable::Verified};
+use banyan_library::{Verified, bitfield::PieceSet, manifest::Manifest, piece::Piece, serve::BLOCK_BYTES};
 use banyan_system::lock;
 use bytes::Bytes;
 use tokio::sync::watch;

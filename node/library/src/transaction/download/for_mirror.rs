@@ -23,7 +23,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// As [`Library::download`], but no folder of the library is looked at.
-    #[doc(hidden)]
     pub fn download_for_mirror(
         self: &Arc<Self>,
         name: &str,
@@ -40,7 +39,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The work folder is busy, or the disk fails.
-    #[doc(hidden)]
     pub fn tidy_paused(self: &Arc<Self>, name: &str) -> Result<u64, TransactionError> {
         let _claim = self.claim(name, "a check")?;
         let (store, new) = (&self.store, Work::new(Area::Get, name).fresh());
@@ -62,7 +60,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The work folder is busy, or the disk fails.
-    #[doc(hidden)]
     pub fn catch_up(self: &Arc<Self>, name: &str) -> Result<bool, TransactionError> {
         Ok(!self.claim(name, "a check")?.finished.is_empty())
     }
@@ -71,7 +68,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn paused_attributes(&self, name: &str, manifest: &Manifest) -> Result<Option<Attributes>, TransactionError> {
         layout::check_name(name)?;
         let bytes = read_all(&self.store, &Work::new(Area::Get, name).attributes(), SAVED_BYTES_MAX)?;
@@ -105,7 +101,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// Pieces are missing, or the disk fails.
-    #[doc(hidden)]
     pub fn seal(&mut self) -> Result<Made, TransactionError> {
         let missing = self.manifest.piece_count() - self.have.count();
         if missing > 0 {
@@ -129,7 +124,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// [`TransactionError::Incomplete`] if a file that has moved was changed just now. The disk fails. If the plan was written, recovery finishes the update.
-    #[doc(hidden)]
     pub fn commit_update(mut self, update: Update) -> Result<Applied, TransactionError> {
         // Some systems cannot move a folder that contains an open file.
         self.journal = None;

@@ -203,7 +203,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn attributes(&self) -> Result<Option<Attributes>, TransactionError> {
         self.claim.library.paused_attributes(&self.work.name, &self.manifest)
     }
@@ -212,7 +211,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// The disk is full or fails.
-    #[doc(hidden)]
     pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
         if self.is_for_mirror {
@@ -252,7 +250,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn link_unchanged(&mut self, files: &[usize], keep_going: &dyn Fn() -> bool) -> Result<(), TransactionError> {
         let (library, manifest) = (Arc::clone(&self.claim.library), Arc::clone(&self.manifest));
         for (index, file) in files.iter().filter_map(|index| Some((*index, manifest.files().get(*index)?))) {
@@ -326,7 +323,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// As [`Download::commit`].
-    #[doc(hidden)]
     pub fn commit_reporting(
         mut self,
         title: &str,

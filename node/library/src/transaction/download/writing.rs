@@ -162,7 +162,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// A checkpoint has failed, or the piece is of another package.
-    #[doc(hidden)]
     pub fn begin_write<B>(&mut self, verified: Verified<B>) -> Result<Option<PieceWrite<S, B>>, TransactionError> {
         if self.broken {
             return Err(TransactionError::Broken);
@@ -179,7 +178,6 @@ impl<S: Store> Download<S> {
     }
 
     /// Records a finished write. The piece can be read now, and is durable after the next checkpoint.
-    #[doc(hidden)]
     pub fn end_write(&mut self, now: Instant, Written { piece, at }: Written) {
         if self.unmade.remove(&at.file) {
             self.unnamed.push(at.file);
@@ -206,7 +204,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// An earlier checkpoint has failed, or has not ended.
-    #[doc(hidden)]
     pub fn begin_checkpoint(&mut self, stay_cached: bool) -> Result<SyncStep<S>, TransactionError> {
         let journal = self.journal.take().ok_or(TransactionError::Broken)?;
         let record = journal::record(self.manifest.id(), journal.1, std::mem::take(&mut self.unsaved));
@@ -229,7 +226,6 @@ impl<S: Store> Download<S> {
     ///
     /// # Errors
     /// As [`Download::checkpoint`].
-    #[doc(hidden)]
     pub fn end_checkpoint(&mut self, result: Result<Synced<S>, TransactionError>) -> Result<(), TransactionError> {
         // After a failure it is unknown which data is durable, even if a later sync succeeds. So the journal stays closed.
         self.broken = result.is_err();

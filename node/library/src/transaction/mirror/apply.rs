@@ -65,7 +65,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn touch_up(&self, update: Update) -> Result<Applied, TransactionError> {
         let Update { mirror, tree, steps, is_recorded, .. } = update;
         let mut run = Run::new(&self.store, mirror, &tree, false);

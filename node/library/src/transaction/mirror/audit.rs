@@ -21,7 +21,6 @@ impl Mirror {
 
 impl Audit {
     /// Counts what differs within the `inner` mirrors as edited, since it is on their records.
-    #[doc(hidden)]
     pub fn excuse_parts(&mut self, inner: &Inner) {
         let tops: BTreeSet<String> = inner.keys().cloned().collect();
         let is_in_part = |path: &mut String| inner_mirror_of(&tops, path).is_some();
@@ -35,7 +34,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn audit_mirror(&self, mirror: &Mirror) -> Result<Audit, TransactionError> {
         let (files, paths) = mirror.files();
         let mut audit = Audit::default();
@@ -53,7 +51,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.
-    #[doc(hidden)]
     pub fn verify_mirror(
         &self,
         mirror: &Mirror,
@@ -83,7 +80,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn note_linked(&self, mirror: &Mirror) -> Result<Mirror, TransactionError> {
         let mut noted = mirror.clone();
         for (path, entry) in &mut noted.entries {
@@ -103,7 +99,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The library is read-only, or the disk fails. The record then stays.
-    #[doc(hidden)]
     pub fn remove_mirror(&self, mirror: &Mirror, inner: &Inner) -> Result<Listing, TransactionError> {
         if let Some(reason) = &self.read_only {
             return Err(TransactionError::ReadOnly(reason.clone()));

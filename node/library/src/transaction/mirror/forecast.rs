@@ -35,7 +35,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn forecast(&self, update: &Update) -> Result<(Effects, Vec<(Change, String)>), TransactionError> {
         let (steps, site) = (&update.steps, &update.mirror.site);
         let mut forecast = Forecast {

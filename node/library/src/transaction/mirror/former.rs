@@ -28,7 +28,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
-    #[doc(hidden)]
     pub fn former_mirror(&self, name: &str) -> Result<Option<Mirror>, TransactionError> {
         let Some(receipt) = self.owned(name)?.and(self.receipt(name)?) else { return Ok(None) };
         let site = Site { top: name.to_owned(), inner: String::new() };

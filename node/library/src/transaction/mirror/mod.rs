@@ -267,7 +267,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn mirrors(&self) -> Result<Vec<Mirror>, TransactionError> {
         let records = match self.store.list(RECORDS_DIR) {
             Err(error) if error.is_not_found() => return Ok(Vec::new()),
@@ -300,7 +299,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn delete_record(&self, top: &str) -> Result<(), StoreError> {
         remove_tree(&self.store, &record_path(top))?;
         self.store.sync_dir(RECORDS_DIR)

@@ -93,7 +93,6 @@ fn name_of(place: &str) -> &str {
 
 impl<S: Store> Library<S> {
     /// The attic's path in the library, and the room that it takes in bytes.
-    #[doc(hidden)]
     pub fn attic(&self) -> (&'static str, u64) {
         let mut bytes = 0;
         // The figure is only for a message.

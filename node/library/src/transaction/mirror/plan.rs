@@ -240,7 +240,6 @@ impl<S: Store> Library<S> {
     /// # Errors
     /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the sending is not valid, `progress`
     /// has returned `false`, or the disk fails.
-    #[doc(hidden)]
     pub fn plan(
         &self,
         (site, earlier, inner): (&Site, Option<&Mirror>, &Inner),

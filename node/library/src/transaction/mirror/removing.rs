@@ -21,7 +21,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The disk fails.
-    #[doc(hidden)]
     pub fn clear_away(&self, update: Update, unfetched: &Unfetched) -> Result<Changes, TransactionError> {
         let Update { mirror, tree, steps, .. } = update;
         let needed = unfetched.places();

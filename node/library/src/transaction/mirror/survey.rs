@@ -201,7 +201,6 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.
-    #[doc(hidden)]
     pub fn files_at_hand(
         &self,
         (site, earlier, inner): (&Site, Option<&Mirror>, &Inner),

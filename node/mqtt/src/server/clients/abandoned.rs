@@ -54,7 +54,6 @@ impl Server {
     }
 
     /// Ends the session of `client` and its connection, as if it had expired. Returns whether there was one.
-    #[doc(hidden)]
     pub fn remove_session(&mut self, topics: &mut Topics, now: Now, client: &str) -> bool {
         self.review_records(topics, now);
         let is_spare = self.copies.spares().any(|spare| *spare.client == *client);

@@ -15,8 +15,7 @@ mod stall;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_topics::{
-    Draft, Handle, Item, Message, Now, STAMP_STEP, Topic, TopicError, Topics,
-    unstable::{ADOPTED, FACT, RETRACTION},
+    ADOPTED, Draft, FACT, Handle, Item, Message, Now, RETRACTION, STAMP_STEP, Topic, TopicError, Topics,
 };
 use mqtt_proto::v5::DisconnectReasonCode as Reason;
 

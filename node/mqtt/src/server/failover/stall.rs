@@ -35,7 +35,6 @@ impl Stall {
 
 impl Server {
     /// Handles the news that this server has not run since `began`. Call it before any other input.
-    #[doc(hidden)]
     pub fn handle_stall(&mut self, topics: &mut Topics, now: Now, began: Instant) {
         topics.note_stall(now);
         self.shared.handle_stall(now);

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_topics::{Message, Now, Packer, Topic, Topics, Unpacker, unstable::SESSION_COPIES};
+use banyan_topics::{Message, Now, Packer, SESSION_COPIES, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
 use super::copies::{Stored, topic_of};

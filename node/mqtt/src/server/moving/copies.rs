@@ -15,10 +15,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{
-    Filter, Handle, Message, Now, STAMP_STEP, Topic, Topics, Unpacker,
-    unstable::{ADOPTED, SESSION_COPIES},
-};
+use banyan_topics::{ADOPTED, Filter, Handle, Message, Now, SESSION_COPIES, STAMP_STEP, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_topics::{Handle, Now, Packer, Question, RECORDS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
@@ -61,7 +61,6 @@ impl Server {
 
     /// Ignores further messages of QoS 2, which their clients will send to the next server. Returns whether all exchanges are
     /// complete. A client whose exchange is cut off may send its message again in a new session, where it counts as another.
-    #[doc(hidden)]
     pub fn wind_down(&mut self) -> bool {
         self.handover.is_winding_down = true;
         self.sessions.values().all(|session| session.connection.is_none() || session.unreleased.is_empty())
@@ -69,7 +68,6 @@ impl Server {
 
     /// Ends all connections, and begins to hand the lasting sessions to other servers. Go on driving the server until
     /// [`Server::is_handed_over`], and then call [`Server::suspend`].
-    #[doc(hidden)]
     pub fn hand_over(&mut self, topics: &mut Topics, now: Now) {
         self.disconnect_all(topics, now);
         self.handover.deadline = Some(now.at + HANDOVER_MAX);
@@ -78,7 +76,6 @@ impl Server {
     }
 
     /// After [`Server::hand_over`]: whether no session or message of a group is on its way, or could still be taken.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_handed_over(&self) -> bool {
         self.handover.offer.is_none() && !self.moves.is_busy() && self.shared.leaving_count() == 0

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_topics::{Now, Packer, Topics, Unpacker, unstable::SharedMessages};
+use banyan_topics::{Now, Packer, SharedMessages, Topics, Unpacker};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 

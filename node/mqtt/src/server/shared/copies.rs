@@ -9,10 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_topics::{
-    Handle, Message, Now, Packer, Topic, Topics, Unpacker,
-    unstable::{Positions, SESSION_COPIES},
-};
+use banyan_topics::{Handle, Message, Now, Packer, Positions, SESSION_COPIES, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
 use super::{Group, Shared, Succession, passing, seats};

@@ -11,10 +11,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_mqtt::{
-    ConnectionId,
-    unstable::{Access, Acl},
-};
+use banyan_mqtt::{Access, Acl, ConnectionId};
 use banyan_testkit::{LIMIT, eventually, signal};
 use banyan_topics::Config;
 use mqtt_proto::v5::{self, Packet};

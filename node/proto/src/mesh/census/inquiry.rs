@@ -123,7 +123,6 @@ impl Statement {
 impl Mesh {
     /// Starts an inquiry and returns its id; `own` is this node's answer. [`Mesh::poll_statements`] has the result
     /// within 1.5 s.
-    #[doc(hidden)]
     pub fn inquire(&mut self, now: Instant, inquiry: Inquiry, own: Statement) -> u64 {
         // A publisher returns when it has the answers. By then its peers should know of the publication and of its end.
         self.gossip.flush(now);
@@ -134,13 +133,11 @@ impl Mesh {
     }
 
     /// Returns the id and the result of the next finished inquiry that this node started.
-    #[doc(hidden)]
     pub fn poll_statements(&mut self) -> Option<(u64, Answers)> {
         self.census.finished_inquiries.pop_front()
     }
 
     /// The inquiry in `message`, if it is new. If so, call [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
-    #[doc(hidden)]
     #[must_use]
     pub fn new_inquiry<'a>(&self, message: &'a Extension) -> Option<&'a Inquiry> {
         match message {
@@ -152,7 +149,6 @@ impl Mesh {
     }
 
     /// Dials `peer` if there is no link to it, so that the next inquiry reaches it.
-    #[doc(hidden)]
     pub fn reach_for(&mut self, now: Instant, peer: PeerId) {
         let was_held = self.held.contains(&peer);
         self.hold_link(now, peer);

@@ -196,7 +196,6 @@ impl Mesh {
     }
 
     /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `question`.
-    #[doc(hidden)]
     pub fn take_census(&mut self, now: Instant, question: &Question) {
         let is_needed = self.needs_census(question);
         let is_known = self.census.results.get(question).is_some_and(|count| now < count.fresh_until);
@@ -220,14 +219,12 @@ impl Mesh {
     }
 
     /// Whether this node's census of `question` is still running. A census takes at most 1.5 s.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_counting(&self, question: &Question) -> bool {
         self.census.running.values().any(|state| state.upstream.is_none() && !state.done && state.question == *question)
     }
 
     /// Whether another node has asked for the newest object of a track within the last 3 s.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_newest_sought(&self, track: &TrackName) -> bool {
         let mut others = self.census.running.values().filter(|state| state.upstream.is_some());

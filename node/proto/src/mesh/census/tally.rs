@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, TrackName, table::Status, unstable::sort};
+use banyan_gossip::{PeerId, Role, Row, TrackName, sort, table::Status};
 use banyan_tree::Right;
 
 use super::inquiry::{Answers, Receipt, Subject};

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::{
-    PeerId, Role, Row, TrackEntry, TrackName,
+    PeerId, Role, Row, TrackEntry, TrackName, sort,
     table::{PeerTable, Status as PeerStatus},
-    unstable::sort,
 };
 use banyan_tree::{Right, State, Tree};
 
@@ -234,7 +233,6 @@ fn node(row: &Row, entry: &TrackEntry) -> TreeNode {
 }
 
 /// The sites and the links between them: of the whole mesh, or of the nodes in the tree of `only`.
-#[doc(hidden)]
 #[must_use]
 pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
     let counted = only.map(|track| mesh.table_with_census(&Question::Track(track.clone())));

@@ -191,7 +191,7 @@ impl RepairLog {
     /// The remembered repairs; `unix_ms` is the wall clock at the node's start.
     pub fn view(&self, unix_ms: u64, name: impl Fn(&PeerId) -> PeerName) -> Repairs {
         let repairs = self.entries.iter().map(|entry| {
-            let at_ms = crate::unstable::age_ms(entry.at, self.started);
+            let at_ms = crate::age_ms(entry.at, self.started);
             let found = entry.found.map(|(found, _)| found);
             let state = match (found, entry.gap) {
                 _ if entry.given_up => "given_up",

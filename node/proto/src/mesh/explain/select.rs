@@ -1,6 +1,6 @@
 //! Finds the peer that a user names: by id, by label, or by a unique part of the id.
 
-use banyan_gossip::{PeerId, table::Status, unstable::sort};
+use banyan_gossip::{PeerId, sort, table::Status};
 
 use super::inspect;
 use crate::{mesh::Mesh, views::peers::PeerName};

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, table::PeerTable, unstable::backoff};
+use banyan_gossip::{PeerId, backoff, table::PeerTable};
 
 use crate::mesh::{AddressBook, Link, Links};
 

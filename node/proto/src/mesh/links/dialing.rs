@@ -41,14 +41,12 @@ impl Mesh {
 
     /// Whether the link to `peer`, which is being dialled, is worth a circuit. It is if the local user holds it, or if a
     /// tree has asked for it while one has no parent. A tree with a parent only looks for a backup or a better place.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_link(&self, peer: &PeerId) -> bool {
         self.held.contains(peer) || (self.wanted_links.contains(peer) && self.trees.values().any(is_unfed))
     }
 
     /// Takes the peer that has last suspected this node. It may have failed to dial this node, and need a link.
-    #[doc(hidden)]
     pub const fn take_accuser(&mut self) -> Option<PeerId> {
         self.gossip.take_accuser()
     }

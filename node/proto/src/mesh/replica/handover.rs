@@ -119,7 +119,6 @@ impl Handover {
 
 impl Mesh {
     /// Whether this node is willing to be a member of `track` as the heir of `peer`.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_inherit(&self, track: &TrackName, peer: &PeerId) -> bool {
         let may_join = self.config.relay != RelayPolicy::Never && self.trees.len() < HEIR_TRACKS_MAX;

@@ -16,10 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{
-    PeerId, Role, TrackName,
-    unstable::{RowExtension, backoff},
-};
+use banyan_gossip::{PeerId, Role, RowExtension, TrackName, backoff};
 use banyan_tree::{Right, State, Tree};
 
 pub use self::handover::Handed;
@@ -384,14 +381,12 @@ fn live_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
 
 impl Mesh {
     /// Whether `peer` answers questions about history, and serves fetches.
-    #[doc(hidden)]
     #[must_use]
     pub fn serves_history(&self, peer: &PeerId) -> bool {
         self.table().extension(peer).is_some_and(RowExtension::serves_history)
     }
 
     /// Whether the rules let `peer` have the kept objects of `track`.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_read_history(&self, track: &TrackName, peer: &PeerId) -> bool {
         self.allows(Right::Subscribe, track, peer) || self.allows(Right::Publish, track, peer)

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, TrackName, table::Status, unstable::sort};
+use banyan_gossip::{PeerId, Role, TrackName, sort, table::Status};
 use banyan_tree::{Right, State, Tree};
 
 use crate::{

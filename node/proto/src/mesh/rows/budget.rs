@@ -17,8 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Role, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::RowExtension};
-use banyan_tree::{Source, State, StuckReason, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
+use banyan_gossip::{Role, RowExtension, TrackEntry, TrackKey, TrackName, table::PeerTable};
+use banyan_tree::{DOUBLING, Source, State, StuckReason, Tree, VOLUNTEER_SLOTS_MIN};
 
 use super::search::has_digest;
 use crate::{
@@ -129,7 +129,6 @@ const fn has_room(entry: &TrackEntry) -> bool {
 
 impl Mesh {
     /// Whether the mesh is so large that rows are sparse even if each node follows a single track.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_crowd(&self) -> bool {
         self.table().sparse_len() > 0 && self.table().live_len() > ENTRIES_MAX
@@ -294,14 +293,12 @@ impl Mesh {
 
     /// Whether the mesh is large (the row omits most followed tracks) and `track` is known to need under 16 kB/s per child.
     /// A connection for each tree edge or a report each second would then cost more than the track itself.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_light_in_crowd(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| tree.load().is_light())
     }
 
     /// Whether the mesh is large (the row omits most followed tracks) and nothing on `track` needs attention within 200 ms.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_slow_in_crowd(&self, track: &TrackName) -> bool {
         self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
@@ -309,7 +306,6 @@ impl Mesh {
 
     /// The time that news of a publication needs to reach all subscribers of a large mesh. Until then, a subscriber may be
     /// unknown to the origin and to every linked peer.
-    #[doc(hidden)]
     #[must_use]
     pub fn crowd_delay(&self) -> Duration {
         let table = self.table();

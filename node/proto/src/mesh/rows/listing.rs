@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES, unstable::sort};
+use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES, sort};
 
 /// Number of recently begun or ended publications that get priority in the row: half of the tracks that a row holds.
 const RECENT_MAX: usize = 6;

@@ -13,11 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::sort};
-use banyan_tree::{
-    State, Tree,
-    unstable::{Directive, Offers},
-};
+use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackKey, TrackName, sort, table::PeerTable};
+use banyan_tree::{Directive, Offers, State, Tree};
 
 use super::search::has_digest;
 use crate::mesh::{Control, Mesh, TRACKS_MAX};

@@ -6,11 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{
-    PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName,
-    unstable::{backoff, sort},
-};
-use banyan_tree::{State, Tree, unstable::DOUBLING};
+use banyan_gossip::{PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName, backoff, sort};
+use banyan_tree::{DOUBLING, State, Tree};
 
 use crate::mesh::{Mesh, TRACKS_MAX};
 
@@ -84,7 +81,6 @@ impl Mesh {
 
     /// Queries the peers whose digests suggest that they publish `track`. Returns whether a response is pending. A new
     /// publication should wait for all responses; otherwise it could take over another peer's track.
-    #[doc(hidden)]
     pub fn checks_rivals(&mut self, now: Instant, track: &TrackName) -> bool {
         let key = TrackKey::of(track);
         let table = self.table();

@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName, table::PeerTable, unstable::Backoff};
+use banyan_gossip::{Backoff, PeerId, TrackName, table::PeerTable};
 use far::FarPeers;
 use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
 pub(super) use paths::Paths;
@@ -167,7 +167,6 @@ impl Sites {
     }
 }
 
-#[doc(hidden)]
 impl Mesh {
     /// Declares this node's site: a name or a subnet. A changed declaration discards the learned site.
     pub fn set_site(&mut self, now: Instant, site: Option<String>) {
@@ -221,7 +220,6 @@ impl Mesh {
 
 impl Mesh {
     /// Whether a narrow link may lie between this node and `peer`, by the rows or by the last survey.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_far(&self, peer: &PeerId) -> bool {
         self.paths().is_far(peer)

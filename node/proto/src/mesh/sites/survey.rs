@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use crate::mesh::quartile;
 

@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use banyan_gossip::{PeerId, unstable::SITE_BYTES_MAX};
+use banyan_gossip::{PeerId, SITE_BYTES_MAX};
 
 use super::survey::Distance;
 

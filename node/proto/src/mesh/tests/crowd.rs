@@ -12,11 +12,10 @@ use super::{
     track,
 };
 use crate::mesh::{
-    Control, Input,
+    Control, Extension, Input,
     census::{CENSUSES_MAX, Question},
     explain::{inspect, why},
     rows::budget::ENTRIES_MAX,
-    unstable::Extension,
     uplink::{Carried, Flow, Traffic},
 };
 

@@ -20,8 +20,7 @@ use std::{
 use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 
 use super::{
-    Config, Control, Event, Input, Mesh, Output,
-    unstable::{Extension, Statement},
+    Config, Control, Event, Extension, Input, Mesh, Output, Statement,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 use crate::relay::{Integrity, Mode, Terms};

@@ -8,10 +8,9 @@ use banyan_testkit::fresh_seeds;
 use super::{LIVE, World, crowd::former_row, track};
 use crate::{
     mesh::{
-        Input, Output,
+        Answers, Extension, Goal, Input, Inquiry, Output, Receipt, SUBJECTS_MAX, Statement, Subject, Tally,
         census::{BUSY_MESH, INQUIRIES_MAX, Question},
         rows::budget::ENTRIES_MAX,
-        unstable::{Answers, Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
     },
     views::delivery::ReceiverState,
 };

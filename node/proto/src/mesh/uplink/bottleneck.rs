@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{TrackName, unstable::Backoff};
+use banyan_gossip::{Backoff, TrackName};
 use banyan_tree::{SHARE, State};
 
 use super::{Action, Context, Traffic, Uplink, backlog::BACKLOG_FOR, lag::LATE, shape};

@@ -3,10 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{
-    Input, State, Tree,
-    unstable::{Directive, Effect, LIGHT_BYTES_PER_S},
-};
+use banyan_tree::{Directive, Effect, Input, LIGHT_BYTES_PER_S, State, Tree};
 
 use super::{
     Action, Card, Context, Traffic, Uplink,
@@ -33,7 +30,6 @@ impl Mesh {
     }
 
     /// The speed of this node's link, and the source of that figure.
-    #[doc(hidden)]
     #[must_use]
     pub fn link_speed(&self) -> LinkSpeed {
         let Uplink { capacity, congestion, prober, .. } = &self.uplink;
@@ -54,21 +50,18 @@ impl Mesh {
     }
 
     /// Fixes the uplink at `rate` bytes a second. No measurement replaces that rate.
-    #[doc(hidden)]
     pub fn set_uplink(&mut self, now: Instant, rate: u64) {
         self.step_uplink(now, |uplink, _| uplink.capacity.configure(rate));
         self.settle(now);
     }
 
     /// The speed of the uplink, unless it is configured. A driver stores it for [`Mesh::recall_uplink`].
-    #[doc(hidden)]
     #[must_use]
     pub fn lasting_uplink(&self) -> Option<u64> {
         self.uplink.capacity.rate().filter(|_| !self.uplink.capacity.is_configured())
     }
 
     /// Called when this node has come to a network: forgets the estimate, and assumes the `rate` that it has measured there before.
-    #[doc(hidden)]
     pub fn recall_uplink(&mut self, now: Instant, rate: Option<u64>) {
         self.step_uplink(now, |uplink, cx| {
             uplink.capacity.enter_network(rate);
@@ -80,7 +73,6 @@ impl Mesh {
 
     /// Lets this node measure its link while it is idle, and be a partner for the probes of others. Only for a driver that reports
     /// all heavy [traffic](crate::mesh::Input::Traffic).
-    #[doc(hidden)]
     pub fn enable_probes(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.uplink.prober.is_on, true) {
             self.row_changed = true;
@@ -90,7 +82,6 @@ impl Mesh {
     }
 
     /// Reports `bytes` that packages have sent or received. Unlike a traffic sample, this needs no track.
-    #[doc(hidden)]
     pub fn note_package_traffic(&mut self, now: Instant, bytes: u64) {
         self.sites.note_heavy_traffic(now);
         self.step_uplink(now, |uplink, cx| uplink.step_prober(now, cx, |prober, step| prober.on_traffic(step, bytes)));
@@ -98,7 +89,6 @@ impl Mesh {
 
     /// The most bytes a second to send to `child` on a live track: its measured downlink, if that is too slow for the track. More
     /// would only be dropped on the way, and be sent again. The child must have lagged, so that a wrong figure alone costs nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn rate_max_for(&self, now: Instant, track: &TrackName, child: &PeerId) -> Option<u64> {
         let tree = self.trees.get(track).filter(|tree| tree.is_slow(now, child))?;
@@ -109,14 +99,12 @@ impl Mesh {
 
     /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
     /// widen otherwise.
-    #[doc(hidden)]
     pub const fn begin_trees_narrow(&mut self) {
         self.uplink.widening.is_on = true;
     }
 
     /// Whether a follower of `track` has no place, while this node admits no more children. The driver
     /// must then report the track, also if it is idle.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_places(&self, track: &TrackName) -> bool {
         let source = self.trees.get(track).filter(|tree| self.uplink.widening.is_at_limit(tree)).and_then(Tree::source);
@@ -124,7 +112,6 @@ impl Mesh {
     }
 
     /// Describes the network interface through which this node reaches its peers.
-    #[doc(hidden)]
     pub fn set_card(&mut self, now: Instant, card: Card) {
         if std::mem::replace(&mut self.uplink.capacity.card, card) != card {
             self.row_changed = true;
@@ -134,7 +121,6 @@ impl Mesh {
 
     /// Whether this node publishes `track` and takes it for light, or knows no rate yet. A peer that asks for such a track
     /// is admitted by the track's weight, so the driver samples any new objects first.
-    #[doc(hidden)]
     #[must_use]
     pub fn weighs_before_join(&self, track: &TrackName) -> bool {
         self.trees.get(track).is_some_and(|tree| tree.state() == State::Origin && tree.load().is_light())

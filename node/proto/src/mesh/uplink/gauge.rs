@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::unstable::SHARE_OF_TWO;
+use banyan_tree::SHARE_OF_TWO;
 
 use super::{
     Traffic,

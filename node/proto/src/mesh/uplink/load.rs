@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_tree::{Load, Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{LIGHT_BYTES_PER_S, Load, Tree};
 
 use super::{Action, Context, Uplink, shape::Followers};
 

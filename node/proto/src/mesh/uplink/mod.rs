@@ -40,14 +40,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
-use banyan_tree::{Input, Load, SHARE_ALONE, State, Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_gossip::{PeerId, RowExtension, TrackName};
+use banyan_tree::{Input, LIGHT_BYTES_PER_S, Load, SHARE_ALONE, State, Tree};
 use bottleneck::Bottleneck;
 use congestion::Congestion;
 use context::{Action, Context};
 use egress::Egress;
 use estimate::Capacity;
-#[doc(hidden)]
 pub use estimate::Card;
 use gauge::{Gauge, Standing, Verdict};
 use probe::{Prober, Step};

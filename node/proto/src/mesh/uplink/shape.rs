@@ -1,7 +1,7 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, or several children each.
 
 use banyan_gossip::{Role, TrackName, table::PeerTable};
-use banyan_tree::unstable::path_max_of;
+use banyan_tree::path_max_of;
 
 use super::Context;
 use crate::mesh::quartile;

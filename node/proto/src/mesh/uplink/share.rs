@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_tree::{Load, SHARE, SHARE_ALONE, State, Tree, unstable::SHARE_OF_TWO};
+use banyan_tree::{Load, SHARE, SHARE_ALONE, SHARE_OF_TWO, State, Tree};
 
 use super::Context;
 use crate::relay::Mode;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_tree::unstable::LIGHT_BYTES_PER_S;
+use banyan_tree::LIGHT_BYTES_PER_S;
 
 use super::{Carried, SAMPLE_EVERY, recent::Recent};
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, table::PeerTable};
-use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{LIGHT_BYTES_PER_S, Tree};
 
 use super::{
     Action, Context, Uplink,

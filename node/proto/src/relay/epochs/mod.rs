@@ -5,6 +5,7 @@
 //! A later subscriber chooses its start. If the publication has already ended, that subscriber waits for the next one,
 //! unless it asks for the stored objects.
 
+mod shared;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -15,6 +16,7 @@ use std::{
 
 use banyan_gossip::Label;
 
+pub use self::shared::SharedLine;
 use super::{
     Mode, Start, Track,
     history::{Archive, Digest, FollowerReport, Position},
@@ -44,7 +46,6 @@ pub trait Line: Clone {
     /// Removes a local reader, which may advance the acknowledgement.
     fn close(&self, now: Instant, reader: ReaderId);
     /// Records that a local reader has consumed the objects below `id`, which may advance the acknowledgement.
-    #[doc(hidden)]
     fn ack(&self, now: Instant, reader: ReaderId, id: u64) {
         self.with(|track| track.ack(now, reader, id));
     }
@@ -169,7 +170,6 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Sets whether the next pull [may skip the beginning](crate::mesh::Mesh::may_skip_beginning) of a young publication.
-    #[doc(hidden)]
     pub const fn set_skips_beginning(&mut self, skips: bool) {
         self.skips_beginning = skips;
     }
@@ -264,7 +264,6 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Continues an epoch that this node has published before its restart, and that began `age` ago.
-    #[doc(hidden)]
     pub fn resume(&mut self, now: Instant, line: L, age: Duration) {
         let next = line.with(|track| track.newest());
         self.follow(now, Publication { epoch: line.epoch(), age: Some(age), ended: false });
@@ -299,13 +298,11 @@ impl<L: Line> Epochs<L> {
     // --- History -----------------------------------------------------------------------------
 
     /// Sets whether members will serve the objects that followers lack. If not, the next pull asks for all that the parent has.
-    #[doc(hidden)]
     pub const fn set_may_fetch(&mut self, may_fetch: bool) {
         self.may_fetch = may_fetch;
     }
 
     /// The ring of the current or of an earlier publication.
-    #[doc(hidden)]
     #[must_use]
     pub fn stored(&self, epoch: u64) -> Option<&L> {
         match &self.line {
@@ -315,7 +312,6 @@ impl<L: Line> Epochs<L> {
     }
 
     /// The position in an earlier publication from which the publication `epoch` repeats it, if it does.
-    #[doc(hidden)]
     #[must_use]
     pub fn repeats(&self, epoch: u64) -> Option<Position> {
         // A ring learns what is kept only after its first objects, but a follower has asked the members before it enters.
@@ -323,28 +319,24 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Whether members have told of a publication that has begun after the current one, and has a greater epoch.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_successor(&self) -> bool {
         self.line.as_ref().is_some_and(|line| self.archive.after(line.epoch()).any(|later| later > line.epoch()))
     }
 
     /// Whether a follower waits within a publication, even if this node has nothing of it.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_object_awaited(&self) -> bool {
         self.archive.is_object_awaited()
     }
 
     /// Whether a follower waits for objects that only a member out of reach may have.
-    #[doc(hidden)]
     #[must_use]
     pub const fn awaits_holder(&self) -> bool {
         self.archive.awaits_holder
     }
 
     /// Stores the ring of a publication that had ended before this node took part in the track again.
-    #[doc(hidden)]
     pub fn remember(&mut self, line: L) {
         if self.stored(line.epoch()).is_none() {
             self.archive.store(line);
@@ -352,7 +344,6 @@ impl<L: Line> Epochs<L> {
     }
 
     /// The memory of the track's rings, and whether any of them is of a kept publication.
-    #[doc(hidden)]
     #[must_use]
     pub fn memory(&self) -> (usize, bool) {
         let current = self.line.as_ref().map(|line| line.with(|track| (track.ring().memory(), track.keep().is_some())));
@@ -362,7 +353,6 @@ impl<L: Line> Epochs<L> {
 
     /// Limits all rings of the track together to `share` bytes, and to `extra` more for kept publications. Earlier
     /// publications give way first.
-    #[doc(hidden)]
     pub fn set_room(&mut self, now: Instant, share: usize, extra: usize) {
         self.room = (share, extra);
         if let Some(line) = &self.line {
@@ -403,7 +393,6 @@ impl<L: Line> Epochs<L> {
 
     /// As [`Epochs::join`], but the subscriber passes over an ended publication before the `latest` epoch that this node has
     /// heard of. It would end with that publication, and take outdated objects for the track's newest.
-    #[doc(hidden)]
     pub fn join_latest(&mut self, now: Instant, wants: Start, published: bool, latest: Option<u64>) -> PlaceId {
         let place = self.join(now, wants, published);
         if let Some(line) = &self.line
@@ -462,13 +451,11 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Gives a follower a name, under which the origin remembers it.
-    #[doc(hidden)]
     pub fn set_name(&mut self, id: PlaceId, name: Label) {
         self.names.insert(id, Named { name, written: None, digest: None });
     }
 
     /// Sets how far a named follower has written. That is reported to the origin, in place of what it was given.
-    #[doc(hidden)]
     pub fn set_written(&mut self, id: PlaceId, position: Position) {
         if let Some(named) = self.names.get_mut(&id) {
             named.written = Some(position);
@@ -476,7 +463,6 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Sets the digest of what a named follower was given, which is reported with its position.
-    #[doc(hidden)]
     pub fn set_digest(&mut self, id: PlaceId, digest: Digest) {
         if let Some(named) = self.names.get_mut(&id) {
             named.digest = Some(digest);

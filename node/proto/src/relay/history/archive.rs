@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::{
     Extent, Held, Holdings, Position,
@@ -338,7 +338,7 @@ impl<L: Line> Archive<L> {
                 None => Held::without_objects(known.epoch, known.extent, Mode::default(), None),
             };
             held.extent = held.extent.merge(known.extent);
-            held.age_ms = known.began.map_or(u64::MAX, |began| crate::unstable::age_ms(now, began));
+            held.age_ms = known.began.map_or(u64::MAX, |began| crate::age_ms(now, began));
             all.push(held);
         }
         let mut room = PAIRS_MAX;

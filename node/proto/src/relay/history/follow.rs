@@ -163,7 +163,7 @@ impl<L: Line> Follow<L> {
         self.reading.as_ref().map(|(line, _)| line)
     }
 
-    /// Returns and clears whether the [`Replica`](crate::mesh::unstable::Replica) has new work for this follower.
+    /// Returns and clears whether the [`Replica`](crate::mesh::Replica) has new work for this follower.
     pub fn take_needs_search(&mut self) -> bool {
         std::mem::take(&mut self.needs_search)
     }

@@ -6,7 +6,7 @@
 //! | part | job |
 //! |---|---|
 //! | [`Follow`] | reads a track from a [`Position`] on, through all publications, and waits where this node lacks objects |
-//! | [`Replica`](crate::mesh::unstable::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], decides when a hole is a gap, and hands the history over when the node stops |
+//! | [`Replica`](crate::mesh::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], decides when a hole is a gap, and hands the history over when the node stops |
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
 //! | [`Resume`] | decides what such a publisher does when a request fails |
 //! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
@@ -44,6 +44,7 @@ pub use self::{
     replay::Replay,
     resume::{Fault, Resume, Step},
 };
+pub use super::memory::history_share;
 
 /// How much of a publication its members keep at least: they never hold less than without it. The node's memory budget for
 /// rings is a limit.
@@ -84,53 +85,45 @@ impl Keep {
     }
 
     /// What a publisher with a store keeps unless it is told otherwise.
-    #[doc(hidden)]
     pub const OF_STORE: Self = Self::for_bytes(REPLAY_BYTES_MIN);
 
     /// The same, of a publisher that [has a store](Keep::is_stored).
-    #[doc(hidden)]
     #[must_use]
     pub const fn stored(self) -> Self {
         Self { is_stored: true, ..self }
     }
 
     /// Whether the publisher has the objects on its disk, and brings the history back. No member need then preserve it.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_stored(&self) -> bool {
         self.is_stored
     }
 
     /// The same, of a publisher whose store [serves](Keep::is_served) the publication.
-    #[doc(hidden)]
     #[must_use]
     pub const fn served(self) -> Self {
         Self { is_stored: true, is_served: true, ..self }
     }
 
     /// Whether the publisher reads any object again from its store when its node asks for it.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_served(&self) -> bool {
         self.is_served
     }
 
     /// The same, of a publication that [repeats](Keep::repeats) an earlier one from `position` on.
-    #[doc(hidden)]
     #[must_use]
     pub const fn repeating(self, position: Position) -> Self {
         Self { repeats: Some(position.parts()), ..self }
     }
 
     /// The position in an earlier publication that this one's first object had, if the publisher has read its store again.
-    #[doc(hidden)]
     #[must_use]
     pub fn repeats(&self) -> Option<Position> {
         self.repeats.map(|(epoch, id)| Position::new(epoch, id))
     }
 
     /// How many bytes a publisher with a store gives to a restarted node.
-    #[doc(hidden)]
     #[must_use]
     pub fn replay_bytes(&self) -> u64 {
         self.bytes.unwrap_or(0).clamp(REPLAY_BYTES_MIN, super::memory::RINGS_BYTES_MAX as u64)

@@ -31,7 +31,6 @@ impl Ring {
     }
 
     /// The memory that the ring takes, roughly.
-    #[doc(hidden)]
     #[must_use]
     pub fn memory(&self) -> usize {
         self.bytes + self.entries.len() * ENTRY_BYTES

@@ -17,7 +17,6 @@ const AGE_SAMPLES: usize = 16;
 impl Track {
     /// A track that this node publishes from object `from` on, because the publication has begun before the node's restart.
     /// The track keeps all that it gets until [`Track::set_awaited`] says otherwise: members may lack any of it.
-    #[doc(hidden)]
     #[must_use]
     pub fn new_resumed_origin(config: TrackConfig, mode: Mode, from: u64) -> Self {
         let mut track = Self::with_role(config, mode, Integrity::None, from, true);
@@ -26,7 +25,6 @@ impl Track {
     }
 
     /// Stores an object that was published before the node's restart. Ids must ascend; skipped ones become a gap.
-    #[doc(hidden)]
     pub fn replay(&mut self, now: Instant, id: u64, payload: &[u8], mark: Mark) {
         // Cannot fail: the gap starts at the next id.
         let _ = self.ring.push_gap(now, self.ring.next().id, id);
@@ -36,7 +34,6 @@ impl Track {
     }
 
     /// How much of the publication its members keep; `None` if only recent objects are held.
-    #[doc(hidden)]
     #[must_use]
     pub const fn keep(&self) -> Option<Keep> {
         match self.ring.retention() {
@@ -46,7 +43,6 @@ impl Track {
     }
 
     /// Sets how much of the publication is kept.
-    #[doc(hidden)]
     pub fn set_keep(&mut self, keep: Option<Keep>) {
         if self.origin {
             self.store = keep.filter(Keep::is_served).map(|_| Store::default());
@@ -80,7 +76,6 @@ impl Track {
     }
 
     /// Whether the objects from `id` on take more than half of what the publication keeps, in time or in size.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_half_expired(&self, now: Instant, id: u64) -> bool {
         let (Some(keep), Some(arrival)) = (self.keep(), self.ring.arrival_of(id)) else { return false };
@@ -148,7 +143,7 @@ impl Track {
             held.spans = self.ring.spans();
             held.in_store = self.store.as_ref().map(|_| (0, held.extent.next));
             for (id, at) in self.ring.arrivals(AGE_SAMPLES) {
-                held.ages_ms.push((id, crate::unstable::age_ms(now, at)));
+                held.ages_ms.push((id, crate::age_ms(now, at)));
             }
         }
         held
@@ -193,7 +188,6 @@ impl Track {
     }
 
     /// The objects that were evicted before a local subscriber could read them, as a half-open range.
-    #[doc(hidden)]
     #[must_use]
     pub fn overrun(&self) -> Option<(u64, u64)> {
         // Such objects are not missing yet: the store has them.

@@ -25,7 +25,6 @@ use super::{
     seal::Seal,
     window::Window,
 };
-#[doc(hidden)]
 pub use readers::behind::StoredObjects;
 pub(crate) use readers::progress::Progress;
 pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
@@ -69,7 +68,6 @@ impl Default for TrackConfig {
 impl TrackConfig {
     /// How long a child that has moved keeps the stream from its former parent open without acknowledging anything new. Giving
     /// up freezes the child's claim for [`Self::hold`], so the child first outlasts the claim of a lost node in its own subtree.
-    #[doc(hidden)]
     #[must_use]
     pub const fn parting_timeout(&self) -> Duration {
         self.hold.saturating_mul(2)

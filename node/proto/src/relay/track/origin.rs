@@ -51,7 +51,6 @@ impl Track {
     ///
     /// It has no effect on a signed track, whose ring evicts whole groups, or on a kept one, whose slow subscribers use the
     /// same reserve of the ring.
-    #[doc(hidden)]
     pub fn extend_window(&mut self) {
         if self.integrity == Integrity::None && self.keep().is_none() {
             self.window.extend(self.config.ring.window_bytes_max());
@@ -108,7 +107,6 @@ impl Track {
 
     /// The bytes so far, for the track's rate. A header that still waits for its first picture counts as nothing: it would make a
     /// video look light.
-    #[doc(hidden)]
     #[must_use]
     pub fn weighed_bytes(&self) -> u64 {
         if self.marks.awaits_first_start() { 0 } else { self.counters.bytes }
@@ -145,7 +143,6 @@ impl Track {
 
     /// Whether this node publishes a reliable track, and some reader has not acknowledged the first object. Such a child may
     /// yet need another parent, so it is [awaited](Track::set_awaited) like a subscriber without one.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_first_ack(&self) -> bool {
         self.origin && self.mode == Mode::Reliable && self.acked() == 0 && self.newest() > 0
@@ -153,7 +150,6 @@ impl Track {
 
     /// How long after the publication's start this node may [await](Track::set_awaited) subscribers. The origin of a reliable
     /// track waits as long as it would for an orphan. Its announced stable mark makes the relays wait just as long.
-    #[doc(hidden)]
     #[must_use]
     pub fn await_max(&self) -> Duration {
         if self.origin && self.mode == Mode::Reliable { FOLLOWER_WAIT_MAX } else { YOUNG }

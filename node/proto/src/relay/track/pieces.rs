@@ -49,14 +49,12 @@ impl Track {
     /// Sets whether this origin cuts objects by the track's rate. Otherwise it fills every chunk but the last.
     ///
     /// A publication that may be resumed must not: a member that has a part of an object relies on the same cuts.
-    #[doc(hidden)]
     pub const fn set_cut_by_rate(&mut self, is_cut_by_rate: bool) {
         self.pieces.is_cut_by_rate = is_cut_by_rate;
     }
 
     /// The bytes after which a write to a link should end, at the next end of a frame; `None` if the track is fast, or
     /// published at full speed.
-    #[doc(hidden)]
     #[must_use]
     pub fn piece_bytes(&self) -> Option<usize> {
         let bytes = self.pieces.bytes(self.counters.bytes);

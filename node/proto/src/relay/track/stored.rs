@@ -9,7 +9,6 @@ use crate::relay::history::Keep;
 
 impl Track {
     /// Whether the publisher has a store.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_stored(&self) -> bool {
         self.keep().is_some_and(|keep| keep.is_stored())
@@ -17,7 +16,6 @@ impl Track {
 
     /// Whether the publisher should leave its next object in the store: nobody reads the track, or half of the history has not
     /// reached a named follower. The other half covers what lies in buffers when that follower or the publisher is killed.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_follower(&self) -> bool {
         let Some(keep) = self.keep().filter(Keep::is_stored) else { return false };
@@ -28,7 +26,6 @@ impl Track {
     }
 
     /// Sets the first object that must not expire; see [`NamedFollowers::needed`](crate::relay::history::NamedFollowers::needed).
-    #[doc(hidden)]
     pub fn set_needed(&mut self, id: Option<u64>) {
         self.needed = None;
         if let (Some(id), true) = (id, self.is_stored()) {
@@ -39,13 +36,11 @@ impl Track {
 
     /// Notes that the publisher or its node stops in order, and that the publication may go on later. The word travels down the
     /// tree behind the last object.
-    #[doc(hidden)]
     pub const fn rest(&mut self) {
         self.paused |= self.end.is_none();
     }
 
     /// Whether the publication [rests](Track::rest), so that nobody should miss its publisher.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_resting(&self) -> bool {
         self.paused && self.end.is_none()
@@ -64,20 +59,17 @@ impl Track {
     }
 
     /// Ends a rest. A parent says anew on each stream whether the publication rests.
-    #[doc(hidden)]
     pub const fn wake(&mut self) {
         self.paused &= self.end.is_some();
     }
 
     /// Makes the origin's track that of an ordinary member.
-    #[doc(hidden)]
     pub const fn resign(&mut self) {
         self.origin = false;
         self.needed = None;
     }
 
     /// Whether a publisher whose replay is in `replayed` can continue this track.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_adopt(&self, replayed: &Self) -> bool {
         let next = self.ring.next();
@@ -86,7 +78,6 @@ impl Track {
     }
 
     /// Makes this node the origin, and adds what `replayed` has beyond this ring. The readers keep their places.
-    #[doc(hidden)]
     pub fn adopt(&mut self, now: Instant, mut replayed: Self) {
         self.resign();
         self.set_keep(replayed.keep());

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_files::library::port::{Asking, LibraryRequest, PeerRow, Rows};
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Names;
+use banyan_library::Names;
 use banyan_system::logging;
 use banyan_transport::host::Stream;
 

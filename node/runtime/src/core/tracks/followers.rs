@@ -10,7 +10,7 @@ use std::{
 
 use banyan_gossip::{Label, TrackName};
 use banyan_proto::{
-    unstable::history::{AbsentFollowers, NamedFollowers, Position, Reached},
+    history::{AbsentFollowers, NamedFollowers, Position, Reached},
     views::lag::{FollowerLag, Lag},
 };
 use banyan_system::{

@@ -7,9 +7,9 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    mesh::unstable::{Handed, Replica},
+    history::{Fetch, HistoryMessage},
+    mesh::{Handed, Replica},
     relay::{Epochs, Opening},
-    unstable::history::{Fetch, HistoryMessage},
     views::Event,
 };
 use banyan_system::{logging, now_ms};

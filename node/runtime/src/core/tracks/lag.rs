@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    unstable::{Gauge, HoldupWatch, LagMeter},
+    Gauge, HoldupWatch, LagMeter,
     views::lag::{Lag, MemberLag},
 };
 

@@ -17,11 +17,11 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
+use banyan_gossip::{Backoff, PeerId, TrackName};
 use banyan_proto::{
+    history::Position,
     mesh::{Mesh, RequestError, Whereabouts, inspect, offload::Volume},
     relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
-    unstable::history::Position,
     views::Tracks,
 };
 use banyan_transport::host::Stream;
@@ -177,7 +177,7 @@ impl LocalTrack {
         }
     }
 
-    /// See [`Replica::is_needed`](banyan_proto::mesh::unstable::Replica::is_needed).
+    /// See [`Replica::is_needed`](banyan_proto::mesh::Replica::is_needed).
     fn is_needed(&mut self, now: Instant, mesh: &Mesh) -> bool {
         self.history.replica.is_needed(now, mesh, &self.shared.name, &self.shared.lock().epochs)
     }

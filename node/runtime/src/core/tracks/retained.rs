@@ -10,12 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{TrackName, unstable::Backoff};
+use banyan_gossip::{Backoff, TrackName};
 use banyan_proto::{
-    mesh::{
-        inspect,
-        unstable::{Inquiry, SUBJECTS_MAX, Statements},
-    },
+    mesh::{Inquiry, SUBJECTS_MAX, Statements, inspect},
     relay::{Terms, track::ReaderKind},
 };
 
@@ -90,7 +87,7 @@ impl Core {
 
     /// The time since this node's retained publication of `track` ended; 0 if a publication is still being served.
     pub(in crate::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
-        let age = |kept: &RetainedPublication| banyan_proto::unstable::age_ms(now, kept.ended);
+        let age = |kept: &RetainedPublication| banyan_proto::age_ms(now, kept.ended);
         self.published(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
 

@@ -5,19 +5,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{TrackName, unstable::backoff};
+use banyan_gossip::{TrackName, backoff};
 use banyan_proto::{
+    history::history_share,
     mesh::{self, inspect},
+    ms,
     relay::{
         Mode,
         epochs::YOUNG,
         memory::{Holding, RINGS_BYTES_MAX, Shares},
     },
-    unstable::{history::history_share, ms},
     views::Event,
 };
 use banyan_system::logging;
-use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{LIGHT_BYTES_PER_S, Tree};
 
 use super::{
     GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair, followers::Stop, rest::MANY_TRACKS,

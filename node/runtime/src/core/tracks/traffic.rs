@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
 use banyan_proto::mesh::{
-    self,
-    unstable::behind_if_blocked,
+    self, behind_if_blocked,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 use banyan_tree::Tree;

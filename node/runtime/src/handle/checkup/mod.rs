@@ -12,7 +12,7 @@ mod reachable;
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_proto::views::{
     checkup::{Checkup, Finding, Level},
     problems::Problem,

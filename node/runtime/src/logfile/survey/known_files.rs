@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, io};
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::{Candidate, Rank, SAMPLE_BYTES, Survey};
 use crate::logfile::{

@@ -6,7 +6,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 
 use super::options::{Fate, Reach, classify};
 

@@ -11,7 +11,7 @@ mod translate;
 use std::path::PathBuf;
 
 use banyan_broker::files::Files;
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use clap::Args;
 
 use self::translate::{Translation, Weight};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_broker::listen::{Host, Listen};
-use banyan_mqtt::unstable::Exemptions;
+use banyan_mqtt::Exemptions;
 use banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 
 use super::{

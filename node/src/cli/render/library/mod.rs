@@ -4,8 +4,8 @@ pub(crate) mod transfers;
 
 use std::collections::BTreeMap;
 
-use banyan_gossip::unstable::sort;
-use banyan_library::unstable::Subject;
+use banyan_gossip::sort;
+use banyan_library::Subject;
 
 use super::{
     amount, seconds, short,

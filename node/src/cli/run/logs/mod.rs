@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LINES_MISSING, LINES_REMEDY, LOG_MISSING, MISHAP_REMEDY};
-use banyan_gossip::{TrackName, unstable::sort};
+use banyan_gossip::{TrackName, sort};
 use banyan_runtime::logfile::{DiskFile, Start};
 use banyan_system::{
     platform::files::make_private_dir,

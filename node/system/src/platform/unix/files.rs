@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_library::unstable::raw_names::{escape, unescape};
+use banyan_library::raw_names::{escape, unescape};
 use rustix::{
     fs::{Access, OFlags, access, statvfs},
     process::geteuid,

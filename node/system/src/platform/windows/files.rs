@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::Backoff;
+use banyan_gossip::Backoff;
 
 use super::process::user_sid;
 use crate::{logging, platform::Identity};

@@ -163,14 +163,12 @@ impl Topics {
     }
 
     /// Whether `node` has sent all its last values on the present stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_values_of(&self, node: PeerId) -> bool {
         self.clients.get(&node).is_some_and(|client| client.listing.has_listed)
     }
 
     /// Whether the stream to a keeper in reach is being opened, so that its latest records are unknown.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_reopening(&self) -> bool {
         self.keepers().any(|id| {
@@ -186,7 +184,6 @@ impl Topics {
     }
 
     /// Whether `node` is among the [`Topics::keepers`].
-    #[doc(hidden)]
     #[must_use]
     pub fn has_keeper(&self, node: PeerId) -> bool {
         self.peers.get(&node).is_some_and(Peer::is_keeper)
@@ -203,7 +200,6 @@ impl Topics {
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.
-    #[doc(hidden)]
     pub fn put_copy(&mut self, now: Now, topic: Topic, payload: Bytes, is_fact: bool) -> Result<(), TopicError> {
         self.advance(now);
         self.check(Right::Publish, "write", &topic)?;
@@ -224,7 +220,6 @@ impl Topics {
     }
 
     /// The bytes that long queues may still add to the copies of sessions. A quarter of the limit is left to the short ones.
-    #[doc(hidden)]
     #[must_use]
     pub const fn room_for_long_copies(&self) -> usize {
         (SESSION_COPIES_BYTES_MAX / 4 * 3).saturating_sub(self.values.session_copies.bytes)

@@ -61,7 +61,6 @@ pub struct SharedMessages(BTreeMap<u64, (Arc<Message>, Weak<()>)>);
 
 impl Packer {
     /// A packer of several parcels that can each be read without the others. Their messages are kept apart from them.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_messages_apart() -> Self {
         Self { apart: Some(Vec::new()), ..Self::default() }
@@ -69,21 +68,18 @@ impl Packer {
 
     /// A packer of the copy of a listener. Its positions lie before the messages beyond `queue_bytes_max`, which logs must supply.
     /// If the queue has only grown since the last copy, and it `may_be_increment`, it has only the new part.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_copy(queue_bytes_max: usize, may_be_increment: bool) -> Self {
         Self { copied_bytes_max: Some(queue_bytes_max), is_increment: may_be_increment, ..Self::default() }
     }
 
     /// Whether the listener that was packed has only the new part of its queue.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_increment(&self) -> bool {
         self.is_increment
     }
 
     /// Ends a parcel, and begins the next. Returns the parcel, and with their indexes the messages that no earlier one has had.
-    #[doc(hidden)]
     pub fn take_parcel(&mut self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
         (std::mem::take(&mut self.out), self.apart.as_mut().map(std::mem::take).unwrap_or_default())
     }
@@ -142,27 +138,23 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Reads a parcel of [`Packer::for_copy`]. An increment continues the listener of [`Topics::unpack_earlier`].
-    #[doc(hidden)]
     #[must_use]
     pub fn of_copy(input: &'a [u8], age: Duration, earlier: Option<Handle>) -> Self {
         Self { is_copy: true, earlier, ..Self::new(input, age) }
     }
 
     /// Gives the listener in the parcel its [scopes](Topics::set_scopes) before it catches up.
-    #[doc(hidden)]
     pub fn set_scopes(&mut self, scopes: Option<Vec<Arc<Scope>>>) {
         self.scopes = scopes;
     }
 
     /// Reads a parcel of [`Packer::with_messages_apart`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_messages(input: &'a [u8], age: Duration, messages: SharedMessages) -> Self {
         Self { read: messages, has_messages_apart: true, ..Self::new(input, age) }
     }
 
     /// Returns the messages, for the next parcel.
-    #[doc(hidden)]
     #[must_use]
     pub fn into_messages(self) -> SharedMessages {
         self.read
@@ -242,7 +234,6 @@ impl Topics {
     }
 
     /// Adds a message of [`Packer::take_parcel`], which was packed `age` ago, to `messages`. A malformed one is left out.
-    #[doc(hidden)]
     pub fn unpack_apart(
         &mut self,
         now: Now,
@@ -364,7 +355,6 @@ impl Topics {
     }
 
     /// Sends `listener` its last values again, as far as a node that has served its client since `age` ago may have lacked them.
-    #[doc(hidden)]
     pub fn correct_values(&mut self, listener: Handle, age: Duration) {
         let since = self.now - micros(age.saturating_add(self.config.log_age));
         for value in self.listed_values(listener, false).into_values().filter(|value| value.born > since) {
@@ -420,7 +410,6 @@ impl Topics {
 
     /// Like [`Topics::unpack_listener`], but reads on behind a subscription that a limit or a rule forbids. Such a subscription
     /// has no new handle.
-    #[doc(hidden)]
     pub fn unpack_allowed(
         &mut self,
         now: Now,
@@ -443,7 +432,6 @@ impl Topics {
     }
 
     /// Reads only the queue of a copy that an increment follows, and returns a listener with it. Removes that on failure.
-    #[doc(hidden)]
     pub fn unpack_earlier(&mut self, now: Now, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<Handle> {
         self.advance(now);
         let listener = parcel.earlier.unwrap_or_else(|| self.add_listener());

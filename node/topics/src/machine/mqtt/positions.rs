@@ -131,7 +131,6 @@ impl Positions {
 
 impl Topics {
     /// Ends the wait of `listener` for last values, so that its whole queue can be read.
-    #[doc(hidden)]
     pub fn release_listener(&mut self, listener: Handle) {
         let Some(queue) = self.inbox.queues.get_mut(&listener) else { return };
         queue.holding = 0;
@@ -164,7 +163,6 @@ impl Topics {
     }
 
     /// The positions of `listener`, for the node `to`. Its subscriptions must all have the same filters.
-    #[doc(hidden)]
     #[must_use]
     pub fn positions(&self, listener: Handle, to: PeerId) -> Positions {
         let mut readings = Vec::new();
@@ -181,7 +179,6 @@ impl Topics {
     }
 
     /// Appends `positions` to a parcel.
-    #[doc(hidden)]
     pub fn pack_positions(&self, positions: &Positions, packer: &mut Packer) {
         packer.number(positions.0.len() as u64);
         for reading in &positions.0 {
@@ -198,7 +195,6 @@ impl Topics {
     }
 
     /// Reads what [`Topics::pack_positions`] has written `age` ago.
-    #[doc(hidden)]
     pub fn unpack_positions(&self, age: Duration, parcel: &mut Unpacker<'_>) -> Option<Positions> {
         let count: usize = parcel.number()?;
         if count > READINGS_MAX {
@@ -223,7 +219,6 @@ impl Topics {
     ///
     /// # Errors
     /// As [`Topics::subscribe`]. The listener may then go on at only some of the positions.
-    #[doc(hidden)]
     pub fn subscribe_at(
         &mut self,
         now: Now,
@@ -255,7 +250,6 @@ impl Topics {
     /// Lets `listener` catch up with `other`, which is another version of it: queues the messages of `other` that lie beyond
     /// its own positions, and goes on behind them. The messages `in_flight` have left the queue of `other`, but are not
     /// acknowledged.
-    #[doc(hidden)]
     pub fn take_unread(&mut self, listener: Handle, other: Handle, in_flight: &[&Arc<Message>]) {
         let entries = self.inbox.queues.get(&other).into_iter().flat_map(|queue| &queue.entries);
         let queued = entries.filter_map(|entry| match entry {

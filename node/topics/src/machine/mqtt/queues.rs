@@ -59,20 +59,17 @@ impl Topics {
     }
 
     /// Whether a reliable subscription of `listener` has lost a writer whose last messages are unknown, since the last call.
-    #[doc(hidden)]
     pub fn take_doubt(&mut self, listener: Handle) -> bool {
         self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.is_in_doubt))
     }
 
     /// Notes that `listener` has lost a message; see [`Topics::is_broken`].
-    #[doc(hidden)]
     pub fn set_broken(&mut self, listener: Handle) {
         self.inbox.queues.entry(listener).and_modify(|queue| queue.broken = true);
         self.woken.insert(listener);
     }
 
     /// Notes that `listener` has gone on from a copy on another node.
-    #[doc(hidden)]
     pub fn set_copied(&mut self, listener: Handle) {
         self.inbox.queues.entry(listener).and_modify(|queue| queue.is_copy = true);
     }
@@ -90,7 +87,6 @@ impl Topics {
     }
 
     /// A number that grows whenever the queue of `listener` gets an item, and the size of that queue.
-    #[doc(hidden)]
     #[must_use]
     pub fn queue_version(&self, listener: Handle) -> (u64, usize) {
         self.inbox.queues.get(&listener).map_or((0, 0), |queue| (queue.arrivals, queue.bytes))
@@ -98,7 +94,6 @@ impl Topics {
 
     /// Empties the queue of `from` up to the first message that is younger than `age`. The messages for which `is_kept` returns
     /// `true` go to the listener `to`; all other items are dropped.
-    #[doc(hidden)]
     pub fn sift_queued(
         &mut self,
         now: Now,
@@ -125,7 +120,6 @@ impl Topics {
 
     /// Limits the messages that are queued for `listener` from now on to those in any of `scopes`; `None` lifts the limit.
     /// Other messages are left out without a gap. So are changes of last values, but not the values that begin a subscription.
-    #[doc(hidden)]
     pub fn set_scopes(&mut self, listener: Handle, scopes: Option<Vec<Arc<Scope>>>) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.scopes = scopes;
@@ -133,13 +127,11 @@ impl Topics {
     }
 
     /// Drops the queued messages of `listener` for which `is_wanted` returns `false`.
-    #[doc(hidden)]
     pub fn retain_queued(&mut self, listener: Handle, is_wanted: impl Fn(&Message) -> bool) {
         self.inbox.retain_messages(listener, is_wanted);
     }
 
     /// The number of filters that subscriptions may still add, and the limit of all.
-    #[doc(hidden)]
     #[must_use]
     pub const fn free_filters(&self) -> (usize, usize) {
         (self.config.filters.saturating_sub(self.filters), self.config.filters)

@@ -26,7 +26,6 @@ impl Topics {
     }
 
     /// The time since this node has last heard from `node`; `None` if it has not since its own start.
-    #[doc(hidden)]
     #[must_use]
     pub fn silence(&self, node: PeerId) -> Option<Duration> {
         let heard = self.peers.get(&node)?.contact.heard?;
@@ -34,7 +33,6 @@ impl Topics {
     }
 
     /// How long `node` has had no stream on which it could read this node's messages; zero if it has one, or never had.
-    #[doc(hidden)]
     #[must_use]
     pub fn unserved_for(&self, node: PeerId) -> Duration {
         match self.peers.get(&node).and_then(|peer| peer.contact.unserved) {
@@ -45,7 +43,6 @@ impl Topics {
 
     /// The time since a peer has come back from a cut, behind which a keeper is still absent; `None` if there is no such keeper.
     /// A stall of this node counts as a cut.
-    #[doc(hidden)]
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {
         let (_, at) = self.mqtt.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
@@ -53,7 +50,6 @@ impl Topics {
     }
 
     /// The time since a peer has last answered on a new stream, or a keeper was met late; `None` if none has.
-    #[doc(hidden)]
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {
         Some(Duration::from_micros((self.now - self.mqtt.returned?).unsigned_abs()))
@@ -130,7 +126,6 @@ impl Topics {
     }
 
     /// Whether the clock of `node` has agreed with this node's until just now. A stamp that seems early is then probably delayed.
-    #[doc(hidden)]
     #[must_use]
     pub fn clock_agrees(&self, node: PeerId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.contact.clock_agrees)

@@ -46,7 +46,6 @@ impl Topics {
     }
 
     /// Asks all peers that this node reads from to confirm, and returns the time of the call. The keeper's listener is woken by each answer.
-    #[doc(hidden)]
     pub fn call_roll(&mut self, now: Now) -> Instant {
         self.advance(now);
         self.mqtt.roll_called = Some(self.now);
@@ -98,7 +97,6 @@ impl Topics {
     }
 
     /// Whether a keeper that this node knows of is off, or cut off.
-    #[doc(hidden)]
     #[must_use]
     pub fn misses_keeper(&self) -> bool {
         self.marked_keepers().iter().any(|id| !self.peers.get(id).is_some_and(Peer::is_live))
@@ -106,7 +104,6 @@ impl Topics {
 
     /// The keepers that may be running behind a cut, or have yet to send their records after one. One that stays off is
     /// among them until its mark expires.
-    #[doc(hidden)]
     #[must_use]
     pub fn absent_keepers(&self) -> Vec<PeerId> {
         let mut keepers = self.marked_keepers();
@@ -123,7 +120,6 @@ impl Topics {
     }
 
     /// Whether every keeper that this node knows of has answered a roll call made `at` or later.
-    #[doc(hidden)]
     #[must_use]
     pub fn have_all_confirmed(&self, at: Instant) -> bool {
         let has_confirmed = |peer: &Peer| peer.contact.confirmed >= Some(self.time_of(at));
@@ -131,7 +127,6 @@ impl Topics {
     }
 
     /// Whether a keeper is unconfirmed, and a peer that seems to be in reach has yet to answer the roll call made `at`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_roll_pending(&self, at: Instant) -> bool {
         let time = self.time_of(at);
@@ -147,7 +142,6 @@ impl Topics {
     }
 
     /// Whether a keeper that was in reach at the time `since` has yet to answer a roll call made `at` or later.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_keepers(&self, at: Instant, since: Instant) -> bool {
         let mut peers = self.unconfirmed(self.time_of(at)).filter_map(|(_, peer)| peer);

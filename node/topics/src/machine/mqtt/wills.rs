@@ -196,13 +196,11 @@ impl Topics {
     }
 
     /// The next open record of this node that another node has taken for that of a dead connection.
-    #[doc(hidden)]
     pub fn poll_contradicted(&mut self) -> Option<Topic> {
         self.mqtt.keeper.as_mut()?.contradicted.pop_first()
     }
 
     /// Decides on the retained guesses that were set aside, and repeats outranked wills. Call it when the keeper's listener is woken.
-    #[doc(hidden)]
     pub fn review_wills(&mut self, now: Now) {
         self.repeat_outranked(now);
         let Some(keeper) = &mut self.mqtt.keeper else { return };

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_proto::mdns::Offer;
 use libp2p::{Multiaddr, multiaddr::Protocol};
 

@@ -13,10 +13,10 @@ use std::{
     thread,
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_library::{
+    hash_piece, hashes_of_pieces,
     piece::{self, FileHashes, Hash, PIECE_BYTES},
-    unstable::{hash_piece, hashes_of_pieces},
 };
 use banyan_system::{lock, logging};
 

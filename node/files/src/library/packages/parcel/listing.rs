@@ -9,7 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use banyan_library::unstable::LinkList;
+use banyan_library::LinkList;
 use banyan_system::platform::{
     Identity,
     files::{identity, is_hole, name_of, open_plain, read_exact_at},

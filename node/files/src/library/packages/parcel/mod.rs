@@ -16,12 +16,12 @@ use std::{
 };
 
 use banyan_library::{
+    Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes,
     attributes::Attributes,
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
     piece::FileHasher,
     sentinel::{SENTINEL, Title},
-    unstable::{Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
 };
 use banyan_system::lock;
 use bytes::Bytes;

@@ -7,10 +7,7 @@ use std::{
     path::Path,
 };
 
-use banyan_library::{
-    store::path_of,
-    unstable::{Excludes, Hop, resolves},
-};
+use banyan_library::{Excludes, Hop, resolves, store::path_of};
 use banyan_system::platform::files::{name_of, text_of};
 use serde::{Deserialize, Serialize};
 

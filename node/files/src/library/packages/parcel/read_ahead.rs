@@ -9,8 +9,8 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use banyan_gossip::unstable::sort;
-use banyan_library::{manifest::FILES_MAX, unstable::Excludes};
+use banyan_gossip::sort;
+use banyan_library::{Excludes, manifest::FILES_MAX};
 
 use crate::side_by_side::in_parts;
 

@@ -1,6 +1,6 @@
 //! Lists a source again, for a sending that is kept on offer.
 
-use banyan_library::unstable::{Excludes, LinkList};
+use banyan_library::{Excludes, LinkList};
 
 use super::listing::{Listing, Unread};
 use crate::library::error::LibraryError;

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_library::piece::{FileHashes, Hash};
 use banyan_system::{platform::files::make_private_dir, state_file::StateFile};
 

@@ -8,11 +8,15 @@ use std::{
 };
 
 use banyan_library::{
+    Excludes, Link, LinkList,
     attributes::NO_RIGHTS,
+    fold, is_taken,
     manifest::FILES_MAX,
+    nested_path,
     path::{PATH_BYTES_MAX, PackagePath},
+    raw_names::shown,
     store::path_of,
-    unstable::{Excludes, Link, LinkList, fold, is_taken, nested_path, raw_names::shown, substitute},
+    substitute,
 };
 use banyan_system::{
     platform::files::{canonical, identity, mapped_for_writing, text_of},

@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, path::Path};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    Sender,
     author::{self, Author},
     manifest::PackageId,
     sentinel::Title,
     store::Store,
-    unstable::Sender,
 };
 use banyan_system::lock;
 use serde::{Deserialize, Serialize};

@@ -6,12 +6,12 @@ use std::{
 };
 
 use banyan_library::{
+    Mirror, Sender,
     author::Author,
     catalog::{Entry, Holding},
     manifest::{Manifest, PackageId},
     sentinel::Title,
     transaction::{Audit, Listing, Receipt},
-    unstable::{Mirror, Sender},
 };
 
 use super::rewritten::Rewritten;

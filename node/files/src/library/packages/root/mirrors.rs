@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use banyan_library::{
+    Inner, Mirror, Sender,
     manifest::PackageId,
     scan::find_sentinel,
     sentinel::{SENTINEL, Title},
     store::{Store, StoreError},
     transaction::{Audit, TransactionError},
-    unstable::{Inner, Mirror, Sender},
 };
 use banyan_system::{lock, logging};
 

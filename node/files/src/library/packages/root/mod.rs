@@ -23,12 +23,12 @@ use std::{
 };
 
 use banyan_library::{
+    Mirror,
     manifest::{Manifest, PackageId},
     scan::{self, Index, ScanError},
     sentinel::{SENTINEL, Title},
     store::{Store, path_of, write_new},
     transaction::{self, Depth, LibraryId, OWNER, Recovered},
-    unstable::Mirror,
 };
 use banyan_system::{lock, logging, platform::files::canonical};
 use tokio::sync::Notify;

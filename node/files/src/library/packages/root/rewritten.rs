@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::unstable::sort;
+use banyan_gossip::sort;
 use banyan_library::{
     manifest::Manifest,
     piece::PIECE_BYTES,

@@ -2,14 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    attributes::Attributes,
-    manifest::PackageId,
-    transaction::Receipt,
-    unstable::{
-        Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes,
-    },
+    Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes,
+    attributes::Attributes, manifest::PackageId, transaction::Receipt,
 };
 use serde::Serialize;
 use tokio::time::sleep;

@@ -9,12 +9,10 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    attributes::Attributes,
-    manifest::PackageId,
-    sentinel::Title,
-    unstable::{Heading, Mirror, Question, SUMMARIES_MAX, Sender, Subject, Summary, Wishes},
+    Heading, Mirror, Question, SUMMARIES_MAX, Sender, Subject, Summary, Wishes, attributes::Attributes,
+    manifest::PackageId, sentinel::Title,
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;

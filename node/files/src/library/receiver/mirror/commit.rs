@@ -3,8 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
-    transaction::TransactionError,
-    unstable::{Applied, Changes, Effects, Made, Outcome, Sequel, Survey, Unfetched, Update, Wishes},
+    Applied, Changes, Effects, Made, Outcome, Sequel, Survey, Unfetched, Update, Wishes, transaction::TransactionError,
 };
 use banyan_system::{lock, logging, platform::files::text_of};
 use tokio::sync::OwnedMutexGuard;

@@ -1,6 +1,6 @@
 //! A dry run: tells the sender what its sending would do here, and where it would be refused or fail.
 
-use banyan_library::unstable::{Effects, Outcome, raw_names::shown};
+use banyan_library::{Effects, Outcome, raw_names::shown};
 
 use super::{
     Coming,

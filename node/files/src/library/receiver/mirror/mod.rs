@@ -1,5 +1,5 @@
 //! The job that receives a sending: chooses its place, fetches the files that its mirror lacks, and commits the update.
-//! Its [`Reception`](banyan_library::unstable::Reception) decides on the order.
+//! Its [`Reception`](banyan_library::Reception) decides on the order.
 
 mod answers;
 mod catching_up;
@@ -18,13 +18,13 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    LINK_LIST, Made, Mirror, Opening, Sender, Sequel, Unfetched, Unfinished, Wishes, Work,
     attributes::Attributes,
     author::Author,
     piece::{PIECE_BYTES, Piece},
     sentinel::{SENTINEL, Title},
     store::StoreError,
     transaction::{Receipt, TransactionError},
-    unstable::{LINK_LIST, Made, Mirror, Opening, Sender, Sequel, Unfetched, Unfinished, Wishes, Work},
 };
 use banyan_system::lock;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use banyan_library::unstable::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
+use banyan_library::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
 use banyan_system::platform::files::{free_bytes, identity};
 
 use super::{Coming, commit::plan, site::Destination};

@@ -6,10 +6,10 @@ use std::{path::Path, sync::Arc};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    Inner, Mirror, SUPERSEDED, Sender, Site, Unfetched, fold,
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     sentinel::{SENTINEL, is_called},
     store::{Kind, Store, parts, path_of},
-    unstable::{Inner, Mirror, SUPERSEDED, Sender, Site, Unfetched, fold},
 };
 use banyan_system::platform::files::canonical;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use banyan_library::{
+    Mirror,
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
     unpack::{Archives, Limits},
-    unstable::Mirror,
 };
 
 use crate::library::{

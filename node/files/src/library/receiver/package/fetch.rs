@@ -9,13 +9,13 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
+    Sender,
     attributes::Attributes,
     author::Author,
     manifest::Manifest,
     sentinel::Title,
     store::{StoreError, path_of},
     transaction::{INSTALLED_DIR, Report, TransactionError},
-    unstable::Sender,
 };
 use banyan_system::logging;
 use tokio::time::sleep;

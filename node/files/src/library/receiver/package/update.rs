@@ -2,14 +2,14 @@
 
 use std::{cmp::Ordering, sync::Arc};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
+    Subject,
     author::{Current, Provenance},
     catalog::{
         Holding,
         merged::{ListedTitle, ListedVersion},
     },
-    unstable::Subject,
 };
 use banyan_proto::views::library::JobView;
 use futures::future::join_all;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Recipient;
+use banyan_library::Recipient;
 use banyan_system::text::some_of;
 
 use super::{NAMED_MAX, Push};

@@ -11,14 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 use banyan_library::{
+    Place, Question, Recipient, Respondents, Roll, Signal, Standing, Subject, Surroundings, TARGETS_MAX,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::Manifest,
     path::PATH_BYTES_MAX,
     push::{Offers, Targets},
-    unstable::{Place, Question, Recipient, Respondents, Roll, Signal, Standing, Subject, Surroundings, TARGETS_MAX},
     wire::{OFFER_PEERS_MAX, Offer, PushState},
 };
 use banyan_proto::views::library::{JobView, SourceView};

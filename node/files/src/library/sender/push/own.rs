@@ -1,9 +1,6 @@
 //! The sending node as a target of its own sending. It has no stream, and no place in the ring.
 
-use banyan_library::{
-    unstable::{Outcome, Place},
-    wire::PushState,
-};
+use banyan_library::{Outcome, Place, wire::PushState};
 
 use super::Push;
 use crate::library::{error::LibraryError, transfer::PushReceiver};

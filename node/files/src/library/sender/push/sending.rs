@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{
+use banyan_library::{
     Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, raw_names::shown,
 };
 use banyan_proto::views::{

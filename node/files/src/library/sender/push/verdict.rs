@@ -1,6 +1,6 @@
 //! The *verdict* on a sending that has ended: whether every node that was meant has everything, and what to do if not.
 
-use banyan_library::unstable::Recipient;
+use banyan_library::Recipient;
 use banyan_proto::views::sending::VerdictView;
 
 use super::Push;

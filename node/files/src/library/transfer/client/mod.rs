@@ -14,13 +14,13 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, unstable::Backoff};
+use banyan_gossip::{Backoff, PeerId};
 use banyan_library::{
+    Question,
     bitfield::PieceSet,
     download::{End, RequestId},
     manifest::Manifest,
     piece::Piece,
-    unstable::Question,
     wire::{Ask, Offer, PushState, WireError},
 };
 use banyan_system::{lock, logging};

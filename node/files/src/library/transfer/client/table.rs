@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use banyan_library::{
+    Dialect, Question,
     bitfield::PieceSet,
     download::{End, RequestId},
     piece::Piece,
-    unstable::{Dialect, Question},
     wire::{Answer, Ask, Blob, Offer, WireError},
 };
 use tokio::sync::Notify;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use banyan_library::{
+    is_zero,
     manifest::PackageId,
     piece::Piece,
-    unstable::is_zero,
     wire::{Answer, Block},
 };
 use banyan_proto::streams::Batch;

@@ -12,7 +12,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    unstable::{Question, Request},
+    Question, Request,
     wire::{Answer, Ask, HEAD_BYTES, Head, Kind, Offer, WireError},
 };
 use banyan_system::{activity::Activity, lock, logging};

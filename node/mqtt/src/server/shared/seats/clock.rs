@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use banyan_topics::{Message, Now, Topics, unstable::SKEW_US_MAX};
+use banyan_topics::{Message, Now, SKEW_US_MAX, Topics};
 
 /// Longest time that a message is taken to have spent in sockets, as while this node hangs.
 const TRANSIT_MAX: Duration = Duration::from_secs(600);

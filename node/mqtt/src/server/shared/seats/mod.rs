@@ -27,7 +27,7 @@ mod waivers;
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Draft, Handle, Message, MessageId, Now, Topic, Topics, unstable::Positions};
+use banyan_topics::{Draft, Handle, Message, MessageId, Now, Positions, Topic, Topics};
 
 pub(super) use self::times::{GROWTH_DELAY, SHRINK_MAX};
 use self::{

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, Packer, RECORDS, Topics, Unpacker, unstable::SKEW_US_MAX};
+use banyan_topics::{Message, MessageId, Now, Packer, RECORDS, SKEW_US_MAX, Topics, Unpacker};
 
 use super::{clock::Clock, takeovers::Takeovers};
 use crate::record::word;

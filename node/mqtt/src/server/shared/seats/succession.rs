@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker, unstable::Positions};
+use banyan_topics::{Message, MessageId, Now, Packer, Positions, Topics, Unpacker};
 
 use super::{
     clock::Clock,

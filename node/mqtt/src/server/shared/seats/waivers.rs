@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use banyan_gossip::unstable::sort;
-use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topics, Unpacker, unstable::Positions};
+use banyan_gossip::sort;
+use banyan_topics::{Draft, Message, MessageId, Now, Packer, Positions, RECORDS, Topic, Topics, Unpacker};
 
 use super::{clock::Clock, times::MEMORY_US};
 use crate::record::word;

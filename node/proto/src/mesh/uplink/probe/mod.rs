@@ -17,8 +17,8 @@ mod train;
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, unstable::Backoff};
-use banyan_tree::unstable::LIGHT_BYTES_PER_S;
+use banyan_gossip::{Backoff, PeerId};
+use banyan_tree::LIGHT_BYTES_PER_S;
 pub use message::ProbeMessage;
 use message::{Direction, Offer};
 use partner::Responder;

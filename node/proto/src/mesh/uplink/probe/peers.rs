@@ -2,10 +2,7 @@
 
 use std::cmp::Reverse;
 
-use banyan_gossip::{
-    PeerId, Row,
-    unstable::{RowExtension, sort},
-};
+use banyan_gossip::{PeerId, Row, RowExtension, sort};
 
 use crate::mesh::uplink::Context;
 

@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Instant};
 
-use banyan_gossip::{PeerId, unstable::sort};
+use banyan_gossip::{PeerId, sort};
 
 use super::message::Direction;
 use crate::mesh::quartile;

@@ -89,7 +89,6 @@ impl StoredObjects {
 
 impl Track {
     /// Whether this node is the origin, and its publisher reads again whatever the ring lacks.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_store(&self) -> bool {
         self.origin && self.store.is_some()
@@ -101,7 +100,6 @@ impl Track {
     }
 
     /// Whether the object `id` was published, and is not in the ring.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks(&self, id: u64) -> bool {
         id < self.ring.next().id && self.ring.first_held(id) != Some(id)
@@ -114,7 +112,6 @@ impl Track {
     }
 
     /// The readers that wait for the store, each with the object that it needs.
-    #[doc(hidden)]
     #[must_use]
     pub fn borrowers(&self) -> Vec<(ReaderId, u64)> {
         let waits = |reader: &Reader| !reader.is_in_object && reader.behind.lent.is_empty() && !reader.has_moved;
@@ -123,14 +120,12 @@ impl Track {
     }
 
     /// Whether any reader reads from the store.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_reader_behind(&self) -> bool {
         self.readers.values().any(|reader| self.lacks(reader.cursor.id()))
     }
 
     /// Takes the store's answer to a question for the object `wanted`. `borrower` is the reader for which it was asked.
-    #[doc(hidden)]
     pub fn take_stored(&mut self, wanted: u64, objects: &StoredObjects, borrower: Option<ReaderId>) {
         let Some(store) = &mut self.store else { return };
         if objects.first > wanted {

@@ -453,7 +453,6 @@ impl Track {
     }
 
     /// How far a subscriber may fall behind before it skips. `None` if the track is reliable, or keeps its objects for readers.
-    #[doc(hidden)]
     #[must_use]
     pub fn max_delay(&self) -> Option<Duration> {
         if self.mode == Mode::Live && self.keep().is_none() { Some(self.config.behind_max) } else { None }
@@ -474,7 +473,6 @@ impl Track {
 
     /// Handles a child's `Ack` frame. On a reliable track a repeated id says that the child
     /// [has moved](crate::relay::pull::Acks::moved).
-    #[doc(hidden)]
     pub fn on_ack_frame(&mut self, now: Instant, name: ReaderId, id: u64) {
         if let Some(reader) = self.readers.get_mut(&name).filter(|_| self.mode == Mode::Reliable) {
             reader.has_moved |= reader.last_ack.replace(id) == Some(id);
@@ -483,7 +481,6 @@ impl Track {
     }
 
     /// Whether the reader is a slow child that must acknowledge before it gets more.
-    #[doc(hidden)]
     #[must_use]
     pub fn waits_for_ack(&self, name: ReaderId) -> bool {
         self.readers.get(&name).is_some_and(|it| it.must_ack_first() || it.is_window_full(self.config.window_bytes))

@@ -5,10 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use banyan_library::{
-    manifest::PackageId,
-    unstable::{Duty, DutyState, Location, Mirror, SignedRecord, StandingTransfer, Task},
-};
+use banyan_library::{Duty, DutyState, Location, Mirror, SignedRecord, StandingTransfer, Task, manifest::PackageId};
 
 use crate::library::{
     error::LibraryError,

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::unstable::Backoff;
-use banyan_library::unstable::{Body, Duty, DutyState, Location, Names, Report, Task};
+use banyan_gossip::Backoff;
+use banyan_library::{Body, Duty, DutyState, Location, Names, Report, Task};
 use banyan_system::problems::{self, Kind, RESTART};
 use tokio::{
     sync::{mpsc, oneshot},

@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{
+use banyan_library::{
     Body, Description, DescriptionId, Duty, Heading, Permits, Question, Sender, SignedRecord, Subject, Swarm, Task,
 };
 use futures::{StreamExt, stream};
