@@ -189,12 +189,12 @@ fn router(shared: Shared) -> Router {
 
 async fn status(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
-    Ok(json_view(shared.node.status_report().await?))
+    Ok(json_view(shared.node.status().await?))
 }
 
 async fn peers(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
-    Ok(json_view(shared.node.peer_list().await?))
+    Ok(json_view(shared.node.peers().await?))
 }
 
 async fn tracks(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {

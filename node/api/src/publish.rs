@@ -29,11 +29,7 @@ use banyan_gossip::TrackName;
 use banyan_media::Piece;
 use banyan_proto::{
     relay::{Mark, Mode, Terms},
-    views::{
-        Published, View,
-        delivery::{Delivered, Delivery},
-        uploads::Accepted,
-    },
+    views::{Published, View, delivery::Delivery, uploads::Accepted},
 };
 use banyan_runtime::{
     Node, NodeError, Publisher,
@@ -83,7 +79,7 @@ const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
 struct Begun {
     epoch: u64,
     /// Publishes the rest of the body. Dropping it interrupts the publication.
-    rest: BoxFuture<'static, Result<Delivered, ApiError>>,
+    rest: BoxFuture<'static, Result<Published, ApiError>>,
 }
 
 /// Publishes a request body, or adds it to an upload.
@@ -188,7 +184,7 @@ async fn accept(
     };
     let epoch = publisher.epoch();
     let objects = arguments.resume.as_ref().map_or(0, query::Resume::end);
-    let published = Published { track: track.to_string(), epoch, objects, bytes: 0 };
+    let published = Published { track: track.to_string(), epoch, objects, bytes: 0, receivers: None, paused: false };
     let is_show = source.live && headers.get(SHOW_HEADER).is_some_and(|value| value == "true");
     let show = if is_show { Some(node.video().add_show()) } else { None };
     let node = node.clone();
@@ -264,7 +260,7 @@ async fn deliver(
     source: &mut Source,
     mut published: Published,
     show: Option<Show>,
-) -> Result<Delivered, ApiError> {
+) -> Result<Published, ApiError> {
     let taken_over = publisher.taken_over();
     let mut inlet = Inlet::new(publisher);
     let sent = match &show {
@@ -304,9 +300,7 @@ async fn deliver(
         }
         Err(error) => return Err(error.with_objects(published.objects)),
     };
-    let mut delivered = Delivered::new(published, delivery);
-    delivered.paused = pauses;
-    Ok(delivered)
+    Ok(Published { receivers: delivery.map(|delivery| delivery.receivers), paused: pauses, ..published })
 }
 
 /// Ends the publication as its source has ended. With `pauses` the source may come back.

@@ -125,7 +125,7 @@ impl Mqtt {
         let Self { listeners, settings, .. } = self;
         let (port, is_first) = Port::open(node.hub(), &settings);
         let Settings { access, files, is_alone, .. } = settings;
-        if (access.has_passwords() || access.acl.is_some()) && node.admission().view().keys.is_empty() {
+        if (access.has_passwords() || access.acl.is_some()) && node.admission().fingerprints().is_empty() {
             logging::warn!(
                 "MQTT has passwords or an ACL, but the mesh has no key: any node on the network may join, and read and write all topics; see `banyan key new`"
             );

@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::views::standing::Recorder;
+use banyan_proto::views::Recorder;
 use banyan_system::{
     lock,
     problems::{Kind, Problems, Report},

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     Keep,
     relay::{Integrity, Mode, memory::RINGS_BYTES_MAX},
-    views::delivery::Delivered,
+    views::Published,
 };
 
 #[derive(Debug, Args)]
@@ -215,11 +215,11 @@ fn print_news() -> Tell {
     })
 }
 
-fn print_summary(Delivered { published, receivers, .. }: &Delivered) {
+fn print_summary(published: &Published) {
     if io::stderr().is_terminal() {
         let amount = render::amount(published.bytes);
         eprintln!("published {} objects, {amount}, on {}", published.objects, published.track);
-        if receivers.as_ref().is_some_and(Vec::is_empty) {
+        if published.receivers.as_ref().is_some_and(Vec::is_empty) {
             eprintln!("nobody was subscribed; --receivers N waits for subscribers");
         }
     }

@@ -16,8 +16,9 @@ use super::{
 use crate::{
     mesh::RECEIVERS_MAX,
     views::{
+        Published,
         checkup::Waited,
-        delivery::{Delivered, Receiver, ReceiverState},
+        delivery::{Receiver, ReceiverState},
     },
 };
 
@@ -63,8 +64,8 @@ impl Receivers {
 
     /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only those count that
     /// were owed all of it, unless it `is_strict`: not a late one, and none of a feed, where it can catch up.
-    pub(super) fn report(&self, delivered: &Delivered, is_feed: bool, is_strict: bool) -> Outcome {
-        let receivers = delivered.receivers.as_deref().unwrap_or_default();
+    pub(super) fn report(&self, published: &Published, is_feed: bool, is_strict: bool) -> Outcome {
+        let receivers = published.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {
             eprintln!("warning: only {RECEIVERS_MAX} receivers are tracked; the results of any others are unknown");
         }
@@ -74,7 +75,7 @@ impl Receivers {
             shortfall.inspect(|shortfall| eprintln!("warning: {}", one_line(shortfall)));
             return Ok(());
         }
-        let objects = delivered.published.objects;
+        let objects = published.objects;
         let row =
             |it: &Receiver| vec![it.name().to_owned(), format!("{} of {objects}", it.objects), it.state.to_string()];
         let rows: Vec<_> = receivers.iter().map(row).collect();

@@ -18,10 +18,7 @@ use super::{
 };
 use crate::{
     Since,
-    views::{
-        Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, lag::Lag, sites::Sites,
-        standing::StatusReport,
-    },
+    views::{Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, lag::Lag, sites::Sites},
 };
 
 #[derive(Debug, Args)]
@@ -100,11 +97,11 @@ const EVENTS_EXAMPLES: &str = "EXAMPLES:
 
 pub(crate) async fn status(args: Read) -> Outcome {
     client(&args.show)?.expect_running().await?;
-    let lines = |status: &StatusReport| items(Status::SCHEMA, std::slice::from_ref(status));
+    let lines = |status: &Status| items(Status::SCHEMA, std::slice::from_ref(status));
     let loads = async |client: &Client| {
         Ok(uplink::loads(client, None).await? + &render::sites::sites(Style::of_stdout(), &sites(client, None).await?))
     };
-    let table = |style, status: &StatusReport, loads: &String| render::views::status(style, status) + loads;
+    let table = |style, status: &Status, loads: &String| render::views::status(style, status) + loads;
     read_with(&args, "/v1/status", loads, table, lines).await
 }
 
@@ -123,12 +120,12 @@ pub(super) async fn labels(client: &Client) -> Outcome<Labels> {
 
 /// The labels and slots of a node's peers, and its clock.
 pub(super) async fn context(client: &Client) -> Outcome<Context> {
-    let StatusReport { status: own, link, .. } = client.view("/v1/status").await?;
+    let own: Status = client.view("/v1/status").await?;
     let clock = Clock::of_node(own.uptime_s);
     let Peers { peers, .. } = client.view("/v1/peers").await?;
     let labels = Labels::of(peers.iter().map(|peer| (&peer.peer_id, &peer.label)).chain([(&own.peer_id, &own.label)]));
     let slots = peers.into_iter().map(|peer| (peer.peer_id, render::slots(peer.slots_free, peer.capacity))).collect();
-    Ok(Context { labels, slots, clock, link })
+    Ok(Context { labels, slots, clock, link: own.link })
 }
 
 pub(crate) async fn tracks(args: Read) -> Outcome {

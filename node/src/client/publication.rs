@@ -16,7 +16,6 @@ use hyper::{
     body::Frame,
     header::{self, HeaderMap, HeaderValue},
 };
-use serde::de::DeserializeOwned;
 use tokio::{
     sync::mpsc,
     task::{JoinHandle, yield_now},
@@ -24,18 +23,18 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Client, Failure, Outcome, Streamed, connection::request};
-use crate::views::{Published, View, delivery::Delivered};
+use crate::views::Published;
 
 /// The chunks of a request body.
 pub(crate) type BodySender = mpsc::Sender<io::Result<Frame<Bytes>>>;
 
 /// A publication that is under way.
 #[derive(Debug)]
-pub(crate) struct Publication<T = Published> {
+pub(crate) struct Publication {
     /// Used as a signal: the token is cancelled as soon as the node has accepted the publication.
     pub(crate) accepted: CancellationToken,
     ends: Ends,
-    answer: JoinHandle<Outcome<T>>,
+    answer: JoinHandle<Outcome<Published>>,
 }
 
 /// The signals that say how the body of a [`Publication`] ends after its last chunk.
@@ -66,12 +65,11 @@ impl Ends {
     }
 }
 
-impl<T> Publication<T> {
+impl Publication {
     /// A publication that `run` carries out by itself.
     pub(crate) fn spawn<F>(run: impl FnOnce(Ends) -> F) -> Self
     where
-        F: Future<Output = Outcome<T>> + Send + 'static,
-        T: Send + 'static,
+        F: Future<Output = Outcome<Published>> + Send + 'static,
     {
         let ends = Ends::default();
         Self { accepted: CancellationToken::new(), answer: banyan_system::spawn(run(ends.clone())), ends }
@@ -104,7 +102,7 @@ impl<T> Publication<T> {
     }
 
     /// Waits for the node's response, which arrives when the chunks have ended or the node rejects them. Cancel-safe.
-    pub(crate) async fn answer(&mut self) -> Outcome<T> {
+    pub(crate) async fn answer(&mut self) -> Outcome<Published> {
         (&mut self.answer).await.unwrap_or_else(|error| {
             Err(Failure::internal(format!("the publication failed: {error}"), "this is a bug; please report it"))
         })
@@ -157,9 +155,9 @@ impl Client {
         self.publish_with(&path, chunks, HeaderMap::new())
     }
 
-    /// Like `publish`, but asks the node to list the receivers in its response. A node may omit the list.
+    /// Like `publish`, but asks the node to list the receivers in its response.
     /// With `is_show`, the node's stop ends the publication in order.
-    pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>, is_show: bool) -> Publication<Delivered> {
+    pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>, is_show: bool) -> Publication {
         let mut headers = HeaderMap::new();
         headers.insert(PREFER, HeaderValue::from_static(PREFER_RECEIVERS));
         if is_show {
@@ -168,10 +166,7 @@ impl Client {
         self.publish_with(path, chunks, headers)
     }
 
-    fn publish_with<T>(&self, path: &str, chunks: mpsc::Receiver<Bytes>, headers: HeaderMap) -> Publication<T>
-    where
-        T: View + DeserializeOwned + Send + 'static,
-    {
+    fn publish_with(&self, path: &str, chunks: mpsc::Receiver<Bytes>, headers: HeaderMap) -> Publication {
         let (accepted, ends) = (CancellationToken::new(), Ends::default());
         let frames = stream::unfold(((accepted.clone(), ends.clone()), chunks), |(tokens, mut chunks)| async move {
             let (accepted, ends) = &tokens;

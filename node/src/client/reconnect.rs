@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{BodySender, Client, Exit, Failure, Outcome, Publication, publication::Ends};
-use crate::{Keep, relay::Mark, views::delivery::Delivered};
+use crate::{Keep, relay::Mark, views::Published};
 
 /// Objects are gathered into writes of this size, in bytes.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -49,7 +49,7 @@ pub(super) fn publish(
     is_standby: bool,
     chunks: mpsc::Receiver<Bytes>,
     tell: Tell,
-) -> Publication<Delivered> {
+) -> Publication {
     Publication::spawn(|ends| {
         let input = Input { chunks, cutter, ends: ends.clone(), replay: Replay::new(keep), bytes: 0, ended: None };
         Publishing { client, path, input, ends, begun: None, resume: Resume::new().standby(is_standby), tell }.run()
@@ -126,7 +126,7 @@ struct Publishing {
 }
 
 impl Publishing {
-    async fn run(mut self) -> Outcome<Delivered> {
+    async fn run(mut self) -> Outcome<Published> {
         loop {
             let failure = match self.publish_on_node().await {
                 Ok(_) if self.resume.has_broken_off() => {
@@ -134,7 +134,7 @@ impl Publishing {
                     return Err(Failure::new(Exit::Partial, message, "with --follow FILE, they stay in the file"));
                 }
                 Ok(mut delivered) => {
-                    delivered.published.bytes = self.input.bytes;
+                    delivered.bytes = self.input.bytes;
                     return Ok(delivered);
                 }
                 Err(failure) => failure,
@@ -187,7 +187,7 @@ impl Publishing {
     }
 
     /// Begins or resumes the publication, and sends objects until the source ends or the node fails.
-    async fn publish_on_node(&mut self) -> Outcome<Delivered> {
+    async fn publish_on_node(&mut self) -> Outcome<Published> {
         let (body, frames) = mpsc::channel(1);
         let client = self.client.clone();
         let path = self.path_with_replay();

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     Keep,
     relay::Mode,
-    views::{Status, delivery::Delivered},
+    views::{Published, Status},
 };
 
 /// The hint for a publication that has not ended normally.
@@ -96,7 +96,7 @@ struct Runs<'a> {
 }
 
 /// Begins one publication of the data from `chunks`.
-fn begin(client: &Client, plan: &Plan, source: &Source, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
+fn begin(client: &Client, plan: &Plan, source: &Source, chunks: mpsc::Receiver<Bytes>) -> Publication {
     let framing = &plan.framing;
     let target = format!("{}&mode={}", plan.target, mode_name(plan.mode.unwrap_or_default()));
     if plan.reconnects {
@@ -113,13 +113,13 @@ fn begin(client: &Client, plan: &Plan, source: &Source, chunks: mpsc::Receiver<B
 
 /// Publishes a source, restarting it after each failure if it is restartable. Returns `None` if it was stopped in order, and no
 /// node has answered.
-pub(crate) async fn run_until_ended(client: &Client, plan: Plan, source: &Source) -> Outcome<Option<Delivered>> {
+pub(crate) async fn run_until_ended(client: &Client, plan: Plan, source: &Source) -> Outcome<Option<Published>> {
     let signals = if plan.reconnects { Signals::listen_for_end()? } else { Signals::listen()? };
     keep_running(Runs { client, plan, source, signals, has_run: false }, source.backoff()).await
 }
 
 impl Restart for Runs<'_> {
-    type Output = Outcome<Option<Delivered>>;
+    type Output = Outcome<Option<Published>>;
 
     async fn run_once(&mut self) -> ControlFlow<Self::Output, FailedRun> {
         let failed = match run(self.client, &mut self.plan, self.source, &mut self.signals).await {
@@ -165,7 +165,7 @@ async fn run(
     plan: &mut Plan,
     source: &Source,
     signals: &mut Signals,
-) -> Outcome<Result<Option<Delivered>, FailedRun>> {
+) -> Outcome<Result<Option<Published>, FailedRun>> {
     let is_restartable = source.is_restartable();
     let (mut input, mut failed) = source.open(plan.say).await?;
     let mut first = None;
@@ -329,7 +329,7 @@ impl Pump {
 }
 
 /// The outcome of a signal while nothing is being published.
-fn stopped_between_runs(plan: &Plan) -> Outcome<Option<Delivered>> {
+fn stopped_between_runs(plan: &Plan) -> Outcome<Option<Published>> {
     if plan.is_endless() { Ok(None) } else { Err(interrupted()) }
 }
 

@@ -5,8 +5,6 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Published, View};
-
 /// The outcome of a publication at its receivers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -79,32 +77,4 @@ impl fmt::Display for ReceiverState {
             Self::Unconfirmed => "runs version 0.1.0, which cannot confirm",
         })
     }
-}
-
-/// The response to a publish request, sent when the publication has finished.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Published")]
-#[non_exhaustive]
-pub struct Delivered {
-    /// The publication.
-    #[serde(flatten)]
-    pub published: Published,
-    /// The publication's receivers, if the request asked for them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub receivers: Option<Vec<Receiver>>,
-    /// Whether the publication has only paused: nothing is missing, and subscribers wait for the next one.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub paused: bool,
-}
-
-impl Delivered {
-    /// The answer for a publication, with or without its receivers.
-    #[must_use]
-    pub fn new(published: Published, delivery: Option<Delivery>) -> Self {
-        Self { published, receivers: delivery.map(|delivery| delivery.receivers), paused: false }
-    }
-}
-
-impl View for Delivered {
-    const SCHEMA: &'static str = Published::SCHEMA;
 }

@@ -20,7 +20,7 @@ pub mod reports;
 pub mod schemas;
 pub mod sending;
 pub mod sites;
-pub mod standing;
+mod status;
 pub mod topics;
 pub mod transfers;
 pub mod uploads;
@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use events::{Event, EventView};
 pub use health::Health;
+pub use status::{LinkSpeed, Recorder, Status, UplinkSource};
 
 pub(crate) use crate::ms;
 
@@ -59,51 +60,10 @@ pub trait View: Serialize {
     }
 }
 
-/// `GET /v1/status`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Status {
-    /// This node's id.
-    pub peer_id: String,
-    /// The node's display name.
-    pub label: Option<String>,
-    /// The node's tags.
-    #[serde(default)]
-    pub tags: BTreeMap<String, String>,
-    /// The name of the node's mesh.
-    pub mesh: String,
-    /// Version of Banyan.
-    pub version: String,
-    /// Listener addresses that others can dial.
-    pub addresses: Vec<String>,
-    /// The incarnation number, which grows at each restart.
-    pub incarnation: u64,
-    /// Slots offered over all tracks.
-    pub capacity: u16,
-    /// Slots still free.
-    pub slots_free: u16,
-    /// Whether the node relays tracks that it does not subscribe to: `never`, `when-asked` or `always`.
-    pub relay: String,
-    /// The number of peers to which this node has a link.
-    pub links: usize,
-    /// The number of live peers that this node knows.
-    pub peers: usize,
-    /// Names of the tracks that this node publishes, subscribes to or relays.
-    pub tracks: Vec<String>,
-    /// Seconds since the start.
-    pub uptime_s: u64,
-    /// The uplink's capacity in bytes per second. Missing until it is measured.
-    #[serde(default)]
-    pub uplink_bytes_per_s: Option<u64>,
-}
-
-impl View for Status {
-    const SCHEMA: &'static str = "banyan.status/v1";
-}
-
 /// `GET /v1/peers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Peers {
-    /// All known peers except this node, sorted by id.
+    /// All known peers except this node, sorted by id. A dead peer stays for a day.
     pub peers: Vec<Peer>,
     /// Live peers that this node cannot connect to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -130,14 +90,14 @@ pub struct Unreachable {
 }
 
 /// One known peer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+// The data directory's file `members` stores this view of each dead peer, so a new field must be optional.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Peer {
     /// The peer's id.
     pub peer_id: String,
     /// The peer's display name.
     pub label: Option<String>,
     /// The peer's tags.
-    #[serde(default)]
     pub tags: BTreeMap<String, String>,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
@@ -151,6 +111,10 @@ pub struct Peer {
     pub linked: bool,
     /// Round-trip time of the link, in milliseconds.
     pub rtt_ms: Option<f64>,
+    /// Seconds since this node saw the peer join, die or leave. Missing if the peer was gone when this node learned of it.
+    pub since_s: Option<u64>,
+    /// The version of the peer's binary. Missing if the peer is gone.
+    pub version: Option<String>,
 }
 
 /// `GET /v1/tracks`.
@@ -220,10 +184,8 @@ pub struct TrackHere {
     pub subscribers: usize,
     /// The rate that each child needs in bytes per second, as announced by the origin. 0 while unknown, or if the track is
     /// published at full speed.
-    #[serde(default)]
     pub needs_bytes_per_s: u64,
     /// The most children that this node's uplink allows on this track. Missing if there is no limit.
-    #[serde(default)]
     pub children_max: Option<u16>,
 }
 
@@ -264,7 +226,6 @@ pub struct TreeNode {
     /// Whether the node has a path to the origin through its parents.
     pub attached: bool,
     /// The uplink's capacity in bytes per second. Missing until it is measured.
-    #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
 }
 
@@ -335,6 +296,12 @@ pub struct Published {
     pub objects: u64,
     /// Payload bytes published.
     pub bytes: u64,
+    /// The publication's receivers, if the request asked for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receivers: Option<Vec<delivery::Receiver>>,
+    /// Whether the publication has only paused: nothing is missing, and subscribers wait for the next one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 impl View for Published {
@@ -379,7 +346,7 @@ mod tests {
 
     #[test]
     fn views_travel_under_their_schema() {
-        let view = Published { track: "a".to_owned(), epoch: 1, objects: 2, bytes: 3 };
+        let view = Published { track: "a".to_owned(), epoch: 1, objects: 2, bytes: 3, receivers: None, paused: false };
         let json = serde_json::to_value(view.enveloped()).expect("it serialises");
         assert_eq!(json["schema"], "banyan.published/v1");
         assert_eq!(json["data"]["objects"], 2);

@@ -4,10 +4,10 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use super::{
-    ErrorView, EventView, Health, OffloadPeer, OffloadView, Track, Tracks, TreeNode, TreeView, View,
+    ErrorView, EventView, Health, OffloadPeer, OffloadView, Peer, Peers, Published, Status, Track, Tracks, TreeNode,
+    TreeView, View,
     checkup::{Checkup, Finding, Ping, Waited},
     control::{Capacity, Config, Joined, Left, Log, Setting, Tags, Told, Version},
-    delivery::Delivered,
     forgetting::ForgottenPeers,
     keys::{InvitationList, InviteView, KeysView},
     lag::{Lag, MemberLag},
@@ -19,7 +19,6 @@ use super::{
     reports::{BenchReport, DemoReport},
     sending::JobReport,
     sites::Sites,
-    standing::{ListedPeer, PeerList, StatusReport},
     topics::{AnswerView, Batch, Heard, ObjectView, QuestionView, Replied, TopicsView, Written},
     transfers::{TransferView, TransfersView},
     uploads::{Accepted, Uploaded},
@@ -36,14 +35,14 @@ pub struct Named {
 
 /// All schemas: first those of the views, then those of the list items that `--format jsonl` prints one per line.
 pub const ALL: &[Named] = &[
-    view::<StatusReport>(),
-    view::<PeerList>(),
+    view::<Status>(),
+    view::<Peers>(),
     view::<Tracks>(),
     view::<TreeView>(),
     view::<OffloadView>(),
     view::<Lag>(),
     view::<EventView>(),
-    view::<Delivered>(),
+    view::<Published>(),
     view::<Accepted>(),
     view::<Uploaded>(),
     view::<ErrorView>(),
@@ -88,7 +87,7 @@ pub const ALL: &[Named] = &[
     view::<TopicsView>(),
     view::<DemoReport>(),
     view::<BenchReport>(),
-    item::<ListedPeer>("banyan.peer/v1"),
+    item::<Peer>("banyan.peer/v1"),
     item::<Track>("banyan.track/v1"),
     item::<TreeNode>("banyan.tree_node/v1"),
     item::<OffloadPeer>("banyan.offload_peer/v1"),

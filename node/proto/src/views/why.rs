@@ -37,20 +37,16 @@ pub struct WhyTrack {
     /// The ancestors, topmost first.
     pub root_path: Vec<PeerName>,
     /// Always empty: a node gets the whole track from its parent.
-    #[serde(default)]
     pub lenders: Vec<PeerName>,
     /// The peers chosen in advance to replace the parent if it is lost.
     pub backups: Vec<PeerName>,
     /// This node's children.
     pub children: Vec<PeerName>,
     /// The capacity of this node's uplink in bytes per second. Missing until it is measured.
-    #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
     /// The rate that each child needs, in bytes per second. 0 while unknown, or if the track is published at full speed.
-    #[serde(default)]
     pub needs_bytes_per_s: u64,
     /// The most children that this node's uplink allows on this track. Missing if there is no limit.
-    #[serde(default)]
     pub children_max: Option<u16>,
     /// The running search for a parent or for a better parent, if any.
     pub search: Option<Search>,
@@ -146,7 +142,6 @@ pub struct PeerDetail {
     /// Whether the peer relays tracks that it does not subscribe to: `never`, `when-asked` or `always`.
     pub relay: String,
     /// The uplink's capacity in bytes per second. Missing until it is measured.
-    #[serde(default)]
     pub uplink_bytes_per_s: Option<u64>,
     /// The current suspicion that the peer is gone, if any.
     pub suspicion: Option<Suspicion>,

@@ -56,7 +56,6 @@ use banyan_proto::{
         Event, OffloadView, Peers, Status, Tracks, TreeView,
         repairs::Repairs,
         sites::Sites,
-        standing::PeerList,
         why::{PeerDetail, Why},
     },
 };
@@ -125,11 +124,10 @@ pub(crate) enum Request {
     WatchPrefix(TrackName, oneshot::Sender<Option<mpsc::Receiver<TrackName>>>),
     /// Asks for the limits of this node's rings.
     TrackConfig(oneshot::Sender<TrackConfig>),
-    Status(oneshot::Sender<Status>),
     Standing(oneshot::Sender<Standing>),
     TrackStandings(oneshot::Sender<Vec<TrackStanding>>),
     Peers(oneshot::Sender<Peers>),
-    PeerList(oneshot::Sender<PeerList>),
+    PeerList(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
     /// Those of these tracks to which the rules let this node subscribe.
     Subscribable(Vec<String>, oneshot::Sender<Vec<String>>),
@@ -583,7 +581,6 @@ impl Core {
             Request::Follow(track, from, reply) => drop(reply.send(self.follow(track, from))),
             Request::WatchPrefix(prefix, reply) => drop(reply.send(self.watch_prefix(prefix))),
             Request::TrackConfig(reply) => drop(reply.send(self.track_config)),
-            Request::Status(reply) => drop(reply.send(self.status())),
             Request::Standing(reply) => drop(reply.send(self.standing())),
             Request::TrackStandings(reply) => drop(reply.send(self.track_standings())),
             Request::Peers(reply) => drop(reply.send(self.peers())),

@@ -318,9 +318,7 @@ fn last_view(row: &Row) -> Peer {
         state: "dead".to_owned(),
         addresses: row.addresses.clone(),
         capacity: row.capacity,
-        slots_free: 0,
-        linked: false,
-        rtt_ms: None,
+        ..Peer::default()
     }
 }
 
@@ -341,17 +339,7 @@ mod tests {
     }
 
     fn remember(roster: &mut Roster, since: Instant, number: usize, fate: Fate) {
-        let view = Peer {
-            peer_id: peer(number).to_string(),
-            label: None,
-            tags: BTreeMap::new(),
-            state: "dead".to_owned(),
-            addresses: Vec::new(),
-            capacity: 0,
-            slots_free: 0,
-            linked: false,
-            rtt_ms: None,
-        };
+        let view = Peer { peer_id: peer(number).to_string(), state: "dead".to_owned(), ..Peer::default() };
         roster.remember(peer(number), Gone { since, fate, view });
     }
 

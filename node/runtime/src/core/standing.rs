@@ -5,11 +5,7 @@ use std::{fmt, time::Instant};
 use banyan_gossip::{PeerId, TrackName, sort, table::Status as PeerStatus};
 use banyan_proto::{
     mesh::inspect,
-    views::{
-        Peer, Status, Track,
-        peers::PeerName,
-        standing::{LinkSpeed, ListedPeer, PeerList},
-    },
+    views::{Peers, Status, Track, peers::PeerName},
 };
 
 use super::Core;
@@ -17,13 +13,10 @@ use super::Core;
 /// The node's place in its mesh.
 #[derive(Debug, Clone)]
 pub struct Standing {
-    /// The node's status.
+    /// The node's status, without what [`Node::status`](crate::Node::status) adds: its problems, its key and its video.
     pub status: Status,
-    pub(crate) link: LinkSpeed,
     /// Whether the shutdown has begun.
     pub(crate) is_leaving: bool,
-    /// How many of the live peers are suspected of being gone.
-    pub(crate) suspect: usize,
     /// The peers that were declared dead, and have not come back.
     pub lost: Vec<PeerName>,
 }
@@ -31,7 +24,7 @@ pub struct Standing {
 impl Standing {
     /// The number of peers that are known to be alive. Without a link, the node's table may be outdated, and none counts.
     pub const fn alive(&self) -> usize {
-        if self.status.links == 0 { 0 } else { self.status.peers.saturating_sub(self.suspect) }
+        if self.status.links == 0 { 0 } else { self.status.peers.saturating_sub(self.status.peers_suspect) }
     }
 
     /// Why the node is not ready to serve, if it is not.
@@ -89,7 +82,6 @@ pub(crate) struct TrackStanding {
 
 impl Core {
     pub(super) fn standing(&self) -> Standing {
-        let status = self.status();
         let table = self.mesh.table();
         let mut suspect = 0;
         let mut lost = Vec::new();
@@ -103,26 +95,23 @@ impl Core {
         for (_, peer) in self.roster.swept(Instant::now(), table) {
             lost.push(PeerName { peer_id: peer.peer_id.clone(), label: peer.label.clone() });
         }
-        Standing { link: self.mesh.link_speed(), status, is_leaving: self.stopping, suspect, lost }
+        let status = Status { peers_suspect: suspect, peers_lost: lost.len(), ..self.status() };
+        Standing { status, is_leaving: self.stopping, lost }
     }
 
     /// The peers of the table, and the dead peers that the table has dropped.
-    pub(super) fn peer_list(&self) -> PeerList {
+    pub(super) fn peer_list(&self) -> Peers {
         let now = Instant::now();
         let table = self.mesh.table();
-        let known = self.peers();
-        let swept = self.roster.swept(now, table).map(|(_, peer)| peer.clone());
-        let mut peers: Vec<ListedPeer> =
-            known.peers.into_iter().chain(swept).map(|peer| self.listed(now, peer)).collect();
-        sort::by(&mut peers, |a, b| a.peer.peer_id.cmp(&b.peer.peer_id));
-        PeerList { peers, unreachable: known.unreachable }
-    }
-
-    fn listed(&self, now: Instant, peer: Peer) -> ListedPeer {
-        let Ok(id) = peer.peer_id.parse::<PeerId>() else { return ListedPeer { peer, since_s: None, version: None } };
-        let since_s = self.roster.since(&id).map(|since| now.saturating_duration_since(since).as_secs());
-        let version = self.mesh.table().extension(&id).and_then(|extension| extension.version());
-        ListedPeer { peer, since_s, version: version.map(str::to_owned) }
+        let mut list = self.peers();
+        list.peers.extend(self.roster.swept(now, table).map(|(_, peer)| peer.clone()));
+        for peer in &mut list.peers {
+            let Ok(id) = peer.peer_id.parse::<PeerId>() else { continue };
+            peer.since_s = self.roster.since(&id).map(|since| now.saturating_duration_since(since).as_secs());
+            peer.version = table.extension(&id).and_then(|extension| extension.version()).map(str::to_owned);
+        }
+        sort::by(&mut list.peers, |a, b| a.peer_id.cmp(&b.peer_id));
+        list
     }
 
     /// Every track that this node knows without asking.

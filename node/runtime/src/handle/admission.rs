@@ -39,26 +39,10 @@ impl Admission {
         self.is_new_mesh
     }
 
-    /// The fingerprints of the accepted keys, that of the key in use first.
-    pub(super) fn fingerprints(&self) -> Vec<Fingerprint> {
-        self.door.keyring().fingerprints()
-    }
-
-    /// The keys' fingerprints, and the counts of refused connections. [`Node::keys`] adds the keys of other members.
+    /// The fingerprints of the accepted keys, that of the key in use first. Empty in an open mesh.
     #[must_use]
-    pub fn view(&self) -> KeysView {
-        let keyring = self.door.keyring();
-        let key = |(place, key): (usize, &MeshKey)| KeyView { key: key.fingerprint().to_string(), in_use: place == 0 };
-        let refusals = self.door.refusals();
-        KeysView {
-            mesh: self.mesh.to_string(),
-            keys: keyring.keys().iter().enumerate().map(key).collect(),
-            other_keys: Vec::new(),
-            kept_in: self.door.kept_in().map(|path| path.display().to_string()),
-            invitations: keyring.invites().values().filter(|invite| invite.expires_ms > now_ms()).count(),
-            refused: refusals.refused,
-            ignored: refusals.ignored,
-        }
+    pub fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.door.keyring().fingerprints()
     }
 
     /// The fingerprint of the key in use, or `open` if there is no key.
@@ -155,14 +139,26 @@ impl Admission {
 }
 
 impl Node {
-    /// This node's keys, and the members that accept others.
+    /// This node's keys, the members that accept others, and the counts of refused connections.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn keys(&self) -> Result<KeysView, NodeError> {
+        let Admission { mesh, door, .. } = self.admission();
         let own = self.admission().fingerprints();
+        let key = |(place, key): (usize, &Fingerprint)| KeyView { key: key.to_string(), in_use: place == 0 };
+        let keys = own.iter().enumerate().map(key).collect();
         let other_keys = self.ask(|reply| Request::Control(ControlRequest::OtherKeys(own, reply))).await?;
-        Ok(KeysView { other_keys, ..self.admission().view() })
+        let refusals = door.refusals();
+        Ok(KeysView {
+            mesh: mesh.to_string(),
+            keys,
+            other_keys,
+            kept_in: door.kept_in().map(|path| path.display().to_string()),
+            invitations: door.keyring().invites().values().filter(|invite| invite.expires_ms > now_ms()).count(),
+            refused: refusals.refused,
+            ignored: refusals.ignored,
+        })
     }
 }
 

@@ -12,5 +12,4 @@ mod lag;
 pub mod node;
 mod path;
 mod recordings;
-mod standing;
 pub mod wait;

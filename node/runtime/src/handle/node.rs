@@ -30,7 +30,10 @@ use tokio::{
 use super::{admission::Admission, checkup::Machine};
 use crate::{
     cameras::Cameras,
-    core::{Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, figures::Figures, insight::Facts},
+    core::{
+        Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, figures::Figures, insight::Facts,
+        standing::Standing,
+    },
     event_log::{EventLog, Since},
     meters::Meters,
     resumable::Publishing,
@@ -56,7 +59,7 @@ const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// [`Node::builder`] starts one. [`Node::publish`] and [`Node::subscribe`] open a track, and [`Node::wait`] waits for peers or for a
 /// track. [`Node::status`], [`Node::peers`], [`Node::tracks`], [`Node::tree`] and [`Node::why`] return what the commands of the same
-/// names print as JSON, except for some newer fields of the first two.
+/// names print as JSON.
 ///
 /// # Example
 /// ```
@@ -159,21 +162,36 @@ impl Node {
         answer.await.map_err(|_| NodeError::Shutdown)
     }
 
-    /// This node's status.
+    /// This node's status, with its problems.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn status(&self) -> Result<Status, NodeError> {
-        self.ask(Request::Status).await
+        let status = self.standing().await?.status;
+        let problem_list = self.problems().list();
+        Ok(Status {
+            problems: problem_list.iter().filter(|it| it.is_harm()).map(|it| it.text.clone()).collect(),
+            problem_list,
+            cameras: self.cameras.states(),
+            viewers: self.video.viewers(),
+            recorders: self.video.recorders(),
+            key: self.admission.summary(),
+            ..status
+        })
     }
 
-    /// All known peers, excluding this node.
+    /// Whether the node is ready, and which peers it has lost.
+    pub async fn standing(&self) -> Result<Standing, NodeError> {
+        self.ask(Request::Standing).await
+    }
+
+    /// All known peers, excluding this node. A dead peer stays for a day.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn peers(&self) -> Result<Peers, NodeError> {
         self.census(Subject::Question(Question::Slots)).await?;
-        self.ask(Request::Peers).await
+        self.ask(Request::PeerList).await
     }
 
     /// The peers in the local peer table, without a census.

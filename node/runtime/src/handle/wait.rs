@@ -105,7 +105,7 @@ impl Node {
             }
             Condition::Track(name) => {
                 self.look_for(name).await?;
-                let tracks = self.track_standings().await?;
+                let tracks = self.ask(Request::TrackStandings).await?;
                 match tracks.into_iter().find(|track| track.track == name.as_str()).map(|track| track.fault) {
                     None => Some(format!("{name} has no publisher or subscriber")),
                     Some(Some(TrackFault::Unpublished)) => Some(format!("nobody publishes {name}")),

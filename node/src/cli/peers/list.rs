@@ -14,10 +14,7 @@ use crate::{
         watch::{Read, read_part},
     },
     library::push::Targets,
-    views::{
-        Peer,
-        standing::{ListedPeer, PeerList},
-    },
+    views::{Peer, Peers},
 };
 
 /// Maximum number of dead and departed peers in a table without a filter. After churn they would hide the live ones.
@@ -69,8 +66,8 @@ pub(super) enum Order {
 
 pub(super) async fn list(read: &Read, selection: &Selection) -> Outcome {
     let usual = if read.show.format == Format::Table { Order::State } else { Order::Id };
-    let select = |list: &mut PeerList| selection.apply(list, usual);
-    let lines = |list: &PeerList| items("banyan.peer/v1", &list.peers);
+    let select = |list: &mut Peers| selection.apply(list, usual);
+    let lines = |list: &Peers| items("banyan.peer/v1", &list.peers);
     read_part(read, "/v1/peers", select, |style, list| selection.table(style, list), lines).await
 }
 
@@ -80,10 +77,10 @@ impl Selection {
     }
 
     /// Filters and sorts `list`. `usual` is the order without `--sort`.
-    fn apply(&self, list: &mut PeerList, usual: Order) {
+    fn apply(&self, list: &mut Peers, usual: Order) {
         if self.has_filter() {
-            list.peers.retain(|listed| self.admits(&listed.peer));
-            list.unreachable.retain(|far| list.peers.iter().any(|listed| listed.peer.peer_id == far.peer_id));
+            list.peers.retain(|peer| self.admits(peer));
+            list.unreachable.retain(|far| list.peers.iter().any(|peer| peer.peer_id == far.peer_id));
         }
         sort(&mut list.peers, self.sort.unwrap_or(usual));
     }
@@ -94,25 +91,25 @@ impl Selection {
         has_state && has_label && self.tag.iter().all(|tag| is_tagged(peer, tag))
     }
 
-    fn table(&self, style: Style, list: &PeerList) -> String {
+    fn table(&self, style: Style, list: &Peers) -> String {
         if self.has_filter() && list.peers.is_empty() {
             return "no peer matches\n".to_owned();
         }
         if self.all || self.has_filter() {
             return render::peers::peers(style, list);
         }
-        let mut gone: Vec<&ListedPeer> =
-            list.peers.iter().filter(|listed| matches!(state(&listed.peer), Some(State::Dead | State::Left))).collect();
+        let mut gone: Vec<&Peer> =
+            list.peers.iter().filter(|peer| matches!(state(peer), Some(State::Dead | State::Left))).collect();
         // A peer that has died matters more than one that has left.
-        sort::by_key(&mut gone, |listed| (state(&listed.peer), listed.since_s.unwrap_or(u64::MAX)));
+        sort::by_key(&mut gone, |peer| (state(peer), peer.since_s.unwrap_or(u64::MAX)));
         let hidden = gone.get(GONE_ROWS_MAX..).unwrap_or_default();
         let mut shown = list.clone();
-        shown.peers.retain(|listed| !hidden.iter().any(|other| other.peer.peer_id == listed.peer.peer_id));
+        shown.peers.retain(|peer| !hidden.iter().any(|other| other.peer_id == peer.peer_id));
         let table = render::peers::peers(style, &shown);
         if hidden.is_empty() {
             return table;
         }
-        let lost = hidden.iter().filter(|listed| state(&listed.peer) == Some(State::Dead)).count();
+        let lost = hidden.iter().filter(|peer| state(peer) == Some(State::Dead)).count();
         format!("{table}and {lost} more lost, {} more departed: see banyan peers --all\n", hidden.len() - lost)
     }
 }
@@ -135,18 +132,18 @@ fn is_tagged(peer: &Peer, tag: &str) -> bool {
 }
 
 /// Sorts `peers`. Those without a value in the column come last.
-pub(super) fn sort(peers: &mut [ListedPeer], order: Order) {
+pub(super) fn sort(peers: &mut [Peer], order: Order) {
     sort::by(peers, |a, b| {
         let by_column = match order {
-            Order::State => state(&a.peer).cmp(&state(&b.peer)),
+            Order::State => state(a).cmp(&state(b)),
             Order::Label => Ordering::Equal,
-            Order::Id => a.peer.peer_id.cmp(&b.peer.peer_id),
-            Order::Rtt => a.peer.rtt_ms.unwrap_or(f64::MAX).total_cmp(&b.peer.rtt_ms.unwrap_or(f64::MAX)),
-            Order::Address => compare_texts(a.peer.addresses.first(), b.peer.addresses.first()),
+            Order::Id => a.peer_id.cmp(&b.peer_id),
+            Order::Rtt => a.rtt_ms.unwrap_or(f64::MAX).total_cmp(&b.rtt_ms.unwrap_or(f64::MAX)),
+            Order::Address => compare_texts(a.addresses.first(), b.addresses.first()),
             Order::Since => a.since_s.unwrap_or(u64::MAX).cmp(&b.since_s.unwrap_or(u64::MAX)),
             Order::Version => compare_texts(a.version.as_ref(), b.version.as_ref()),
         };
-        by_column.then_with(|| compare_texts(a.peer.label.as_ref(), b.peer.label.as_ref()))
+        by_column.then_with(|| compare_texts(a.label.as_ref(), b.label.as_ref()))
     });
 }
 
@@ -171,24 +168,20 @@ mod tests {
     use super::*;
 
     /// A peer `web-NUMBER` in rack `NUMBER % 2`, whose state is `number` seconds old.
-    fn peer(number: u8, state: &str) -> ListedPeer {
-        let peer = Peer {
+    fn peer(number: u8, state: &str) -> Peer {
+        Peer {
             peer_id: PeerId::from_key_bytes([number; 32]).to_string(),
             label: Some(format!("web-{number}")),
             tags: [("rack".to_owned(), (number % 2).to_string())].into(),
             state: state.to_owned(),
-            addresses: Vec::new(),
-            capacity: 0,
-            slots_free: 0,
-            linked: false,
-            rtt_ms: None,
-        };
-        ListedPeer { peer, since_s: Some(number.into()), version: None }
+            since_s: Some(number.into()),
+            ..Peer::default()
+        }
     }
 
     /// The first word of each line below the headings.
-    fn shown(selection: &Selection, peers: &[ListedPeer]) -> Vec<String> {
-        let mut list = PeerList { peers: peers.to_vec(), unreachable: Vec::new() };
+    fn shown(selection: &Selection, peers: &[Peer]) -> Vec<String> {
+        let mut list = Peers { peers: peers.to_vec(), unreachable: Vec::new() };
         selection.apply(&mut list, Order::State);
         let table = selection.table(Style::PLAIN, &list);
         table.lines().skip(1).filter_map(|line| Some(line.split(' ').next()?.to_owned())).collect()
@@ -210,11 +203,11 @@ mod tests {
 
     #[test]
     fn after_churn_the_table_has_the_live_peers_the_last_losses_and_a_count() {
-        let mut peers: Vec<ListedPeer> = (2..66).map(|number| peer(number, "dead")).collect();
+        let mut peers: Vec<Peer> = (2..66).map(|number| peer(number, "dead")).collect();
         peers.extend([peer(1, "left"), peer(99, "alive")]);
         let rows = shown(&Selection::default(), &peers);
         assert_eq!((rows.len(), &*rows[0], &*rows[1], &*rows[10]), (12, "web-99", "web-2", "web-11"));
-        let list = PeerList { peers: peers.clone(), unreachable: Vec::new() };
+        let list = Peers { peers: peers.clone(), unreachable: Vec::new() };
         assert!(Selection::default().table(Style::PLAIN, &list).contains("and 54 more lost, 1 more departed"));
         assert_eq!(shown(&Selection { all: true, ..Selection::default() }, &peers).len(), 66);
     }

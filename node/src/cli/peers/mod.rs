@@ -15,7 +15,7 @@ use super::{
     show::{client, context, items, print},
     watch::{Read, read_part, read_with},
 };
-use crate::views::{View, checkup, standing::PeerList, why::PeerDetail};
+use crate::views::{self, View, checkup, why::PeerDetail};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
@@ -126,10 +126,10 @@ async fn rtt(args: Rtt) -> Outcome {
     if let Some(peer) = args.peer {
         return ping(Ping { peer, count: 1, show: args.read.show }).await;
     }
-    let nearest = |peers: &mut PeerList| {
-        peers.peers.retain(|listed| listed.peer.linked);
+    let nearest = |peers: &mut views::Peers| {
+        peers.peers.retain(|peer| peer.linked);
         list::sort(&mut peers.peers, list::Order::Rtt);
     };
-    let lines = |peers: &PeerList| items("banyan.peer/v1", &peers.peers);
+    let lines = |peers: &views::Peers| items("banyan.peer/v1", &peers.peers);
     read_part(&args.read, "/v1/peers", nearest, render::peers::peers, lines).await
 }

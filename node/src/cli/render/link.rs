@@ -1,11 +1,10 @@
 //! The speed of a node's link, and where that figure comes from.
 
 use super::bit_rate;
-use crate::views::standing::{LinkSpeed, UplinkSource};
+use crate::views::{LinkSpeed, UplinkSource};
 
-/// Describes an uplink of `rate` bytes a second. Nodes up to version 0.4.0 tell nothing more of their `link`.
-pub(super) fn uplink(rate: Option<u64>, link: Option<&LinkSpeed>) -> String {
-    let Some(link) = link else { return rate.map_or("not measured".to_owned(), bit_rate) };
+/// Describes an uplink of `rate` bytes a second.
+pub(super) fn uplink(rate: Option<u64>, link: &LinkSpeed) -> String {
     let Some((rate, source)) = rate.zip(link.uplink_source) else {
         return match link.uplink_at_least_bytes_per_s {
             Some(rate) => format!("at least {} (its limit has not been reached)", bit_rate(rate)),
@@ -18,7 +17,7 @@ pub(super) fn uplink(rate: Option<u64>, link: Option<&LinkSpeed>) -> String {
         UplinkSource::Configured => "set by --uplink",
         UplinkSource::Traffic => "reached by traffic",
         UplinkSource::Congestion => "seen when it was full",
-        _ => "measured while idle",
+        UplinkSource::Measured => "measured while idle",
     };
     match link.congested_bytes_per_s.filter(|limit| *limit < rate) {
         Some(limit) => {
@@ -35,12 +34,12 @@ mod tests {
     #[test]
     fn a_figure_names_its_source_and_a_missing_one_its_reason() {
         let mut link = LinkSpeed::default();
-        assert_eq!(uplink(None, Some(&link)), "not measured (probes are off)");
+        assert_eq!(uplink(None, &link), "not measured (probes are off)");
         link.uplink_at_least_bytes_per_s = Some(12_500_000);
-        assert_eq!(uplink(None, Some(&link)), "at least 100 Mbit/s (its limit has not been reached)");
+        assert_eq!(uplink(None, &link), "at least 100 Mbit/s (its limit has not been reached)");
         link.uplink_source = Some(UplinkSource::Measured);
-        assert_eq!(uplink(Some(12_500_000), Some(&link)), "100 Mbit/s (measured while idle)");
+        assert_eq!(uplink(Some(12_500_000), &link), "100 Mbit/s (measured while idle)");
         link.congested_bytes_per_s = Some(2_500_000);
-        assert!(uplink(Some(12_500_000), Some(&link)).ends_with("limited to 20 Mbit/s for a minute)"));
+        assert!(uplink(Some(12_500_000), &link).ends_with("limited to 20 Mbit/s for a minute)"));
     }
 }

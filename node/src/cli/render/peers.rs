@@ -3,16 +3,13 @@
 use banyan_system::text::is_unprintable;
 
 use super::{milliseconds, seconds, short, slots, style::Style, table::table};
-use crate::views::{
-    Unreachable,
-    standing::{ListedPeer, PeerList},
-};
+use crate::views::{Peer, Peers, Unreachable};
 
 const HEADINGS: [&str; 10] =
     ["LABEL", "PEER", "STATE", "LINKED", "RTT", "SLOTS", "ADDRESS", "SINCE", "VERSION", "TAGS"];
 
 /// The table of peers, in the order of `list`, and a line for each peer that cannot be reached.
-pub(crate) fn peers(style: Style, list: &PeerList) -> String {
+pub(crate) fn peers(style: Style, list: &Peers) -> String {
     let unreachable: String = list.unreachable.iter().map(unreachable).collect();
     if list.peers.is_empty() {
         let hint = "to join a mesh, run `banyan invite` on one of its machines, and `banyan join INVITATION` here\n";
@@ -22,8 +19,7 @@ pub(crate) fn peers(style: Style, list: &PeerList) -> String {
     table(style, &HEADINGS, &rows) + &unreachable
 }
 
-fn row(listed: &ListedPeer) -> Vec<String> {
-    let peer = &listed.peer;
+fn row(peer: &Peer) -> Vec<String> {
     let address = match peer.addresses.as_slice() {
         [] => "-".to_owned(),
         [one] => one.clone(),
@@ -38,8 +34,8 @@ fn row(listed: &ListedPeer) -> Vec<String> {
         peer.rtt_ms.map_or("-".to_owned(), milliseconds),
         slots(peer.slots_free, peer.capacity),
         address,
-        listed.since_s.map_or("-".to_owned(), seconds),
-        listed.version.as_deref().unwrap_or("-").to_owned(),
+        peer.since_s.map_or("-".to_owned(), seconds),
+        peer.version.as_deref().unwrap_or("-").to_owned(),
         if tags.is_empty() { "-".to_owned() } else { tags.join(",") },
     ]
 }
@@ -54,7 +50,6 @@ fn unreachable(peer: &Unreachable) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::views::Peer;
 
     #[test]
     fn peers_are_a_row_each() {
@@ -68,13 +63,14 @@ mod tests {
             slots_free: 3,
             linked: true,
             rtt_ms: Some(0.25),
+            since_s: Some(9),
+            version: Some("1.2.3".to_owned()),
         };
-        let peer = ListedPeer { peer, since_s: Some(9), version: Some("1.2.3".to_owned()) };
         let expected = "\
 LABEL  PEER      STATE  LINKED  RTT     SLOTS  ADDRESS                 SINCE  VERSION  TAGS
 -      abcdefgh  alive  yes     0.2 ms  5/8    /ip4/10.0.0.1/tcp/1 +1  9 s    1.2.3    rack=7
 ";
-        assert_eq!(peers(Style::PLAIN, &PeerList { peers: vec![peer], unreachable: vec![] }), expected);
+        assert_eq!(peers(Style::PLAIN, &Peers { peers: vec![peer], unreachable: vec![] }), expected);
         let far = Unreachable {
             peer_id: "12D3KooWabcdefgh".to_owned(),
             label: None,
@@ -86,6 +82,6 @@ LABEL  PEER      STATE  LINKED  RTT     SLOTS  ADDRESS                 SINCE  VE
 no other peer is known
 abcdefgh was discovered, but cannot be reached at /ip4/10.0.0.1/tcp/1: timed out; see banyan doctor
 ";
-        assert_eq!(peers(Style::PLAIN, &PeerList { peers: vec![], unreachable: vec![far] }), expected);
+        assert_eq!(peers(Style::PLAIN, &Peers { peers: vec![], unreachable: vec![far] }), expected);
     }
 }

@@ -8,53 +8,47 @@ use super::{
     table::{pairs, table},
 };
 use crate::views::{
-    Track, TrackHere, Tracks,
+    Recorder, Status, Track, TrackHere, Tracks,
     problems::{Problem, Severity},
-    standing::{Recorder, StatusReport},
 };
 
 /// The width of the names in the status, of which `addresses` is the longest.
 const NAME_COLUMNS: usize = 11;
 
 /// The status of a node.
-pub(crate) fn status(style: Style, report: &StatusReport) -> String {
-    let status = &report.status;
+pub(crate) fn status(style: Style, status: &Status) -> String {
     let list = |items: &[String]| if items.is_empty() { "-".to_owned() } else { items.join(" ") };
     let mut lines = vec![
         ("peer", status.peer_id.clone()),
         ("label", or_dash(status.label.as_deref())),
         ("tags", list(&status.tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>())),
         ("mesh", status.mesh.clone()),
-    ];
-    lines.extend(report.key.as_deref().map(|key| ("key", mesh_key(key))));
-    lines.extend([
+        ("key", mesh_key(&status.key)),
         ("version", status.version.clone()),
         ("up", seconds(status.uptime_s)),
         ("addresses", list(&status.addresses)),
         ("slots", format!("{} used", slots(status.slots_free, status.capacity))),
-        ("uplink", link::uplink(status.uplink_bytes_per_s, report.link.as_ref())),
-    ]);
-    lines.extend(
-        report.link.as_ref().and_then(|link| link.downlink_bytes_per_s).map(|rate| ("downlink", bit_rate(rate))),
-    );
+        ("uplink", link::uplink(status.uplink_bytes_per_s, &status.link)),
+    ];
+    lines.extend(status.link.downlink_bytes_per_s.map(|rate| ("downlink", bit_rate(rate))));
     lines.extend([
         ("relay", status.relay.clone()),
         ("links", status.links.to_string()),
-        ("peers", peer_counts(report)),
+        ("peers", peer_counts(status)),
         ("tracks", list(&status.tracks)),
     ]);
-    lines.extend(report.viewers.iter().map(|(track, count)| ("viewers", format!("{count} of {track}"))));
-    lines.extend(report.cameras.iter().map(|(track, sends)| ("camera", format!("{track} {}", camera(*sends)))));
-    lines.extend(report.recorders.iter().map(|recorder| ("recording", recording(recorder))));
+    lines.extend(status.viewers.iter().map(|(track, count)| ("viewers", format!("{count} of {track}"))));
+    lines.extend(status.cameras.iter().map(|(track, sends)| ("camera", format!("{track} {}", camera(*sends)))));
+    lines.extend(status.recorders.iter().map(|recorder| ("recording", recording(recorder))));
     let mut text = pairs(style, &lines);
     // A line that is cut at the terminal's edge would hide what to do.
     let style = Style { width: None, ..style };
-    for Problem { kind, severity, text: what, remedy, since_s, .. } in problems(report) {
-        let word = if severity == Severity::Harm { "problem" } else { "doubt" };
-        let mut lines = vec![(Paint::Yellow, format!("{word:NAME_COLUMNS$}{what}"))];
-        if !kind.is_empty() {
-            lines.push((Paint::Cyan, format!("{:NAME_COLUMNS$}{kind} for {} → {remedy}", "", seconds(since_s))));
-        }
+    for Problem { kind, severity, text: what, remedy, since_s, .. } in &status.problem_list {
+        let word = if *severity == Severity::Harm { "problem" } else { "doubt" };
+        let lines = [
+            (Paint::Yellow, format!("{word:NAME_COLUMNS$}{what}")),
+            (Paint::Cyan, format!("{:NAME_COLUMNS$}{kind} for {} → {remedy}", "", seconds(*since_s))),
+        ];
         for (paint, line) in lines {
             text += &(style.line(&[(paint, line.replace(is_unprintable, "?"))]) + "\n");
         }
@@ -65,22 +59,6 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
 /// The `key` of a status, in words.
 pub(crate) fn mesh_key(key: &str) -> String {
     if key == "open" { "none: the mesh is open to anyone who can reach it".to_owned() } else { key.to_owned() }
-}
-
-/// The problems of a node. One of version 0.3.0 has only their texts.
-pub(crate) fn problems(report: &StatusReport) -> Vec<Problem> {
-    if !report.problem_list.is_empty() {
-        return report.problem_list.clone();
-    }
-    let problem = |text: &String| Problem {
-        kind: String::new(),
-        subject: String::new(),
-        severity: Severity::Harm,
-        text: text.clone(),
-        remedy: String::new(),
-        since_s: 0,
-    };
-    report.problems.iter().map(problem).collect()
 }
 
 /// The state of a permanent source.
@@ -98,9 +76,9 @@ fn recording(recorder: &Recorder) -> String {
 }
 
 /// The number of live peers, and those of the suspected and the lost ones if there are any.
-fn peer_counts(report: &StatusReport) -> String {
-    let live = report.status.peers;
-    match (report.peers_suspect, report.peers_lost) {
+fn peer_counts(status: &Status) -> String {
+    let live = status.peers;
+    match (status.peers_suspect, status.peers_lost) {
         (0, 0) => live.to_string(),
         (0, lost) => format!("{live} (and {lost} lost)"),
         (suspect, 0) => format!("{live} ({suspect} of them suspect)"),

@@ -17,11 +17,10 @@ use super::{
     table::{pairs, table},
 };
 use crate::views::{
-    Event,
+    Event, LinkSpeed,
     checkup::Ping,
     peers::PeerName,
     sites::Sites,
-    standing::LinkSpeed,
     why::{Candidate, LinkDetail, NoLink, PeerDetail, PeerTrack, Search, Why, WhyTrack},
 };
 
@@ -32,7 +31,7 @@ pub(crate) struct Context {
     /// The slots of each peer, formatted, by its id.
     pub(crate) slots: BTreeMap<String, String>,
     pub(crate) clock: Clock,
-    pub(crate) link: Option<LinkSpeed>,
+    pub(crate) link: LinkSpeed,
 }
 
 impl Context {
@@ -105,7 +104,7 @@ fn track(style: Style, why: &WhyTrack, context: &Context, sites: &Sites) -> Stri
 fn uplink(why: &WhyTrack, context: &Context) -> Option<String> {
     // That an uplink is not measured is worth a line only where it limits the children.
     let is_relevant = why.uplink_bytes_per_s.is_some() || why.children_max.is_some();
-    let carries = is_relevant.then(|| super::link::uplink(why.uplink_bytes_per_s, context.link.as_ref()));
+    let carries = is_relevant.then(|| super::link::uplink(why.uplink_bytes_per_s, &context.link));
     let needs = Some(why.needs_bytes_per_s).filter(|needs| *needs > 0);
     let needs = needs.map(|needs| format!("a child takes {}", bit_rate(needs)));
     let fit = why.children_max.map(|most| if most == 1 { "1 fits".to_owned() } else { format!("{most} fit") });
@@ -291,7 +290,8 @@ mod tests {
 
     fn context() -> Context {
         let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
-        Context { labels, slots: [(name("b").peer_id, slots(2, 8))].into(), clock: Clock::sample(), link: None }
+        let link = LinkSpeed { uplink_source: Some(crate::views::UplinkSource::Measured), ..LinkSpeed::default() };
+        Context { labels, slots: [(name("b").peer_id, slots(2, 8))].into(), clock: Clock::sample(), link }
     }
 
     fn sample() -> WhyTrack {
@@ -347,7 +347,7 @@ parent    a for 1 min 1 s (joined, 1 try, 3.0 ms)
 path      a → here
 backups   b
 children  -
-uplink    100 Mbit/s, a child takes 20 Mbit/s, 3 fit
+uplink    100 Mbit/s (measured while idle), a child takes 20 Mbit/s, 3 fit
 
 CANDIDATE  VERDICT  DEPTH  SLOTS  RTT     WHY
 b          refused  1      6/8    0.5 ms  it refused: full, retry in 1500 ms; a backup

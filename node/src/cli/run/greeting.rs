@@ -35,7 +35,7 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
         sleep(ADDRESS_SILENCE).await;
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
-    let banner = banner(&status, &node.admission().summary(), socket, ports, default) + &how_to_join(node, &status);
+    let banner = banner(&status, socket, ports, default) + &how_to_join(node, &status);
     // Write on a blocking thread and ignore errors, so that a closed or stalled standard output cannot block the node.
     let writing = banyan_system::spawn_blocking(move || io::stdout().write_all(banner.as_bytes()));
     let _ = timeout(ADDRESS_TIMEOUT, writing).await;
@@ -61,13 +61,7 @@ fn how_to_join(node: &Node, status: &Status) -> String {
     "The mesh is private. `banyan invite` prints an invitation for another machine.\n\n".to_owned()
 }
 
-fn banner(
-    status: &Status,
-    key: &str,
-    socket: &Path,
-    [page, metrics, mqtt]: [Option<SocketAddr>; 3],
-    default: bool,
-) -> String {
+fn banner(status: &Status, socket: &Path, [page, metrics, mqtt]: [Option<SocketAddr>; 3], default: bool) -> String {
     let at = if default { String::new() } else { format!(" --socket {}", socket.display()) };
     let label = status.label.as_ref().map(|label| format!(" as {label}")).unwrap_or_default();
     let mut addresses = status.addresses.join("\n           ");
@@ -92,7 +86,7 @@ fn banner(
         status.version,
         status.mesh,
         status.peer_id,
-        mesh_key(key),
+        mesh_key(&status.key),
         socket.display(),
     )
 }
@@ -106,21 +100,13 @@ mod tests {
         let status = Status {
             peer_id: "12D3KooWx".to_owned(),
             label: Some("h1".to_owned()),
-            tags: Default::default(),
             mesh: "lab".to_owned(),
             version: "1.2.3".to_owned(),
             addresses: vec!["/ip4/10.0.0.1/tcp/1".to_owned(), "/ip4/10.0.0.1/tcp/2".to_owned()],
-            incarnation: 1,
-            capacity: 8,
-            slots_free: 8,
-            relay: "when-asked".to_owned(),
-            links: 0,
-            peers: 0,
-            tracks: Vec::new(),
-            uptime_s: 0,
-            uplink_bytes_per_s: None,
+            key: "open".to_owned(),
+            ..Status::default()
         };
-        let text = banner(&status, "open", Path::new("/x.sock"), [None; 3], false);
+        let text = banner(&status, Path::new("/x.sock"), [None; 3], false);
         assert!(text.contains("banyan tree demo/clock --socket /x.sock\n"), "{text}");
         assert!(
             text.starts_with(
@@ -128,6 +114,6 @@ mod tests {
             ),
             "{text}"
         );
-        assert!(!banner(&status, "open", Path::new("/x.sock"), [None; 3], true).contains("--socket"));
+        assert!(!banner(&status, Path::new("/x.sock"), [None; 3], true).contains("--socket"));
     }
 }

@@ -109,7 +109,7 @@ impl Reload {
         note_reading(self.node.problems(), "key-file", error);
         let changed = reloaded.unwrap_or(false);
         if changed {
-            let keys: Vec<String> = admission.view().keys.into_iter().map(|key| key.key).collect();
+            let keys: Vec<String> = admission.fingerprints().iter().map(ToString::to_string).collect();
             tracing::info!(accepted = keys.join(" "), "the key file has changed; its first key is used");
         }
         changed

@@ -15,8 +15,8 @@ use super::{
 use crate::{
     cli::render::{Labels, clock::Clock, events::sentence_with, short},
     views::{
-        EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, lag::Lag, problems::Problem,
-        sites::Sites, standing::Recorder, topics::TopicsView,
+        EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, lag::Lag, sites::Sites,
+        topics::TopicsView,
     },
 };
 
@@ -53,11 +53,6 @@ pub(super) enum Flow {
 #[derive(Debug, Clone)]
 pub(super) struct Snapshot {
     pub(super) status: Status,
-    pub(super) problems: Vec<Problem>,
-    /// The permanent sources, each with whether it sends.
-    pub(super) cameras: BTreeMap<String, bool>,
-    pub(super) viewers: BTreeMap<String, usize>,
-    pub(super) recorders: Vec<Recorder>,
     pub(super) peers: Peers,
     pub(super) tracks: Tracks,
     pub(super) tree: Option<TreeView>,

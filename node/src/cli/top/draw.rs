@@ -30,7 +30,7 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let wide = area.width >= WIDE;
     let events = (area.height / 4).clamp(4, 14);
     let used = app.snapshot.as_ref().and_then(|snapshot| snapshot.topics.clone()).filter(are_topics_used);
-    let problems = app.snapshot.as_ref().map_or(0, |snapshot| snapshot.problems.len());
+    let problems = app.snapshot.as_ref().map_or(0, |snapshot| snapshot.status.problem_list.len());
     // Each problem gets a second line for its remedy, while that leaves most of the screen to the rest.
     let problem_lines = u16::try_from(2 * problems).unwrap_or(u16::MAX).min(area.height / 4);
     let video = app.snapshot.as_ref().map(video_summary).unwrap_or_default();
@@ -93,16 +93,16 @@ const fn are_topics_used(view: &TopicsView) -> bool {
 /// The cameras, viewers and recordings of the node, as far as it has any.
 fn video_summary(snapshot: &Snapshot) -> String {
     let mut parts = Vec::new();
-    if !snapshot.cameras.is_empty() {
-        let sending = snapshot.cameras.values().filter(|sends| **sends).count();
-        parts.push(format!("{sending} of {} cameras sending", snapshot.cameras.len()));
+    if !snapshot.status.cameras.is_empty() {
+        let sending = snapshot.status.cameras.values().filter(|sends| **sends).count();
+        parts.push(format!("{sending} of {} cameras sending", snapshot.status.cameras.len()));
     }
-    if !snapshot.viewers.is_empty() {
-        parts.push(format!("{} watching", snapshot.viewers.values().sum::<usize>()));
+    if !snapshot.status.viewers.is_empty() {
+        parts.push(format!("{} watching", snapshot.status.viewers.values().sum::<usize>()));
     }
-    if !snapshot.recorders.is_empty() {
-        let open = snapshot.recorders.iter().filter(|recorder| recorder.is_recording()).count();
-        parts.push(format!("{open} of {} recorders writing", snapshot.recorders.len()));
+    if !snapshot.status.recorders.is_empty() {
+        let open = snapshot.status.recorders.iter().filter(|recorder| recorder.is_recording()).count();
+        parts.push(format!("{open} of {} recorders writing", snapshot.status.recorders.len()));
     }
     parts.join(" · ")
 }
@@ -169,7 +169,8 @@ impl Canvas<'_, '_> {
     }
 
     fn problems(&mut self, area: Rect) {
-        let Some(Snapshot { problems, .. }) = &self.app.snapshot else { return };
+        let Some(Snapshot { status, .. }) = &self.app.snapshot else { return };
+        let problems = &status.problem_list;
         let height = usize::from(area.height);
         let shown = if problems.len() > height { height.saturating_sub(1) } else { problems.len() };
         let mut lines = Vec::new();
@@ -211,9 +212,10 @@ impl Canvas<'_, '_> {
     }
 
     fn head(&mut self, area: Rect) {
-        let Some(Snapshot { status, problems, .. }) = &self.app.snapshot else { return };
+        let Some(Snapshot { status, .. }) = &self.app.snapshot else { return };
         // The worst problem comes first.
-        let (mark, level) = problems.first().map_or(("●", self.colour(Color::Green)), |worst| self.level(worst));
+        let (mark, level) =
+            status.problem_list.first().map_or(("●", self.colour(Color::Green)), |worst| self.level(worst));
         let name = status.label.clone().unwrap_or_else(|| render::short(&status.peer_id).to_owned());
         let facts = format!(
             "  mesh {} · {} peers · {} links · slots {} · up {} · {}",
@@ -363,7 +365,7 @@ impl Canvas<'_, '_> {
             let shown = if Some(&*track.track) == canvas.app.track() { "▪" } else { " " };
             let paint = if track.state == "live" { canvas.colour(Color::Green) } else { canvas.dim() };
             let missing = track.here.as_ref().map_or(0, |here| here.missing);
-            let sends = canvas.app.snapshot.as_ref().and_then(|snapshot| snapshot.cameras.get(&track.track));
+            let sends = canvas.app.snapshot.as_ref().and_then(|snapshot| snapshot.status.cameras.get(&track.track));
             let state = if sends == Some(&false) { "offline" } else { &track.state };
             let mut line = vec![
                 Span::raw(format!("{shown}{} ", track.track)),
@@ -371,10 +373,10 @@ impl Canvas<'_, '_> {
                 Span::styled(format!(" {}", track.members), canvas.dim()),
             ];
             if let Some(snapshot) = &canvas.app.snapshot {
-                if snapshot.recorders.iter().any(|it| it.track == track.track && it.is_recording()) {
+                if snapshot.status.recorders.iter().any(|it| it.track == track.track && it.is_recording()) {
                     line.push(Span::raw(" rec"));
                 }
-                if let Some(viewers) = snapshot.viewers.get(&track.track) {
+                if let Some(viewers) = snapshot.status.viewers.get(&track.track) {
                     line.push(Span::raw(format!(" {viewers} watching")));
                 }
             }

@@ -27,11 +27,11 @@ use super::{
     events::Events,
     exit::{Exit, Failure, Outcome},
     lag::lag,
-    render::{style::Style, views::problems},
+    render::style::Style,
     show::sites,
     signals::Signals,
 };
-use crate::views::{lag::Lag, standing::StatusReport};
+use crate::views::lag::Lag;
 use app::{App, Flow, Input, Snapshot};
 
 /// The interval between snapshots of the node.
@@ -113,26 +113,12 @@ pub(super) async fn top(args: Args) -> Outcome {
 
 /// Reads one snapshot of the node.
 async fn fetch_snapshot(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
-    let (report, peers, tracks) =
+    let (status, peers, tracks) =
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;
     let topics = client.view("/v1/status/topics").await.ok();
     let sites = sites(client, track).await?;
-    let problems = problems(&report);
-    let StatusReport { status, cameras, viewers, recorders, .. } = report;
-    let mut snapshot = Snapshot {
-        status,
-        problems,
-        cameras,
-        viewers,
-        recorders,
-        peers,
-        tracks,
-        tree: None,
-        offload: None,
-        lag: Lag::default(),
-        sites,
-        topics,
-    };
+    let mut snapshot =
+        Snapshot { status, peers, tracks, tree: None, offload: None, lag: Lag::default(), sites, topics };
     if let Some(track) = track {
         snapshot.lag = lag(client, track).await?;
         let (tree, offload) = (format!("/v1/tracks/{track}/tree"), format!("/v1/tracks/{track}/offload"));

@@ -52,6 +52,7 @@ fn peer(name: &str, state: &str) -> Peer {
         slots_free: 1,
         linked: true,
         rtt_ms: Some(1.25),
+        ..Peer::default()
     }
 }
 
@@ -97,7 +98,7 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
         peers: 4,
         tracks: Vec::new(),
         uptime_s: 61,
-        uplink_bytes_per_s: None,
+        ..Status::default()
     };
     let offload = OffloadView {
         track: tree.to_owned(),
@@ -113,10 +114,6 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
         sites: Default::default(),
         lag: Default::default(),
         status,
-        problems: Vec::new(),
-        cameras: Default::default(),
-        viewers: Default::default(),
-        recorders: Vec::new(),
         topics: Some(Default::default()),
         peers: Peers {
             peers: vec![peer("porch", "dead"), peer("cellar", "alive"), peer("attic", "alive")],
@@ -193,13 +190,14 @@ fn problems_come_first_and_leave_room_for_the_rest() {
         since_s: 90,
     };
     let snapshot = app.snapshot.as_mut().expect("it has started");
-    snapshot.problems = vec![problem(Severity::Harm, 0), problem(Severity::Doubt, 1)];
-    snapshot.cameras = [("cam/front".to_owned(), true), ("cam/yard".to_owned(), false)].into();
-    snapshot.viewers = [("cam/front".to_owned(), 3)].into();
+    snapshot.status.problem_list = vec![problem(Severity::Harm, 0), problem(Severity::Doubt, 1)];
+    snapshot.status.cameras = [("cam/front".to_owned(), true), ("cam/yard".to_owned(), false)].into();
+    snapshot.status.viewers = [("cam/front".to_owned(), 3)].into();
     let text = screen(&mut app, now, 80, 24);
     let expected = " ✗ text 0\n   1m → plug it in\n ? text 1\n   1m → plug it in\n   video   1 of 2 cameras sending · 3 watching\n";
     assert!(text.starts_with(" ✗ hall") && text.contains(expected), "{text}");
-    app.snapshot.as_mut().expect("it has started").problems = (0..40).map(|at| problem(Severity::Harm, at)).collect();
+    app.snapshot.as_mut().expect("it has started").status.problem_list =
+        (0..40).map(|at| problem(Severity::Harm, at)).collect();
     let text = screen(&mut app, now, 80, 24);
     assert!(text.contains(" ✗ text 4\n   and 35 more") && text.contains("◉ attic"), "{text}");
 }

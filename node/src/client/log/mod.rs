@@ -32,7 +32,7 @@ use self::reader::Sent;
 use super::{BodySender, Client, Exit, Failure, Outcome, cannot_use, end_trailer};
 use crate::{
     Keep,
-    views::{delivery::Delivered, lag::Lag},
+    views::{Published, lag::Lag},
 };
 
 /// At a stop, the followers have this long to report that they have the last line. A report takes up to 2 s.
@@ -281,7 +281,7 @@ impl Log {
             std::future::pending().await
         };
         tokio::select! {
-            answer = self.client.read_late_answer::<Delivered>(stream) => answer.map(drop),
+            answer = self.client.read_late_answer::<Published>(stream) => answer.map(drop),
             never = working => never,
         }
     }

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The node's status. The driver fills in `version` and `uptime_s`.
+/// The node's status. The driver fills in what the mesh does not know, such as `uptime_s` and the problems.
 #[must_use]
 pub fn status(mesh: &Mesh) -> Status {
     let own = mesh.table().row(&mesh.me());
@@ -39,8 +39,9 @@ pub fn status(mesh: &Mesh) -> Status {
         links: mesh.links().len(),
         peers: mesh.table().iter_live().filter(|row| row.peer != mesh.me()).count(),
         tracks: mesh.trees().map(|(track, _)| track.to_string()).collect(),
-        uptime_s: 0,
         uplink_bytes_per_s: mesh.uplink(),
+        link: mesh.link_speed(),
+        ..Status::default()
     }
 }
 
@@ -60,7 +61,7 @@ pub fn name(mesh: &Mesh, peer: &PeerId) -> PeerName {
     PeerName { peer_id: peer.to_string(), label: label.map(ToString::to_string) }
 }
 
-/// All known peers except this node.
+/// All known peers except this node. The driver fills in `since_s` and `version`.
 #[must_use]
 pub fn peers(mesh: &Mesh) -> Peers {
     let others = mesh.table().iter().filter(|(_, row)| row.peer != mesh.me());
@@ -76,6 +77,7 @@ pub fn peers(mesh: &Mesh) -> Peers {
             slots_free: mesh.free_slots_of(&Question::Slots, row),
             linked: mesh.links().link(&row.peer).is_some(),
             rtt_ms: rtt.map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
+            ..Peer::default()
         }
     });
     Peers { peers: peers.collect(), unreachable: Vec::new() }

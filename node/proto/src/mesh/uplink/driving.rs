@@ -19,7 +19,7 @@ use crate::{
         sites::{Paths, Throughput},
     },
     relay::epochs::YOUNG,
-    views::standing::{LinkSpeed, UplinkSource},
+    views::{LinkSpeed, UplinkSource},
 };
 
 impl Mesh {

@@ -14,9 +14,9 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::sort;
 use banyan_proto::views::{
+    Recorder,
     checkup::{Checkup, Finding, Level},
     problems::Problem,
-    standing::Recorder,
 };
 use banyan_system::{problems::Kind, spawn_blocking, text::some_of};
 use tokio::time::sleep;
@@ -136,7 +136,7 @@ impl Node {
     }
 
     async fn tracks_finding(&self) -> Result<Finding, NodeError> {
-        let standings = self.track_standings().await?;
+        let standings = self.ask(Request::TrackStandings).await?;
         let awaited = standings.into_iter().filter(|track| track.is_followed && track.fault.is_some());
         let awaited: Vec<String> = awaited.map(|track| track.track).collect();
         if awaited.is_empty() {
@@ -213,8 +213,8 @@ fn peers(Facts { standing, linked, .. }: &Facts) -> Finding {
         return Finding::new("peers", Level::Skipped, "no other node is known", next);
     }
     let mut seen = format!("{} other nodes are known, {} linked", standing.status.peers, linked.len());
-    if standing.suspect > 0 {
-        seen += &format!("; {} not responding", standing.suspect);
+    if standing.status.peers_suspect > 0 {
+        seen += &format!("; {} not responding", standing.status.peers_suspect);
     }
     if !standing.lost.is_empty() {
         let lost: Vec<String> = standing.lost.iter().map(probes::display_name).collect();

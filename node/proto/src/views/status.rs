@@ -1,30 +1,52 @@
-//! The answers of `GET /v1/status` and `GET /v1/peers`: [`Status`] and [`Peers`], with the fields that were added later.
+//! The status of a node.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Peer, Peers, Status, Unreachable, View, problems::Problem};
+use super::{View, problems::Problem};
 
 /// `GET /v1/status`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Status")]
-pub struct StatusReport {
-    /// The node.
-    #[serde(flatten)]
-    pub status: Status,
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Status {
+    /// This node's id.
+    pub peer_id: String,
+    /// The node's display name.
+    pub label: Option<String>,
+    /// The node's tags.
+    pub tags: BTreeMap<String, String>,
+    /// The name of the node's mesh.
+    pub mesh: String,
+    /// Version of Banyan.
+    pub version: String,
+    /// Listener addresses that others can dial.
+    pub addresses: Vec<String>,
+    /// The incarnation number, which grows at each restart.
+    pub incarnation: u64,
+    /// Slots offered over all tracks.
+    pub capacity: u16,
+    /// Slots still free.
+    pub slots_free: u16,
+    /// Whether the node relays tracks that it does not subscribe to: `never`, `when-asked` or `always`.
+    pub relay: String,
+    /// The number of peers to which this node has a link.
+    pub links: usize,
+    /// The number of live peers that this node knows.
+    pub peers: usize,
+    /// Names of the tracks that this node publishes, subscribes to or relays.
+    pub tracks: Vec<String>,
+    /// Seconds since the start.
+    pub uptime_s: u64,
+    /// The uplink's capacity in bytes per second. Missing until it is measured.
+    pub uplink_bytes_per_s: Option<u64>,
     /// How many of the live peers are suspected of being gone.
-    #[serde(default)]
     pub peers_suspect: usize,
     /// The number of peers that were declared dead within the last day, and have not come back.
-    #[serde(default)]
     pub peers_lost: usize,
     /// The texts of the problems that are errors (`harm`).
-    #[serde(default)]
     pub problems: Vec<String>,
     /// All problems, as `GET /v1/problems` lists them.
-    #[serde(default)]
     pub problem_list: Vec<Problem>,
     /// The tracks of the node's permanent sources, each with whether its source sends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -35,18 +57,18 @@ pub struct StatusReport {
     /// The tracks that this node is set to record.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorders: Vec<Recorder>,
-    /// What the node knows of its link, beside `uplink_bytes_per_s`. Nodes up to version 0.4.0 leave it out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub link: Option<LinkSpeed>,
-    /// Whom the node admits: `open` for anybody, or else the fingerprint of the mesh key in use. Nodes up to version 0.4.0
-    /// leave it out.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<String>,
+    /// What the node knows of its link, beside `uplink_bytes_per_s`.
+    pub link: LinkSpeed,
+    /// Whom the node admits: `open` for anybody, or else the fingerprint of the mesh key in use.
+    pub key: String,
+}
+
+impl View for Status {
+    const SCHEMA: &'static str = "banyan.status/v1";
 }
 
 /// What a node knows of the speed of its link.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct LinkSpeed {
     /// Where `uplink_bytes_per_s` comes from.
     pub uplink_source: Option<UplinkSource>,
@@ -63,7 +85,6 @@ pub struct LinkSpeed {
 /// Where the figure for an uplink comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum UplinkSource {
     /// A probe of the idle link.
     Measured,
@@ -123,38 +144,4 @@ impl Recorder {
         }
         text
     }
-}
-
-impl View for StatusReport {
-    const SCHEMA: &'static str = Status::SCHEMA;
-}
-
-/// `GET /v1/peers`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Peers")]
-pub struct PeerList {
-    /// All known peers except this node, sorted by id. A dead peer stays for a day.
-    pub peers: Vec<ListedPeer>,
-    /// Live peers that this node cannot connect to.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unreachable: Vec<Unreachable>,
-}
-
-impl View for PeerList {
-    const SCHEMA: &'static str = Peers::SCHEMA;
-}
-
-/// One known peer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Peer")]
-pub struct ListedPeer {
-    /// The peer.
-    #[serde(flatten)]
-    pub peer: Peer,
-    /// Seconds since this node saw the peer join, die or leave. Missing if the peer was gone when this node learned of it.
-    #[serde(default)]
-    pub since_s: Option<u64>,
-    /// The version of the peer's binary. Missing if the peer is gone, or is too old to report its version.
-    #[serde(default)]
-    pub version: Option<String>,
 }
