@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const TOPIC_BYTES_MAX: usize = 1024;
 /// Most levels of a filter with wildcards.
 pub const WILDCARD_LEVELS_MAX: usize = 32;
-/// Largest payload of a question or answer, and of a message that nodes of all versions can read, in bytes.
+/// Largest payload of a question or answer, and of a message that does not come by MQTT, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// Largest payload of a message, in bytes.
 pub const LARGE_PAYLOAD_BYTES_MAX: usize = 16 << 20;

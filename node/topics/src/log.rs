@@ -35,7 +35,6 @@ struct Head {
     born: Micros,
     client: Option<Handle>,
     weight: u32,
-    payload_bytes: u32,
 }
 
 /// A message in a log.
@@ -93,10 +92,6 @@ impl<'a> Held<'a> {
         text(wire::topic_of_body(self.0.bytes))
     }
 
-    pub(crate) const fn payload_bytes(&self) -> usize {
-        self.0.head.payload_bytes as usize
-    }
-
     /// The message, which is in the log of `source`.
     pub(crate) fn decode(&self, Source { writer, epoch }: Source) -> Arc<Message> {
         let Entry { key: number, head: Head { stamp, born, client, .. }, mut bytes } = self.0;
@@ -105,9 +100,9 @@ impl<'a> Held<'a> {
         Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born, lag: 0, will })
     }
 
-    /// Appends the message as a frame, without decoding it. `source` is given if the frame must name it.
-    pub(crate) fn put_frame(&self, source: Option<Source>, out: &mut Vec<u8>, now: Micros) {
-        wire::put_message_frame(source, (self.0.key, self.0.head.stamp, self.0.head.born), self.0.bytes, out, now);
+    /// Appends the message as a frame, without decoding it.
+    pub(crate) fn put_frame(&self, out: &mut Vec<u8>, now: Micros) {
+        wire::put_message_frame((self.0.key, self.0.head.stamp, self.0.head.born), self.0.bytes, out, now);
     }
 }
 
@@ -160,13 +155,7 @@ impl Log {
             return;
         }
         let weight = message.weight();
-        let head = Head {
-            stamp,
-            born,
-            client: draft.client,
-            weight: weight as u32,
-            payload_bytes: draft.payload.len() as u32,
-        };
+        let head = Head { stamp, born, client: draft.client, weight: weight as u32 };
         let shelf = if draft.qos == 0 { &mut self.lossy } else { &mut self.reliable };
         shelf.insert(number, head, wire::body_bytes_max(message), |out| {
             wire::put_body(draft, message.will.as_deref(), out);

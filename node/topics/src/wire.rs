@@ -13,9 +13,9 @@ use crate::{
     message::{Source, Will},
 };
 
-/// Largest request, and largest frame for a client that has not sent [`Frame::Hello`], in bytes.
+/// Largest frame from a client, in bytes.
 pub(crate) const FRAME_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + PROPERTIES_BYTES_MAX + 4096;
-/// Largest frame, in bytes.
+/// Largest frame from a server, in bytes.
 pub(crate) const LARGE_FRAME_BYTES_MAX: usize = LARGE_PAYLOAD_BYTES_MAX + PROPERTIES_BYTES_MAX + 4096;
 /// Maximum size of the frames queued for one stream; above it the stream is closed. Messages and values are never queued.
 const OUTBOX_BYTES_MAX: usize = 160 * MIB;
@@ -55,9 +55,9 @@ macro_rules! frames {
 frames! {
     /// Asks for [`Frame::Clock`].
     1 Ping {}
-    /// Registers a subscription. With `values`, the peer also sends the matching last values. If `absences` is 1, it sends
-    /// those too.
-    2 Want { id: u64, filters: Vec<Filter>, values: bool, absences: Added }
+    /// Registers a subscription. With `values`, the peer also sends the matching last values. With `absences`, it sends
+    /// [`Frame::Absent`] for each absent writer that may concern the subscription.
+    2 Want { id: u64, filters: Vec<Filter>, values: bool, absences: bool }
     3 Unwant { id: u64 }
     /// Requests the log from `start` on. Takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
     4 Follow { id: u64, start: Start }
@@ -71,8 +71,6 @@ frames! {
     /// Confirms [`Frame::End`].
     9 EndSeen {}
     10 Ask { id: u64, name: Topic, payload: Bytes, timeout: Micros }
-    /// Says that the client reads [`Frame::Own`], and messages of any size.
-    11 Hello {}
 
     /// The first frame of the serving side, and its answer to [`Frame::Ping`].
     32 Clock { epoch: u64, clock: Micros }
@@ -82,36 +80,36 @@ frames! {
     34 Seek { was: u64, to: u64 }
     /// A subscription follows the log from `from`. With `unsure`, earlier messages that it asked for may be missing.
     35 Started { id: u64, from: u64, unsure: bool }
-    36 Message { message: Arc<Message> }
-    /// The messages `first..end` had this topic, and have been evicted from the log. `lossy` is 1 if all had QoS 0.
-    37 Lost { first: u64, end: u64, topic: Topic, lossy: Added }
+    /// The next message of the server's log.
+    36 Message { message: Sourceless }
+    /// The messages `first..end` had this topic, and have been evicted from the log. With `is_lossy`, all had QoS 0.
+    37 Lost { first: u64, end: u64, topic: Topic, is_lossy: bool }
     /// The messages before `end` have been evicted, and their topics are no longer known. The last `lossy` of them had QoS 0.
-    38 Forgotten { end: u64, lossy: Added }
+    38 Forgotten { end: u64, lossy: u64 }
     /// The log has no further messages for this reader before message number `end`.
     39 Progress { end: u64 }
     /// The subscription has received all messages that were in the log when it started.
     40 CaughtUp { id: u64 }
-    /// The writer is leaving, and has written `end` messages. `withholds` is 1 if access rules keep a last value from this reader
-    /// or a file was damaged, and `unkept` if no [`Frame::Keep`] has come.
-    41 End { end: u64, withholds: Added, unkept: Added }
+    /// The writer is leaving, and has written `end` messages. `withholds` is set if access rules keep a last value from this
+    /// reader, or a file was damaged. `is_kept` is set if a [`Frame::Keep`] has come.
+    41 End { end: u64, withholds: bool, is_kept: bool }
     42 Value { message: Arc<Message> }
     /// All last values and offers of copies for subscription `id` have been sent.
     43 Listed { id: u64 }
     /// Access rules have withheld a message from this reader, so its copies are incomplete.
     44 Withheld { source: Source }
     /// Offers copies: the sender has every matching message in `start..end`. The range includes all messages written at
-    /// or after `since`. The newest message was written at `newest`.
-    45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros, is_wal: bool, is_log: Added }
+    /// or after `since`. The newest message was written at `newest`. With `is_log`, the copies are the sender's own
+    /// log of an earlier epoch. With `is_wal`, they are only its write-ahead log.
+    45 Offer { id: u64, source: Source, start: u64, end: u64, since: Micros, newest: Micros, clock: Micros, is_wal: bool, is_log: bool }
     /// Copies follow, beginning at message `from`. `unsure` has the same meaning as in [`Frame::Started`].
     46 Resumed { id: u64, source: Source, from: u64, unsure: bool }
     47 Copy { id: u64, message: Arc<Message> }
-    48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic, lossy: Added }
+    48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic, is_lossy: bool }
     /// All copies before `end` have been sent. `last` means that the writer's epoch ends there.
     49 Recalled { id: u64, source: Source, end: u64, last: bool }
     /// `outcome` is 0 for an answer, 1 if there is no responder, 2 for a failure with its reason as the payload.
     50 Answer { id: u64, outcome: u64, payload: Bytes }
-    /// The same as [`Frame::Message`] in fewer bytes.
-    51 Own { message: Sourceless }
     /// Names an absent writer that may concern subscription `id`, or the sender if it has lost values. Comes after the last values,
     /// and before [`Frame::Listed`].
     52 Absent { id: u64, absence: Absence }
@@ -126,33 +124,22 @@ fn put_frame(tag: u8, out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Appends a [`Frame::Message`] of `source`, or without one a [`Frame::Own`], with a body that [`put_body`] has written.
-pub(crate) fn put_message_frame(
-    source: Option<Source>,
-    head: (u64, u64, Micros),
-    body: &[u8],
-    out: &mut Vec<u8>,
-    now: Micros,
-) {
-    put_frame(if source.is_some() { 36 } else { 51 }, out, |out| {
-        put_head(source, head, out, now);
+/// Appends a [`Frame::Message`] with a body that [`put_body`] has written.
+pub(crate) fn put_message_frame(head: (u64, u64, Micros), body: &[u8], out: &mut Vec<u8>, now: Micros) {
+    put_frame(36, out, |out| {
+        put_head(head, out, now);
         out.extend_from_slice(body);
     });
 }
-
-/// A number at the end of a frame that older nodes do not send; it is 0 then.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Added(pub(crate) u64);
 
 /// A message whose writer and epoch are those of the stream's server, and are not sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Sourceless(pub(crate) Arc<Message>);
 
 impl Sourceless {
-    pub(crate) fn of(mut self, source: Source) -> Arc<Message> {
+    pub(crate) fn set_source(&mut self, source: Source) {
         let id = &mut Arc::make_mut(&mut self.0).id;
         (id.writer, id.epoch) = (source.writer, source.epoch);
-        self.0
     }
 }
 
@@ -406,19 +393,10 @@ impl Field for Start {
     }
 }
 
-impl Field for Added {
-    fn put(&self, out: &mut Vec<u8>, now: Micros) {
-        self.0.put(out, now);
-    }
-
-    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
-        if input.is_empty() { Some(Self(0)) } else { u64::take(input, now).map(Self) }
-    }
-}
-
 impl Field for Arc<Message> {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
-        put_message(self, true, out, now);
+        self.id.source().put(out, now);
+        put_message(self, out, now);
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
@@ -428,7 +406,7 @@ impl Field for Arc<Message> {
 
 impl Field for Sourceless {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
-        put_message(&self.0, false, out, now);
+        put_message(&self.0, out, now);
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
@@ -436,14 +414,13 @@ impl Field for Sourceless {
     }
 }
 
-fn put_message(message: &Message, with_source: bool, out: &mut Vec<u8>, now: Micros) {
+fn put_message(message: &Message, out: &mut Vec<u8>, now: Micros) {
     let Message { id, draft, stamp, born, will, .. } = message;
-    put_head(with_source.then(|| id.source()), (id.number, *stamp, *born), out, now);
+    put_head((id.number, *stamp, *born), out, now);
     put_body(draft, will.as_deref(), out);
 }
 
-fn put_head(source: Option<Source>, (number, stamp, born): (u64, u64, Micros), out: &mut Vec<u8>, now: Micros) {
-    source.iter().for_each(|source| source.put(out, now));
+fn put_head((number, stamp, born): (u64, u64, Micros), out: &mut Vec<u8>, now: Micros) {
     number.put(out, now);
     stamp.put(out, now);
     (now - born).put(out, now);
@@ -525,7 +502,7 @@ mod tests {
                 id: u64::MAX,
                 message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5, lag: 0, will: None }),
             },
-            Frame::Want { id: 1, filters, values: true, absences: Added(1) },
+            Frame::Want { id: 1, filters, values: true, absences: true },
             Frame::Follow { id: 1, start: Start::Time(-TIME_MAX) },
         ];
         let mut bytes = vec![0, 0, 0, 0, 0, 0, 0, 2, 200, 7];

@@ -16,7 +16,7 @@ use crate::{
     Gap, Item, Micros, SECOND, TIME_MAX,
     message::Source,
     micros,
-    wire::{Added, Frame, Start},
+    wire::{Frame, Start},
 };
 
 /// Longest time that a new subscription keeps its listener waiting for last values, once the node has fresh rows.
@@ -283,7 +283,7 @@ impl Topics {
         for peer in fresh {
             self.clients.entry(peer).and_modify(|client| _ = client.wants.insert(id, Some(self.now)));
             let (filters, values) = (interest.asked.filters.clone(), interest.asked.values);
-            self.request(peer, Frame::Want { id, filters, values, absences: Added(interest.asked.synced.into()) });
+            self.request(peer, Frame::Want { id, filters, values, absences: interest.asked.synced });
         }
     }
 

@@ -20,7 +20,7 @@ use crate::{
     log::{Log, Step},
     message::Source,
     micros,
-    wire::{Added, Frame, Malformed, Start},
+    wire::{Frame, Malformed, Start},
 };
 
 /// Limit per stream on remembered offers of copies. The same limit applies to queued recalls (requests for copies).
@@ -247,7 +247,7 @@ impl Topics {
                         newest: log.newest,
                         clock: self.now,
                         is_wal: copied.is_wal,
-                        is_log: Added(copied.own_end.is_some().into()),
+                        is_log: copied.own_end.is_some(),
                     });
                 }
             }
@@ -292,25 +292,13 @@ impl Topics {
         loop {
             let ((source, next, id), until) = served.lending.recalls.pop_first()?;
             let log = self.copies.all.get(&source).map(|copied| &copied.log).filter(|_| next < until);
-            let lost = |first, end, topic, is_lossy: bool| Frame::CopyLost {
-                id,
-                source,
-                first,
-                end,
-                topic: Topic::known(topic),
-                lossy: Added(is_lossy.into()),
-            };
             let (end, topic, frame) = match log.map(|log| log.step(next)) {
                 Some(Some(Step::Message(message))) if message.number() < until => {
-                    let (first, topic) = (message.number(), message.topic());
-                    let frame = match served.can_read(&message) {
-                        true => Frame::Copy { id, message: message.decode(source) },
-                        false => lost(first, first + 1, topic, false),
-                    };
-                    (first + 1, topic, frame)
+                    (message.number() + 1, message.topic(), Frame::Copy { id, message: message.decode(source) })
                 }
                 Some(Some(Step::Lost { first, end, topic, is_lossy })) if first < until => {
-                    (end.min(until), topic, lost(first, end.min(until), topic, is_lossy))
+                    let end = end.min(until);
+                    (end, topic, Frame::CopyLost { id, source, first, end, topic: Topic::known(topic), is_lossy })
                 }
                 step => {
                     let end = if matches!(step, None | Some(Some(Step::Forgotten { .. }))) { next } else { until };

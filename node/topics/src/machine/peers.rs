@@ -441,7 +441,6 @@ impl Topics {
         self.clients.insert(peer, client);
         if peer != self.me.writer {
             self.outputs.push_back(Output::Open(stream));
-            self.request(peer, Frame::Hello {});
             self.due.streams = true;
         }
     }

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     Gap, GapReason, Message, Micros, TIME_MAX, Topic,
     message::Source,
-    wire::{Added, Frame, Malformed},
+    wire::{Frame, Malformed, Sourceless},
 };
 
 /// Most offers that one subscription keeps.
@@ -33,7 +33,7 @@ enum Via {
 }
 
 impl Topics {
-    pub(super) fn on_reply(&mut self, peer: PeerId, frame: Frame) -> Result<(), Malformed> {
+    pub(super) fn on_reply(&mut self, peer: PeerId, mut frame: Frame) -> Result<(), Malformed> {
         let Some(client) = self.clients.get(&peer) else { return Ok(()) };
         let source = match (&frame, client.epoch) {
             (Frame::Clock { epoch, .. }, known) => Source { writer: peer, epoch: known.unwrap_or(*epoch) },
@@ -47,11 +47,11 @@ impl Topics {
             (_, None) => return Err(Malformed),
         };
         let cursor = client.cursor;
-        let frame =
-            if let Frame::Own { message } = frame { Frame::Message { message: message.of(source) } } else { frame };
+        if let Frame::Message { message } = &mut frame {
+            message.set_source(source);
+        }
         let end = match &frame {
-            Frame::Message { message } if message.id.source() != source => return Err(Malformed),
-            Frame::Message { message } => Some((message.id.number, message.id.number + 1)),
+            Frame::Message { message: Sourceless(message) } => Some((message.id.number, message.id.number + 1)),
             Frame::Lost { first, end, .. } => Some((*first, *end)),
             Frame::Forgotten { end, .. } | Frame::Progress { end } | Frame::End { end, .. } => Some((*end, *end)),
             Frame::Seek { was, to } => Some((*was, *to)),
@@ -60,7 +60,7 @@ impl Topics {
         if end.is_some_and(|(first, end)| first < cursor || (end < first && !matches!(frame, Frame::Seek { .. }))) {
             return Err(Malformed);
         }
-        if let Frame::Message { message } | Frame::Value { message } = &frame
+        if let Frame::Message { message: Sourceless(message) } | Frame::Value { message } = &frame
             && peer != self.me.writer
         {
             self.compare_clocks(message);
@@ -69,8 +69,8 @@ impl Topics {
             Frame::Clock { clock, .. } => self.on_clock(peer, source.epoch, clock),
             Frame::Seek { was, to } if to < was => self.on_rewind(source, was),
             Frame::Started { id, from, unsure } => self.on_started(id, source, State::Asked, from, unsure),
-            Frame::Message { message } => self.on_message(peer, &message, Via::Log),
-            Frame::Lost { first, end, topic, lossy } => self.on_lost(source, first..end, &topic, lossy, Via::Log),
+            Frame::Message { message } => self.on_message(peer, &message.0, Via::Log),
+            Frame::Lost { first, end, topic, is_lossy } => self.on_lost(source, first..end, &topic, is_lossy, Via::Log),
             Frame::Forgotten { end, lossy } => self.on_forgotten(source, cursor, end, lossy),
             Frame::CaughtUp { id } => {
                 if let Some(place) =
@@ -80,11 +80,11 @@ impl Topics {
                     self.due.interests.insert(id);
                 }
             }
-            Frame::End { end, withholds, unkept } => {
+            Frame::End { end, withholds, is_kept } => {
                 self.on_end(source, end);
                 // A leaving node takes no values.
-                if withholds.0 == 0 && !self.leaving && !self.lacks_log(source) {
-                    self.stand_in(source, unkept.0 == 0);
+                if !withholds && !self.leaving && !self.lacks_log(source) {
+                    self.stand_in(source, is_kept);
                 }
                 // The writer waits for this, and sends the end again behind the messages that are asked for later.
                 if !self.lacks_log(source) {
@@ -111,7 +111,7 @@ impl Topics {
             Frame::Offer { id, source, start, end, since, newest, clock, is_wal, is_log } => {
                 let offset = clock - self.now;
                 let since = if start == 0 { Micros::MIN } else { since - offset };
-                let is_log = is_log.0 != 0 && holder == source.writer;
+                let is_log = is_log && holder == source.writer;
                 let offer = Offer { start, end, since, newest: newest - offset, offset, received: self.now, is_log };
                 let is_known = self.peers.contains_key(&source.writer) || self.peers.len() < PEERS_MAX;
                 let is_credible = self.may_speak_for(&holder, &source.writer, id);
@@ -141,11 +141,11 @@ impl Topics {
                     self.recalled_to(id, message.id.source(), message.id.number + 1);
                 }
             }
-            Frame::CopyLost { id, source, first, end, topic, lossy }
+            Frame::CopyLost { id, source, first, end, topic, is_lossy }
                 if self.place(id, source).is_some_and(|place| place.state == recalling) =>
             {
                 if first < end && self.trusts(&holder, &topic) {
-                    self.on_lost(source, first..end, &topic, lossy, Via::Recall(id));
+                    self.on_lost(source, first..end, &topic, is_lossy, Via::Recall(id));
                     self.recalled_to(id, source, end);
                 } else if let Some(place) = self.place(id, source) {
                     place.state = State::Recalling { holder, untrusted: true };
@@ -351,8 +351,7 @@ impl Topics {
         }
     }
 
-    fn on_lost(&mut self, source: Source, numbers: std::ops::Range<u64>, topic: &Topic, lossy: Added, via: Via) {
-        let is_lossy = lossy.0 != 0;
+    fn on_lost(&mut self, source: Source, numbers: std::ops::Range<u64>, topic: &Topic, is_lossy: bool, via: Via) {
         if source != self.me {
             self.copies.change(source, &self.config, |log| log.insert_lost(&numbers, topic, is_lossy, self.now));
         }
@@ -362,7 +361,7 @@ impl Topics {
         }
     }
 
-    fn on_forgotten(&mut self, source: Source, cursor: u64, end: u64, lossy: Added) {
+    fn on_forgotten(&mut self, source: Source, cursor: u64, end: u64, lossy: u64) {
         let mut listeners = Vec::new();
         for interest in self.interests.values_mut() {
             let Some(place) = interest.places.get_mut(&source) else { continue };
@@ -370,7 +369,7 @@ impl Topics {
                 && let Some(at) = place.position(cursor).filter(|at| *at < end)
             {
                 place.span = Some(Span { start: end, next: end, since: self.now });
-                listeners.push((interest.listener, interest.asked.reliable && end - at > lossy.0));
+                listeners.push((interest.listener, interest.asked.reliable && end - at > lossy));
             }
         }
         for (listener, reliable) in listeners {

@@ -14,13 +14,13 @@ use banyan_tree::Right;
 
 use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, offers::Lending, peers::PEERS_MAX};
 use crate::{
-    Filter, Message, PAYLOAD_BYTES_MAX, RECORDS, Topic,
+    Filter, Message, RECORDS, Topic,
     advert::Levels,
     log::{Held, Step},
     message::Source,
     trie::Trie,
     values::Entry,
-    wire::{Absence, Added, Decoder, Frame, Malformed, Outbox, Start},
+    wire::{Absence, Decoder, Frame, Malformed, Outbox, Sourceless, Start},
 };
 
 /// Maximum number of values scanned in one poll. The stream then yields to other tasks and is woken again.
@@ -33,8 +33,6 @@ pub(super) struct Served {
     pub(super) decoder: Decoder,
     pub(super) out: Outbox,
     refused: bool,
-    /// Whether the peer has sent [`Frame::Hello`].
-    has_greeted: bool,
     pub(super) wants: BTreeMap<u64, Want>,
     trie: Trie,
     filters: usize,
@@ -105,11 +103,6 @@ impl Served {
         !self.wants.is_empty()
     }
 
-    /// Whether the peer can read `message`. An older node would close the stream on a large one, and ask for it again.
-    pub(super) const fn can_read(&self, message: &Held<'_>) -> bool {
-        self.has_greeted || message.payload_bytes() <= PAYLOAD_BYTES_MAX
-    }
-
     pub(super) fn has_ended(&self) -> bool {
         self.refused || self.ended == Some(true)
     }
@@ -164,7 +157,6 @@ impl Topics {
             decoder: Decoder::default(),
             out,
             refused,
-            has_greeted: peer == self.me.writer,
             wants: BTreeMap::new(),
             trie: Trie::default(),
             filters: 0,
@@ -195,12 +187,12 @@ impl Topics {
         }
         self.woken.insert(served.stream.handle);
         match frame {
-            Frame::Hello {} => served.has_greeted = true,
             Frame::Ping {} => served.out.push(Frame::Clock { epoch: self.me.epoch, clock: self.now }),
             Frame::Want { id, filters, values, absences } => {
-                let absences = match absences.0 {
-                    0 => Vec::new(),
-                    _ => self.absences(&filters).into_iter().chain(self.damage_report(&filters)).collect(),
+                let absences = if absences {
+                    self.absences(&filters).into_iter().chain(self.damage_report(&filters)).collect()
+                } else {
+                    Vec::new()
                 };
                 return self.on_want(peer, id, Want { filters, has_values: false, absences, follows: None }, values);
             }
@@ -316,11 +308,10 @@ impl Topics {
     /// Appends frames for `peer` to `out`, until `out` has `enough` bytes or nothing is left to send.
     pub(super) fn put_replies(&mut self, peer: PeerId, out: &mut Vec<u8>, enough: usize) {
         self.with_served(peer, |topics, served| {
-            let source = (!served.has_greeted).then_some(topics.me);
             while out.len() < enough {
                 match topics.next_reply(served) {
                     Some(Reply::Frame(frame)) => frame.encode(out, topics.now),
-                    Some(Reply::Logged(message)) => message.put_frame(source, out, topics.now),
+                    Some(Reply::Logged(message)) => message.put_frame(out, topics.now),
                     None => break,
                 }
             }
@@ -331,7 +322,7 @@ impl Topics {
     pub(super) fn next_own_reply(&mut self) -> Option<Frame> {
         self.with_served(self.me.writer, |topics, served| match topics.next_reply(served)? {
             Reply::Frame(frame) => Some(frame),
-            Reply::Logged(message) => Some(Frame::Message { message: message.decode(topics.me) }),
+            Reply::Logged(message) => Some(Frame::Message { message: Sourceless(message.decode(topics.me)) }),
         })?
     }
 
@@ -357,10 +348,9 @@ impl Topics {
     }
 
     fn next_value(&self, served: &mut Served) -> Option<Frame> {
-        let (peer, has_greeted) = (served.stream.peer, served.has_greeted);
+        let peer = served.stream.peer;
         let is_served = |entry: &Entry| {
             (entry.orphan || entry.message.id.writer == self.me.writer)
-                && (has_greeted || entry.message.payload().len() <= PAYLOAD_BYTES_MAX)
                 && self.allows(Right::Subscribe, entry.message.topic(), &peer)
         };
         while let Some(scan) = served.scans.front_mut() {
@@ -418,19 +408,12 @@ impl Topics {
                 return Some(Reply::Frame(Frame::CaughtUp { id }));
             }
             let Some(step) = (served.cursor < self.head).then(|| self.log.step(served.cursor)).flatten() else { break };
-            let lost = |first, end, topic, is_lossy: bool| {
-                let frame = Frame::Lost { first, end, topic: Topic::known(topic), lossy: Added(is_lossy.into()) };
-                (end, Some(topic), Reply::Frame(frame))
-            };
             let (end, topic, reply) = match step {
-                Step::Message(message) if served.can_read(&message) => {
-                    (message.number() + 1, Some(message.topic()), Reply::Logged(message))
+                Step::Message(message) => (message.number() + 1, Some(message.topic()), Reply::Logged(message)),
+                Step::Lost { first, end, topic, is_lossy } => {
+                    (end, Some(topic), Reply::Frame(Frame::Lost { first, end, topic: Topic::known(topic), is_lossy }))
                 }
-                Step::Message(message) => lost(message.number(), message.number() + 1, message.topic(), false),
-                Step::Lost { first, end, topic, is_lossy } => lost(first, end, topic, is_lossy),
-                Step::Forgotten { end, lossy } => {
-                    (end, None, Reply::Frame(Frame::Forgotten { end, lossy: Added(lossy) }))
-                }
+                Step::Forgotten { end, lossy } => (end, None, Reply::Frame(Frame::Forgotten { end, lossy })),
             };
             served.cursor = end;
             if matches!(reply, Reply::Frame(_)) {
@@ -462,8 +445,7 @@ impl Topics {
             };
             let withholds =
                 self.has_lost_values() || (!self.rules.is_empty() && self.values.below("", None).any(is_withheld));
-            let (withholds, unkept) = (Added(withholds.into()), Added((served.keep == Levels::NONE).into()));
-            return Some(Frame::End { end: self.head, withholds, unkept });
+            return Some(Frame::End { end: self.head, withholds, is_kept: served.keep != Levels::NONE });
         }
         let is_news = std::mem::take(&mut served.progress_due) && served.has_subscriptions();
         (is_news && std::mem::replace(&mut served.reported_cursor, served.cursor) < served.cursor)

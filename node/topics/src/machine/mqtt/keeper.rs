@@ -17,7 +17,7 @@ use crate::{
     Topic, TopicError,
     advert::{Advert, Levels},
     machine::{Handle, Now, Subscription, Topics, peers::Peer},
-    wire::{Added, Frame},
+    wire::Frame,
 };
 
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
@@ -96,7 +96,7 @@ impl Topics {
     /// The request that marks the end of a peer's values.
     pub(super) fn end_mark() -> Frame {
         let filters = vec![Filter::new(RECORDS).expect("it is a filter")];
-        Frame::Want { id: END_MARK, filters, values: false, absences: Added(0) }
+        Frame::Want { id: END_MARK, filters, values: false, absences: false }
     }
 
     /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a keeper.

@@ -9,7 +9,7 @@ use crate::{
     inbox::Entry,
     machine::{Handle, Now, Topics, listeners::Phase},
     scope::Scope,
-    wire::{Added, Frame},
+    wire::Frame,
 };
 
 impl Topics {
@@ -29,10 +29,7 @@ impl Topics {
                 .map(|(id, _)| *id)
                 .collect();
             for peer in peers {
-                self.request(
-                    peer,
-                    Frame::Want { id: subscription, filters: filters.clone(), values, absences: Added(0) },
-                );
+                self.request(peer, Frame::Want { id: subscription, filters: filters.clone(), values, absences: false });
             }
         }
         if values && self.interests[&subscription].phase != Phase::Holding {
