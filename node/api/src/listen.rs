@@ -249,12 +249,12 @@ impl Listening {
     /// A listener that comes back reads the past again, and so meets the crashes of writers again.
     async fn handle_gap(&mut self, gap: Gap) {
         let mut is_certain = gap.is_certain;
-        if let Some(epoch) = gap.ended_epoch() {
+        if let Some(epoch) = gap.ended_epoch {
             if self.earlier.was_told(&gap.writer, epoch) {
                 return;
             }
             // The writer knows that it has written since the bookmark's time, but the listener may have had all of that.
-            if gap.is_of_past() && self.earlier.has_read(&gap.writer, epoch) {
+            if gap.is_of_past && self.earlier.has_read(&gap.writer, epoch) {
                 is_certain = false;
             }
             self.bookmark.tell(&gap.writer, epoch, now_ms());

@@ -53,39 +53,27 @@ pub struct Gap {
     /// Whether something of the writer is known to be lost. Otherwise the gap is a doubt: nobody knows what the writer wrote last.
     pub is_certain: bool,
     /// The epoch of a lost writer, if it is known to have ended.
-    pub(crate) ended: Option<u64>,
-    /// Whether the listener has asked for the past, and has got nothing of that epoch.
-    pub(crate) is_of_past: bool,
+    pub ended_epoch: Option<u64>,
+    /// Whether the listener has asked for the past, and has got nothing of that epoch. It may have had it all before.
+    pub is_of_past: bool,
 }
 
 impl Gap {
     pub(crate) const fn certain(writer: PeerId, count: Option<u64>, reason: GapReason) -> Self {
-        Self { writer, count, reason, is_certain: true, ended: None, is_of_past: false }
+        Self { writer, count, reason, is_certain: true, ended_epoch: None, is_of_past: false }
     }
 
     /// The gap at the end of the epoch `source`.
     pub(crate) fn of_lost_writer(source: Source, has_ended: bool, is_of_past: bool, is_certain: bool) -> Self {
-        let ended = has_ended.then_some(source.epoch);
-        Self { writer: source.writer, count: None, reason: GapReason::WriterLost, is_certain, ended, is_of_past }
-    }
-
-    /// The epoch of a lost writer, if it is known to have ended.
-    #[must_use]
-    pub const fn ended_epoch(&self) -> Option<u64> {
-        self.ended
-    }
-
-    /// Whether the listener has asked for the past, and has got nothing of that epoch. It may have had it all before.
-    #[must_use]
-    pub const fn is_of_past(&self) -> bool {
-        self.is_of_past
+        let ended_epoch = has_ended.then_some(source.epoch);
+        Self { writer: source.writer, count: None, reason: GapReason::WriterLost, is_certain, ended_epoch, is_of_past }
     }
 
     /// Adds a gap with the same writer and reason.
     fn absorb(&mut self, other: Self) {
         self.count = self.count.zip(other.count).map(|(own, other)| own.saturating_add(other));
         self.is_certain |= other.is_certain;
-        self.ended = self.ended.zip(other.ended).map(|(own, other)| own.max(other));
+        self.ended_epoch = self.ended_epoch.zip(other.ended_epoch).map(|(own, other)| own.max(other));
         self.is_of_past &= other.is_of_past;
     }
 }

@@ -35,6 +35,8 @@ pub struct Loaded {
     pub logged: Vec<Arc<Message>>,
     /// Whether the file has corrupt bytes, other than a truncated last record. The intact records are still in `values`.
     pub damaged: bool,
+    /// Whether the file ends within its header or a record.
+    pub truncated: bool,
 }
 
 /// A last value or a message of the write-ahead log that is to be saved, with its lag. It shares the message's memory.
@@ -58,26 +60,13 @@ impl Record {
     }
 }
 
-/// Appends a record.
-pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
-    Record { message: Arc::clone(message), lag: message.lag, is_logged: false }.append(out);
-}
-
 /// Reads a file.
 ///
 /// # Errors
 /// [`UnknownFormat`].
 pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
-    Ok(load_with_end(file)?.0)
-}
-
-/// Like [`load`], and says whether the file is truncated: it ends within its header or a record.
-///
-/// # Errors
-/// [`UnknownFormat`].
-pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
     if HEADER.starts_with(file) {
-        return Ok((Loaded::default(), file != HEADER));
+        return Ok(Loaded { truncated: file != HEADER, ..Loaded::default() });
     }
     let records = file.strip_prefix(HEADER).or_else(|| file.strip_prefix(HEADER_1));
     let version = file.strip_prefix(NAME).and_then(|rest| rest.split(|byte| *byte == b'\n').next());
@@ -103,7 +92,12 @@ pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
         }
         (rest, skipping) = (&rest[1..], true);
     }
-    Ok((Loaded { values: values.into_values().collect(), logged, damaged: damaged || skipping }, !rest.is_empty()))
+    Ok(Loaded {
+        values: values.into_values().collect(),
+        logged,
+        damaged: damaged || skipping,
+        truncated: !rest.is_empty(),
+    })
 }
 
 /// The first record's message, whether it is of the write-ahead log, and the bytes behind it.
@@ -143,7 +137,8 @@ mod tests {
         let ends = (0..10).map(|number| {
             let id = MessageId { writer: PeerId::from_key_bytes([1; 32]), epoch: 2, number };
             let draft = Draft::new(format!("t/{number}").parse().expect("valid"), vec![7; number as usize * 9].into());
-            append(&Arc::new(Message { id, draft, stamp: 3, born: 4, lag: 0, will: None }), &mut file);
+            let message = Arc::new(Message { id, draft, stamp: 3, born: 4, lag: 0, will: None });
+            Record { message, lag: 0, is_logged: false }.append(&mut file);
             file.len()
         });
         let ends = ends.collect();
@@ -154,8 +149,8 @@ mod tests {
     fn a_file_that_is_cut_anywhere_gives_every_whole_record() {
         let (file, ends) = file();
         for cut in 0..=file.len() {
-            let (loaded, is_truncated) = load_with_end(&file[..cut]).expect("it has the header");
-            assert_eq!(is_truncated, cut != HEADER.len() && !ends.contains(&cut));
+            let loaded = load(&file[..cut]).expect("it has the header");
+            assert_eq!(loaded.truncated, cut != HEADER.len() && !ends.contains(&cut));
             assert_eq!((loaded.values.len(), loaded.damaged), (ends.iter().filter(|end| **end <= cut).count(), false));
         }
     }

@@ -12,8 +12,6 @@ use crate::{
 
 /// The beginning of the topics of the records that are copies of MQTT sessions.
 pub const SESSION_COPIES: &str = "$banyan/sessions/";
-/// Largest value that is remembered when a will replaces it, in bytes.
-const BEFORE_WILL_BYTES_MAX: usize = 1024;
 
 /// Last values, and the order in which they changed.
 #[derive(Debug, Default)]
@@ -51,18 +49,16 @@ pub(crate) struct Entry {
     pub(crate) past: Option<Box<Past>>,
 }
 
-/// What is remembered of a topic beyond its last value. Only topics that have to do with wills have it.
+/// What this node remembers of the wills of one client. It is kept beside the client's record.
 #[derive(Debug, Default)]
 pub(crate) struct Past {
-    /// If the last value is a will: the last one that was none.
-    pub(crate) before_will: Option<Arc<Message>>,
-    /// For a client's record: the claim of the connection whose will was delivered last, and that message.
+    /// The claim of the connection whose will was delivered last, and that message.
     pub(crate) delivered_will: Option<(u64, MessageId)>,
-    /// For a client's record: the claim of a connection whose guessed will may have been delivered before this node's start.
+    /// The claim of a connection whose guessed will may have been delivered before this node's start.
     pub(crate) earlier_guess: Option<u64>,
-    /// For a client's record: the claim of the connection whose guessed will was last taken back here, and how.
+    /// The claim of the connection whose guessed will was last taken back here, and how.
     pub(crate) retracted: Option<(u64, RetractedBy)>,
-    /// For a client's record: the claim of a connection whose will this node has repeated, and when it first published that will.
+    /// The claim of a connection whose will this node has repeated, and when it first published that will.
     pub(crate) outranked_will: Option<(u64, Micros)>,
 }
 
@@ -187,16 +183,10 @@ impl Values {
         let durable = is_kept && self.has_room(message, true, config);
         let fits = durable || self.has_room(message, false, config);
         self.needs_rewrite |= was_durable && !durable;
-        let mut past = self.get_mut(message.topic()).and_then(|entry| entry.past.take());
+        let past = self.get_mut(message.topic()).and_then(|entry| entry.past.take());
         let old = self.remove(message.topic());
         if !fits {
             return Merged::Dropped;
-        }
-        if message.will.is_none() {
-            past.iter_mut().for_each(|past| past.before_will = None);
-        } else if let Some(old) = old.as_ref().filter(|old| old.will.is_none() && old.weight() <= BEFORE_WILL_BYTES_MAX)
-        {
-            past.get_or_insert_default().before_will = Some(Arc::clone(old));
         }
         self.insert(Arc::clone(message), durable).past = past;
         if durable && message.payload().is_empty() {

@@ -232,7 +232,7 @@ impl Mesh {
     fn save(&mut self, node: usize) {
         let Node { running: Some(own), values: file, written, .. } = &mut self.nodes[node] else { return };
         if own.topics.has_unsaved() {
-            let (records, is_all) = own.topics.take_records(file.is_empty());
+            let (records, is_all) = own.topics.take_unsaved(file.is_empty());
             if is_all {
                 *file = journal::HEADER.to_vec();
             }

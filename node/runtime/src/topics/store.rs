@@ -97,11 +97,11 @@ impl Store {
         // A worn card may fail in the middle. What was read until then is used.
         let mut bytes = Vec::new();
         let is_whole = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).is_ok();
-        let (loaded, is_truncated) = journal::load_with_end(&bytes).map_err(io::Error::other)?;
+        let loaded = journal::load(&bytes).map_err(io::Error::other)?;
         if loaded.damaged || !is_whole {
             state_file
                 .set_copy_aside(&format!("only {} retained messages can be read, and are used", loaded.values.len()));
-        } else if is_truncated {
+        } else if loaded.truncated {
             return Ok((loaded, Found::Cut));
         } else {
             return Ok((loaded, Found::Whole));
@@ -184,7 +184,7 @@ impl Store {
             let is_awaited = hub.awaited.load(Ordering::Relaxed) > saved.borrow().mark && interval.is_none();
             let (batch, mark) = hub.with(|topics, _| {
                 let is_due = result.is_ok() && (has_failed || is_awaited || topics.has_unsaved());
-                (is_due.then(|| topics.take_records(rewrites)), topics.value_mark())
+                (is_due.then(|| topics.take_unsaved(rewrites)), topics.value_mark())
             });
             let mut is_synced = is_last;
             if let Some((records, is_all)) = batch {

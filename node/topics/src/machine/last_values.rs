@@ -98,18 +98,9 @@ impl Topics {
         self.values.needs_rewrite || !self.values.unsaved.is_empty() || self.wal.has_unsaved()
     }
 
-    /// Returns (values to save, whether they are the full set). The full set must replace the file; `all` forces it.
-    pub fn take_unsaved(&mut self, all: bool) -> (Vec<Arc<Message>>, bool) {
-        let (records, all) = self.take_records(all);
-        let with_lag = |Record { message, lag, .. }| match lag {
-            0 => message,
-            _ => Arc::new(Message { lag, ..Arc::unwrap_or_clone(message) }),
-        };
-        (records.into_iter().filter(|record| !record.is_logged).map(with_lag).collect(), all)
-    }
-
-    /// Like [`Topics::take_unsaved`], but with the write-ahead log, and no value is copied.
-    pub fn take_records(&mut self, all: bool) -> (Vec<Record>, bool) {
+    /// Returns the unsaved values and messages of the write-ahead log, and whether they are the full set. The full set must
+    /// replace the file; `all` forces it.
+    pub fn take_unsaved(&mut self, all: bool) -> (Vec<Record>, bool) {
         let all = std::mem::take(&mut self.values.needs_rewrite) || all;
         let unsaved = std::mem::take(&mut self.values.unsaved);
         let mut records = self.take_wal_records(all);

@@ -296,8 +296,8 @@ impl Topics {
         is_read_here
     }
 
-    /// Schedules the sending of changed last values on every stream.
-    pub(super) fn push_values(&mut self) {
+    /// Sends the changed last values on every stream now, without waiting for the usual interval.
+    pub fn push_values(&mut self) {
         self.due.next_push = self.now + PUSH_INTERVAL;
         for served in self.served.values_mut().filter(|served| served.changes.start < self.values.changes) {
             served.changes.end = self.values.changes;

@@ -284,7 +284,7 @@ impl Topics {
     pub fn take_losses(&mut self) -> Vec<Gap> {
         let mut losses = Vec::new();
         for (writer, gap) in std::mem::take(&mut self.inbox.losses) {
-            let note = gap.ended.and_then(|epoch| self.writers.notes.get_key_value(&Source { writer, epoch }));
+            let note = gap.ended_epoch.and_then(|epoch| self.writers.notes.get_key_value(&Source { writer, epoch }));
             if gap.is_certain || note.is_some_and(|(source, note)| self.has_written(*source, note, Levels::ALL)) {
                 losses.push(gap);
             }

@@ -222,16 +222,18 @@ impl World {
 
     pub(crate) fn start(&mut self, node: usize) {
         let (now, config, own) = (self.clock(node), self.config.clone(), &mut self.nodes[node]);
-        let (Loaded { values: stored, damaged, .. }, is_cut) = journal::load_with_end(&own.disk).expect("it is known");
+        let Loaded { values: stored, damaged, truncated, .. } = journal::load(&own.disk).expect("it is known");
         own.disk = journal::HEADER.to_vec();
-        stored.iter().for_each(|value| journal::append(value, &mut own.disk));
         (own.epoch, own.head, own.has_left, own.advert, own.timer) = (own.epoch + 1, 0, false, None, None);
         let topics = own.topics.insert(Topics::new(peer(node), own.epoch, config, stored, now));
+        for record in topics.take_unsaved(true).0 {
+            record.append(&mut own.disk);
+        }
         let (writers, saved) = &own.writers;
         if !writers.is_empty() {
             topics.unpack_writers(now, Duration::from_micros(self.now - saved), writers).expect("they are whole");
         }
-        if damaged || is_cut {
+        if damaged || truncated {
             topics.note_damaged_values(now, true);
         }
         own.table.clear();
@@ -242,11 +244,13 @@ impl World {
 
     /// Writes the changed last values to the node's disk.
     pub(crate) fn save(&mut self, node: usize) {
-        let (values, all) = self.with(node, |topics, _| topics.take_unsaved(false));
+        let (records, all) = self.with(node, |topics, _| topics.take_unsaved(false));
         if all {
             self.nodes[node].disk = journal::HEADER.to_vec();
         }
-        values.iter().for_each(|value| journal::append(value, &mut self.nodes[node].disk));
+        for record in records {
+            record.append(&mut self.nodes[node].disk);
+        }
     }
 
     /// Changes a byte of a record on the disk of a node that is off, or cuts the file within a record.
@@ -256,7 +260,7 @@ impl World {
             return;
         }
         let at = self.rng.usize(journal::HEADER.len()..disk.len());
-        if self.rng.bool() && journal::load_with_end(&disk[..at]).is_ok_and(|(_, is_cut)| is_cut) {
+        if self.rng.bool() && journal::load(&disk[..at]).is_ok_and(|loaded| loaded.truncated) {
             disk.truncate(at);
         } else {
             disk[at] = disk[at].wrapping_add(1);

@@ -158,7 +158,7 @@ impl Server {
         session.update_copy(topics, now, true);
         self.write_group_copies_of(topics, now, &client);
         // The writers must know the filters before the client counts on them. A roll call follows the copy.
-        topics.flush_values();
+        topics.push_values();
         let subscribed = (topics.value_mark(), topics.call_roll(now));
         self.sessions.entry(Arc::clone(&client)).and_modify(|session| session.subscribed = Some(subscribed));
         self.awaited = self.awaited.max(subscribed.0);

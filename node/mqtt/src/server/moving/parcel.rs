@@ -53,7 +53,7 @@ impl Unpacked {
         age: Duration,
         parcel: &mut Unpacker<'_>,
     ) -> Option<Self> {
-        let (listener, handles) = topics.unpack_allowed(now, from, parcel)?;
+        let (listener, handles) = topics.unpack_listener(now, from, parcel)?;
         let mut unpacked = Self {
             session: Session::new(Arc::clone(client), listener, now.at),
             shared: Vec::new(),

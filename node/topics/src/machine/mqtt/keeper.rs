@@ -214,11 +214,6 @@ impl Topics {
         self.store_own(&Arc::new(Message { id, draft, stamp, born: self.now, lag: 0, will: None }))
     }
 
-    /// Sends the changed copies and last values to the peers now, and not within the usual interval.
-    pub fn flush_values(&mut self) {
-        self.push_values();
-    }
-
     /// The bytes that long queues may still add to the copies of sessions. A quarter of the limit is left to the short ones.
     #[must_use]
     pub const fn room_for_long_copies(&self) -> usize {

@@ -392,25 +392,10 @@ impl Topics {
         Some(())
     }
 
-    /// Continues a listener that the node `from` has packed. Returns its handle, and for the handle of each subscription at
-    /// `from` the new one. Returns `None`, with nothing changed, if the parcel is malformed or a limit is reached.
+    /// Continues a listener that the node `from` has packed. Returns its handle, and a map from each subscription's handle at
+    /// `from` to its new one. A subscription that a limit or a rule forbids has no new handle. Returns `None` if the parcel is
+    /// malformed.
     pub fn unpack_listener(
-        &mut self,
-        now: Now,
-        from: PeerId,
-        parcel: &mut Unpacker<'_>,
-    ) -> Option<(Handle, BTreeMap<Handle, Handle>)> {
-        let (listener, handles) = self.unpack_allowed(now, from, parcel)?;
-        let handles: Option<_> = handles.into_iter().map(|(old, new)| Some((old, new?))).collect();
-        if handles.is_none() {
-            self.remove_listener(now, listener);
-        }
-        Some((listener, handles?))
-    }
-
-    /// Like [`Topics::unpack_listener`], but reads on behind a subscription that a limit or a rule forbids. Such a subscription
-    /// has no new handle.
-    pub fn unpack_allowed(
         &mut self,
         now: Now,
         from: PeerId,

@@ -52,13 +52,6 @@ impl Topics {
         Ok(id)
     }
 
-    /// The last value of `topic`; if that is a will, the value that it has replaced.
-    #[must_use]
-    pub fn value_before_will(&self, topic: &Topic) -> Option<&Arc<Message>> {
-        let entry = self.values.get(topic)?;
-        if entry.message.will.is_some() { entry.past.as_ref()?.before_will.as_ref() } else { Some(&entry.message) }
-    }
-
     fn standing(&self, message: &Message, will: &Will) -> Standing {
         let (Some(keeper), Some(record)) = (&self.mqtt.keeper, self.value(&will.record)) else {
             return Standing::Believed;
