@@ -1,27 +1,19 @@
 //! The record of a client: where its session is, and which will it has. All MQTT servers of a mesh have all records.
 //!
-//! Records are last values, so the one with the greatest stamp wins. A connection *claims* its client id with a stamp that is a
-//! multiple of [`STAMP_STEP`]. What later happens to that connection is written just above this stamp, and so never beats the
-//! claim of a later connection, whichever node writes it and when.
+//! Records are last values, so the one with the greatest stamp wins. A connection *claims* its client id with a new stamp. Each
+//! later [`RecordState`](banyan_topics::RecordState) of that connection is stamped just above its claim, and so loses to the
+//! claim of a later connection.
 
 use std::sync::Arc;
 
 use banyan_gossip::PeerId;
-use banyan_topics::{
-    ADOPTED, Draft, FACT, GUESS, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker,
-};
+use banyan_topics::{Draft, Message, Now, Packer, RECORDS, Topic, TopicError, Topics, Unpacker, Will};
 use bytes::Bytes;
 
 use crate::access::User;
 
 /// The version of the format, and its first number. Fields may be added at the end.
 const VERSION: u64 = 2;
-/// Offsets from the stamp of a claim: the connection has ended and its will is dealt with; the session has ended too.
-pub(crate) const DISCONNECTED: u64 = FACT;
-pub(crate) const ENDED: u64 = ADOPTED + 1;
-/// The same two, if the record is closed in the stead of a server that is lost.
-pub(crate) const GUESSED_DISCONNECTED: u64 = GUESS;
-pub(crate) const GUESSED_ENDED: u64 = GUESS + 1;
 
 /// The contents of a record. The record of a session that has ended is empty.
 #[derive(Debug, Clone)]
@@ -57,16 +49,6 @@ pub(crate) fn word(node: &PeerId) -> u64 {
     node.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
 }
 
-/// The stamp of the claim to which `stamp` belongs.
-pub(crate) const fn claim_of(stamp: u64) -> u64 {
-    stamp - stamp % STAMP_STEP
-}
-
-/// Whether a record with this stamp was closed in the stead of its server.
-pub(crate) const fn is_guessed(stamp: u64) -> bool {
-    matches!(stamp % STAMP_STEP, GUESSED_DISCONNECTED | GUESSED_ENDED)
-}
-
 /// The stamp of the last value of `topic`; 0 if there is none.
 pub(crate) fn stamp(topics: &Topics, topic: &Topic) -> u64 {
     topics.value(topic).map_or(0, |value| value.unix_us())
@@ -84,30 +66,12 @@ pub(crate) fn write(
     topics.put_at(now, Draft { retain: true, qos: 0, ..Draft::new(topic.clone(), payload) }, stamp).map(drop)
 }
 
-/// Who publishes a will.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Witness {
-    /// The server that has seen the connection end.
-    Server,
-    /// A node that has only lost that server.
-    Other,
-}
-
-/// Publishes the will of the connection that has claimed `record` at `claim`. A retained will ranks just above that
-/// connection's last word, not at the present time: the client may have come back since, on a node that is cut off.
-pub(crate) fn publish_will(
-    topics: &mut Topics,
-    now: Now,
-    will: Draft,
-    (record, claim): (&Topic, u64),
-    witness: Witness,
-) -> Result<(), TopicError> {
-    let (above, mark) = match witness {
-        Witness::Server => (FACT, claim),
-        Witness::Other => (GUESS, claim + GUESS),
-    };
-    let rank = if will.retain { claim.max(stamp(topics, &will.topic)).saturating_add(above) } else { now.unix_us };
-    topics.put_will(now, will, rank, (record, mark)).map(drop)
+/// Publishes `draft` as the `will` of a connection. A retained will ranks just above that connection's last write, not at the
+/// present time: the client may have come back since, on a node that is cut off.
+pub(crate) fn publish_will(topics: &mut Topics, now: Now, draft: Draft, will: Will) -> Result<(), TopicError> {
+    let rank =
+        if draft.retain { will.kind.stamp_above(will.claim.max(stamp(topics, &draft.topic))) } else { now.unix_us };
+    topics.put_will(now, draft, rank, will).map(drop)
 }
 
 impl Record {

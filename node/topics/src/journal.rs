@@ -4,17 +4,16 @@
 //! place of the message's age stands its *lag*: how much older the stamp is than the message. With it the age follows from the
 //! wall clock, even if the writer's clock is slow.
 //!
-//! The highest bit of the length marks a record of the write-ahead log, which is no last value. Version 1 has no such records.
+//! The highest bit of the length marks a record of the write-ahead log, which is no last value.
 //!
 //! A crash can only truncate the last record. If a topic has several records, the last one wins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{Message, Micros, wire::Field};
+use crate::{Message, Micros, legacy, wire::Field};
 
 /// The beginning of a file of this version.
 pub const HEADER: &[u8] = b"banyan-values 2\n";
-const HEADER_1: &[u8] = b"banyan-values 1\n";
 /// The beginning of a file of any version.
 const NAME: &[u8] = b"banyan-values ";
 const CHECKSUM_BYTES: usize = 8;
@@ -68,7 +67,7 @@ pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
     if HEADER.starts_with(file) {
         return Ok(Loaded { truncated: file != HEADER, ..Loaded::default() });
     }
-    let records = file.strip_prefix(HEADER).or_else(|| file.strip_prefix(HEADER_1));
+    let records = file.strip_prefix(HEADER).or_else(|| file.strip_prefix(legacy::VALUES_HEADER));
     let version = file.strip_prefix(NAME).and_then(|rest| rest.split(|byte| *byte == b'\n').next());
     if records.is_none() && version.is_some_and(|version| !version.is_empty() && version.iter().all(u8::is_ascii_digit))
     {

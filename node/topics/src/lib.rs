@@ -11,6 +11,7 @@ mod config;
 mod error;
 mod inbox;
 pub mod journal;
+mod legacy;
 mod log;
 mod machine;
 mod message;
@@ -19,21 +20,21 @@ mod scope;
 mod shelf;
 mod trie;
 mod values;
+mod will;
 mod wire;
 
 pub use config::*;
 pub use error::TopicError;
 pub use inbox::{Gap, GapReason, Item};
 pub use machine::{
-    Answer, Handle, Now, Outcome, Output, Packer, PeerRow, Presence, Question, Stats, StreamId, Subscription, Tags,
-    Topics, Unpacker,
+    Answer, Handle, Now, Outcome, Output, Packer, PeerRow, Positions, Presence, Question, SharedMessages, Stats,
+    StreamId, Subscription, Tags, Topics, Unpacker,
 };
-pub use machine::{Positions, SharedMessages};
-pub use message::{ADOPTED, FACT, GUESS, RETRACTION, SKEW_US_MAX};
-pub use message::{Draft, Message, MessageId};
+pub use message::{Draft, Message, MessageId, SKEW_US_MAX};
 pub use name::{Filter, Topic, is_plain_text};
 pub use scope::Scope;
 pub use values::SESSION_COPIES;
+pub use will::{RecordState, Will, WillKind, claim_of};
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.
 type Micros = i64;

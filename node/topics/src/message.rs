@@ -5,7 +5,7 @@ use std::fmt;
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use crate::{Handle, Micros, SECOND, STAMP_STEP, Topic};
+use crate::{Handle, Micros, RecordState, SECOND, Topic, Will};
 
 /// Two clocks agree if they differ by at most this many microseconds.
 pub const SKEW_US_MAX: u64 = 1_000_000;
@@ -63,38 +63,6 @@ pub struct Draft {
     pub properties: Bytes,
     /// The listener of the writing client, for MQTT's No Local option. Not sent to other nodes.
     pub client: Option<Handle>,
-}
-
-/// Added to the claim in the mark of a will: another node than the client's server has published the will.
-pub const GUESS: u64 = 1;
-/// Added to the claim in the mark of a will: the message is no will, but takes a guess back.
-pub const RETRACTION: u64 = 2;
-/// What a client's own server writes of a connection ranks at least this far above the claim. Guesses rank below.
-pub const FACT: u64 = 4;
-/// Added to the claim of a record: a node has taken the session over without a connection of the client.
-pub const ADOPTED: u64 = FACT + 1;
-
-/// The MQTT connection to which a will belongs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Will {
-    /// The topic of the client's record.
-    pub(crate) record: Topic,
-    /// The stamp that the record had during the connection, plus [`GUESS`] or [`RETRACTION`] if the message is one.
-    pub(crate) stamp: u64,
-}
-
-impl Will {
-    pub(crate) const fn claim(&self) -> u64 {
-        self.stamp - self.stamp % STAMP_STEP
-    }
-
-    pub(crate) const fn is_guess(&self) -> bool {
-        self.stamp % STAMP_STEP == GUESS
-    }
-
-    pub(crate) const fn is_retraction(&self) -> bool {
-        self.stamp % STAMP_STEP == RETRACTION
-    }
 }
 
 impl Draft {
@@ -166,10 +134,10 @@ impl Message {
         &self.draft
     }
 
-    /// Whether the message is the will of the client that has this `record`.
+    /// The connection whose will this message is, or retracts.
     #[must_use]
-    pub fn is_will_of(&self, record: &Topic) -> bool {
-        self.will.as_ref().is_some_and(|will| will.record == *record)
+    pub fn will(&self) -> Option<&Will> {
+        self.will.as_deref()
     }
 
     /// Whether the message is the will of an MQTT client, or takes one back.
@@ -182,7 +150,7 @@ impl Message {
     pub(crate) fn is_twin(&self, other: &Self) -> bool {
         let repeats = match (&self.will, &other.will) {
             (Some(will), _) | (_, Some(will)) if will.is_retraction() => true,
-            (Some(one), Some(other)) => one.record == other.record && one.claim() == other.claim(),
+            (Some(one), Some(other)) => one.record == other.record && one.claim == other.claim,
             _ => false,
         };
         self.id == other.id || (repeats && self.draft.payload == other.draft.payload)
@@ -191,7 +159,7 @@ impl Message {
     /// Whether this last value may be a record that ends a connection. It must not overtake the will: a node that has the record
     /// no longer publishes the will itself.
     pub(crate) fn is_closing_record(&self) -> bool {
-        self.topic().is_record() && !self.stamp.is_multiple_of(STAMP_STEP)
+        self.topic().is_record() && RecordState::of(self.stamp) != RecordState::Open
     }
 
     /// The memory that the message takes, in bytes.

@@ -8,9 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{
     Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, MIB, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX,
-    SUBSCRIPTION_FILTERS_MAX, TIME_MAX, Topic,
-    advert::Levels,
-    message::{Source, Will},
+    SUBSCRIPTION_FILTERS_MAX, TIME_MAX, Topic, Will, WillKind, advert::Levels, legacy, message::Source,
 };
 
 /// Largest frame from a client, in bytes.
@@ -393,6 +391,26 @@ impl Field for Start {
     }
 }
 
+impl Field for Will {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        self.record.put(out, now);
+        self.claim.put(out, now);
+        out.push(self.kind as u8);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        let record = Topic::take(input, now)?;
+        let claim = u64::take(input, now)?;
+        let kind = match input.split_off_first()? {
+            0 => WillKind::Confirmed,
+            1 => WillKind::Presumed,
+            2 => WillKind::Retraction,
+            _ => return None,
+        };
+        Some(Self { record, claim, kind })
+    }
+}
+
 impl Field for Arc<Message> {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
         self.id.source().put(out, now);
@@ -428,21 +446,20 @@ fn put_head((number, stamp, born): (u64, u64, Micros), out: &mut Vec<u8>, now: M
 
 /// Appends the *body* of a message: the part of its encoding that depends neither on the reader nor on the time.
 pub(crate) fn put_body(draft: &Draft, will: Option<&Will>, out: &mut Vec<u8>) {
-    let flags = u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3 | u8::from(will.is_some()) << 4;
+    let flags = u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3 | u8::from(will.is_some()) << 5;
     out.push(draft.qos.min(2) | flags);
     draft.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1).put(out, 0);
     draft.topic.put(out, 0);
     draft.properties.put(out, 0);
     draft.payload.put(out, 0);
     if let Some(will) = will {
-        will.record.put(out, 0);
-        will.stamp.put(out, 0);
+        will.put(out, 0);
     }
 }
 
 /// An upper bound for the size of a message's body.
 pub(crate) fn body_bytes_max(Message { draft, will, .. }: &Message) -> usize {
-    let will = will.as_ref().map_or(0, |will| 12 + will.record.as_str().len());
+    let will = will.as_ref().map_or(0, |will| 13 + will.record.as_str().len());
     16 + draft.topic.as_str().len() + draft.properties.len() + draft.payload.len() + will
 }
 
@@ -478,11 +495,14 @@ pub(crate) fn take_body(input: &mut &[u8]) -> Option<(Draft, Option<Box<Will>>)>
         payload: take_bytes(input, LARGE_PAYLOAD_BYTES_MAX)?,
         client: None,
     };
-    let will = match flags & 16 {
-        0 => None,
-        _ => Some(Box::new(Will { record: Topic::take(input, 0)?, stamp: u64::take(input, 0)? })),
+    let will = if flags & 32 != 0 {
+        Some(Will::take(input, 0)?)
+    } else if flags & legacy::WILL_FLAG != 0 {
+        Some(legacy::take_will(input)?)
+    } else {
+        None
     };
-    Some((draft, will))
+    Some((draft, will.map(Box::new)))
 }
 
 #[cfg(test)]

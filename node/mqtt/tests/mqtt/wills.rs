@@ -1,6 +1,6 @@
 //! A will that another node publishes is a guess, and loses to every fact.
 
-use banyan_topics::{Config, Draft};
+use banyan_topics::{Config, Draft, Will, WillKind};
 use mqtt_proto::{QoS, v5};
 
 use crate::{
@@ -122,7 +122,7 @@ fn a_guess_is_taken_back_from_a_subscriber_that_has_changed_sides() {
 }
 
 #[test]
-fn the_unmarked_guess_of_version_0_2_0_loses_to_an_orderly_end() {
+fn a_will_that_another_node_confirms_loses_to_an_orderly_end() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let watcher = mesh.add(false, &UP);
     mesh.devices[watcher].hello.last_will = None;
@@ -136,7 +136,8 @@ fn the_unmarked_guess_of_version_0_2_0_loses_to_an_orderly_end() {
     let (claim, record) = newest.flatten().expect("the device has a record");
     say_goodbye(&mut mesh, device);
     let will = Draft { retain: true, qos: 1, ..Draft::new("up/1".parse().expect("a topic"), "offline".into()) };
-    mesh.with(1, |own, now| own.topics.put_will(now, will, claim + 1, (&record, claim)).expect("it is written"));
+    let mark = Will { record, claim, kind: WillKind::Confirmed };
+    mesh.with(1, |own, now| own.topics.put_will(now, will, claim + 1, mark).expect("it is written"));
     mesh.run(3 * S);
     assert_eq!(mesh.devices[watcher].payloads("up/"), ["online"]);
     assert_eq!(mesh.values(1)["up/1"], "online");

@@ -18,12 +18,13 @@ use super::{
     listeners::{Interest, Phase},
 };
 use crate::{
-    Gap, GapReason, MILLISECOND, Message, MessageId, Micros, OLD_REMOVALS_BYTES_MAX, STAMP_STEP, TIME_MAX, Topic,
+    Gap, GapReason, MILLISECOND, Message, MessageId, Micros, OLD_REMOVALS_BYTES_MAX, RecordState, TIME_MAX, Topic,
     TopicError,
     advert::{Advert, Levels},
+    claim_of,
     inbox::{Entry, FALLEN_BACK},
     journal::Record,
-    message::{FACT, Source},
+    message::Source,
     micros,
     values::{Class, Merged},
 };
@@ -44,9 +45,8 @@ impl Topics {
             self.values.remove(message.topic());
             let entry =
                 self.values.insert(Arc::new(Message { born: -age, lag: 0, ..Arc::unwrap_or_clone(message) }), true);
-            let offset = entry.message.stamp % STAMP_STEP;
-            if entry.message.is_closing_record() && offset < FACT {
-                entry.past.get_or_insert_default().earlier_guess = Some(entry.message.stamp - offset);
+            if entry.message.topic().is_record() && RecordState::of(entry.message.stamp).is_presumed() {
+                entry.past.get_or_insert_default().earlier_guess = Some(claim_of(entry.message.stamp));
             }
         }
         self.advertise(Advert { keeps, ..self.advert });
@@ -223,7 +223,7 @@ impl Topics {
         // Nor does it tell that of a guess, which the other node may still have doubted. Had it not, the listener would be ahead.
         let was_doubted = |interest: &Interest| {
             let ahead = self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()));
-            value.will.as_ref().is_some_and(|will| will.is_guess()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
+            value.will.as_ref().is_some_and(|will| will.is_presumed()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
         };
         // The positions of a copy may be those of another side of a cut, where its client has not been.
         let may_be_behind = |interest: &Interest| {

@@ -13,6 +13,7 @@ use crate::{
     Filter, Item, Message, Micros, SUBSCRIPTION_FILTERS_MAX, Topic, TopicError,
     advert::Levels,
     inbox::{Entry, Queue},
+    legacy,
     message::Source,
     micros,
     wire::{Absence, Frame},
@@ -237,10 +238,9 @@ impl Topics {
                 Some(Entry::Value { topic, version, .. }) => {
                     let value = self.values.get(&topic).map(|entry| &entry.message);
                     let is_wanted = |value: &&Arc<Message>| {
-                        // A twin replaces a value without another entry. Version 0.2.0 has saved removals like other values.
-                        ([Entry::version_of(value), (value.stamp, value.id.number)].contains(&version)
-                            || value.is_will())
-                            && self.allows(Right::Subscribe, &topic, &self.me.writer)
+                        let is_unchanged = Entry::version_of(value) == version || legacy::is_version_of(value, version);
+                        // A duplicate of a will replaces that will without another entry in the queue.
+                        (is_unchanged || value.is_will()) && self.allows(Right::Subscribe, &topic, &self.me.writer)
                     };
                     let Some(value) = value.filter(is_wanted) else { continue };
                     Item::Value(Arc::clone(value))

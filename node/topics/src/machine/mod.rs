@@ -49,11 +49,11 @@ use self::{
 };
 use crate::{
     Config, Draft, LARGE_PAYLOAD_BYTES_MAX, MILLISECOND, Message, MessageId, Micros, PROPERTIES_BYTES_MAX, SECOND,
-    STAMP_STEP, TIME_MAX, Topic, TopicError,
+    STAMP_STEP, TIME_MAX, Topic, TopicError, Will,
     advert::{Advert, Levels},
     inbox::Inbox,
     log::Log,
-    message::{Source, Will},
+    message::Source,
     micros,
     trie::Trie,
     values::Values,

@@ -2,15 +2,10 @@
 
 use std::sync::Arc;
 
-use banyan_topics::{Now, Topics};
+use banyan_topics::{Now, RecordState, Topics, Will, WillKind};
 use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
 
-use crate::{
-    ConnectionId, Server,
-    record::{self, ENDED, Witness},
-    server::moving::copies,
-    session::State,
-};
+use crate::{ConnectionId, Server, record, server::moving::copies, session::State};
 
 impl Server {
     /// Ends a connection, and tells a client of version 5 the reason.
@@ -98,7 +93,10 @@ impl Server {
         }
         will.client = Some(session.listener);
         let published = match &session.record {
-            Some(record) => record::publish_will(topics, now, will, (record, session.claimed), Witness::Server),
+            Some(record) => {
+                let mark = Will { record: record.clone(), claim: session.claimed, kind: WillKind::Confirmed };
+                record::publish_will(topics, now, will, mark)
+            }
             None => topics.put(now, will).map(drop),
         };
         if let Err(error) = published {
@@ -118,7 +116,7 @@ impl Server {
         if let Some((failover, topic)) = self.failover.as_mut().zip(session.record) {
             failover.remove_client(&topic);
             // A record that cannot be written was reported when it was claimed.
-            let _ = record::write(topics, now, &topic, None, session.claimed + ENDED);
+            let _ = record::write(topics, now, &topic, None, RecordState::Ended.stamp(session.claimed));
             copies::remove(topics, now, &topic, true);
         }
     }

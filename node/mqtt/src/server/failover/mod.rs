@@ -15,7 +15,7 @@ mod stall;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_topics::{
-    ADOPTED, Draft, FACT, Handle, Item, Message, Now, RETRACTION, STAMP_STEP, Topic, TopicError, Topics,
+    Draft, Handle, Item, Message, Now, RecordState, STAMP_STEP, Topic, TopicError, Topics, Will, WillKind, claim_of,
 };
 use mqtt_proto::v5::DisconnectReasonCode as Reason;
 
@@ -23,7 +23,7 @@ use self::orphans::Orphans;
 pub(super) use self::stall::Stall;
 use crate::{
     Server,
-    record::{self, DISCONNECTED, Record, claim_of},
+    record::{self, Record},
     server::{
         moving::{asides, copies},
         shared,
@@ -113,7 +113,13 @@ impl Session {
         {
             self.is_open = false;
             // A record that cannot be written was reported when it was claimed.
-            let _ = record::write(topics, now, topic, Some(&self.to_record(topics)), self.claimed + DISCONNECTED);
+            let _ = record::write(
+                topics,
+                now,
+                topic,
+                Some(&self.to_record(topics)),
+                RecordState::Closed.stamp(self.claimed),
+            );
         }
     }
 
@@ -123,8 +129,8 @@ impl Session {
         let Some(topic) = self.raise_claim(topics, 0) else { return };
         self.is_open = self.will.is_some();
         // A plain claim would tell other nodes to drop a will that is still on its way.
-        let stamp = if self.is_open { self.claimed } else { self.claimed + ADOPTED };
-        let _ = record::write(topics, now, &topic, Some(&self.to_record(topics)), stamp);
+        let state = if self.is_open { RecordState::Open } else { RecordState::Adopted };
+        let _ = record::write(topics, now, &topic, Some(&self.to_record(topics)), state.stamp(self.claimed));
     }
 
     fn to_record(&self, topics: &Topics) -> Record {
@@ -226,7 +232,7 @@ impl Server {
         // Two nodes that are cut off from each other may choose the same claim.
         let is_elsewhere = match &found {
             Some(found) => found.holder.0 != topics.me().0,
-            None => value.id().writer != topics.me().0 && !record::is_guessed(stamp),
+            None => value.id().writer != topics.me().0 && !RecordState::of(stamp).is_presumed(),
         };
         if claim_of(stamp) < session.claimed || (claim_of(stamp) == session.claimed && !is_elsewhere) {
             return;
@@ -256,7 +262,7 @@ impl Server {
             // As a plain message, because nodes drop the will of a client that is connected.
             Some(Record { is_open: true, .. }) if will.retain => {
                 // The birth was written here, so the will can be.
-                let _ = topics.put_at(now, will.clone(), session.claimed + FACT);
+                let _ = topics.put_at(now, will.clone(), WillKind::Confirmed.stamp_above(session.claimed));
             }
             Some(Record { is_open: true, .. }) => {}
             _ => self.publish_will(topics, now, client),
@@ -268,10 +274,8 @@ impl Server {
         let Some(session) = self.client_of(record).and_then(|client| self.sessions.get_mut(&client)) else { return };
         // The will of a later connection may be ahead of its record. A new claim would outrank that record, but not the will.
         let value = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));
-        let is_superseded = value.is_some_and(|value| {
-            value.is_will_of(record)
-                && value.unix_us() % STAMP_STEP == FACT
-                && claim_of(value.unix_us()) > session.claimed
+        let is_superseded = value.and_then(|value| value.will()).is_some_and(|will| {
+            will.record == *record && will.kind == WillKind::Confirmed && will.claim > session.claimed
         });
         if !session.is_open || is_superseded {
             return;
@@ -280,7 +284,8 @@ impl Server {
             && !(will.retain && birth.retain)
         {
             let birth = Draft { retain: false, qos: birth.qos.min(1), receipt: false, ..birth.clone() };
-            let _ = topics.put_will(now, birth, now.unix_us, (record, session.claimed + RETRACTION));
+            let retraction = Will { record: record.clone(), claim: session.claimed, kind: WillKind::Retraction };
+            let _ = topics.put_will(now, birth, now.unix_us, retraction);
         }
         // The least stamp will do. The connection may be half-open, and must not beat one that this node has yet to hear of.
         let _ = session.claim(topics, now, 0);

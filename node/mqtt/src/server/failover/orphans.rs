@@ -9,11 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_topics::{Draft, Now, STAMP_STEP, Topic, Topics};
+use banyan_topics::{Draft, Now, RecordState, Topic, Topics, Will, WillKind, claim_of};
 
 use crate::{
     Server,
-    record::{self, GUESSED_DISCONNECTED, GUESSED_ENDED, Record, Witness, claim_of},
+    record::{self, Record},
     server::moving::copies,
 };
 
@@ -100,12 +100,12 @@ impl Server {
         let mut lost = 0_usize;
         for (topic, orphan) in due {
             let Some((found, stamp)) = self.orphan(topics, &topic) else { continue };
-            let claim = claim_of(stamp).min(u64::MAX - STAMP_STEP);
+            let claim = claim_of(stamp);
             if let Some((will, _)) = &found.will
                 && !live.contains(&will.topic)
                 && !orphan.is_outdated(topics, now, &found, will)
             {
-                self.guess_will(topics, now, &found, (&topic, claim));
+                self.guess_will(topics, now, &found, Will { record: topic.clone(), claim, kind: WillKind::Presumed });
             }
             let is_own = found.holder.0 == topics.me().0;
             let adopted = if is_own { self.adopt_copy(topics, now, &topic) } else { None };
@@ -114,12 +114,18 @@ impl Server {
                 if found.lasts && found.holder != topics.me() && !self.copies.has_expired(topics, &topic) {
                     lost += 1;
                 }
-                let _ = record::write(topics, now, &topic, None, (claim + GUESSED_ENDED).max(stamp.saturating_add(1)));
+                let ended = RecordState::PresumedEnded.stamp(claim).max(stamp.saturating_add(1));
+                let _ = record::write(topics, now, &topic, None, ended);
                 copies::remove(topics, now, &topic, true);
             } else if found.is_open {
                 let closed = Record { is_open: false, will: None, ..found };
-                let _ =
-                    record::write(topics, now, &topic, closed.lasts.then_some(&closed), claim + GUESSED_DISCONNECTED);
+                let _ = record::write(
+                    topics,
+                    now,
+                    &topic,
+                    closed.lasts.then_some(&closed),
+                    RecordState::PresumedClosed.stamp(claim),
+                );
             }
             if let Some(client) = adopted {
                 self.expire(topics, now, &client);
@@ -143,7 +149,7 @@ impl Server {
         live
     }
 
-    fn guess_will(&mut self, topics: &mut Topics, now: Now, found: &Record, claim: (&Topic, u64)) {
+    fn guess_will(&mut self, topics: &mut Topics, now: Now, found: &Record, mark: Will) {
         let Some((will, _)) = &found.will else { return };
         if let Some((client, user)) = &found.author
             && !self.access.rights(client, user).may_write(&will.topic)
@@ -153,7 +159,7 @@ impl Server {
                 will.topic.as_str()
             ));
         }
-        if let Err(error) = record::publish_will(topics, now, will.clone(), claim, Witness::Other) {
+        if let Err(error) = record::publish_will(topics, now, will.clone(), mark) {
             self.warn(format!("the will of a client of a lost node is not published: {error}"));
         }
     }

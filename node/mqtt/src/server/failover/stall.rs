@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_topics::{Now, Topics};
+use banyan_topics::{Now, RecordState, Topics};
 use mqtt_proto::v5::ConnectReasonCode as Code;
 
 use crate::{
@@ -80,7 +80,10 @@ impl Server {
     /// Whether the CONNECT of `client` is probably older than a connection that another node has had in the last `span`.
     fn is_outdated(&self, topics: &Topics, id: ConnectionId, client: &str, span: Duration) -> bool {
         let Some(value) = topics.value(&record::topic(client)) else { return false };
-        if value.id().writer == topics.me().0 || topics.age(value) > span || record::is_guessed(value.unix_us()) {
+        if value.id().writer == topics.me().0
+            || topics.age(value) > span
+            || RecordState::of(value.unix_us()).is_presumed()
+        {
             return false;
         }
         Record::decode(value).is_some_and(|found| found.is_open)

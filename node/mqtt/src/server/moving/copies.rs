@@ -15,7 +15,9 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{ADOPTED, Filter, Handle, Message, Now, SESSION_COPIES, STAMP_STEP, Topic, Topics, Unpacker};
+use banyan_topics::{
+    Filter, Handle, Message, Now, RecordState, SESSION_COPIES, STAMP_STEP, Topic, Topics, Unpacker, claim_of,
+};
 use bytes::Bytes;
 
 use super::{
@@ -26,7 +28,7 @@ use super::{
 use crate::{
     ConnectionId, Server,
     access::{Access, User},
-    record::{self, Record, claim_of},
+    record::{self, Record},
     server::{clients::FREE_SHARE, shared},
     session::{Session, State},
 };
@@ -294,7 +296,7 @@ impl Server {
     fn read_copy(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
         let value = topics.value(record)?;
         let (holder, claim) = (Record::decode(value).filter(|found| found.lasts)?.holder.0, claim_of(value.unix_us()));
-        let is_adopted = value.unix_us() - claim == ADOPTED;
+        let is_adopted = RecordState::of(value.unix_us()) == RecordState::Adopted;
         let value = topics.value(&topic_of(record)?)?;
         let (stamp, mut copy) = (value.unix_us(), Stored::of(topics, value)?);
         // An adoption makes the least claim, so the client has not connected in between.

@@ -18,7 +18,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker};
+use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker, claim_of};
 use bytes::Bytes;
 
 use self::parcel::Unpacked;
@@ -155,9 +155,9 @@ impl Server {
 
     /// Answers the requests of other nodes, and takes their answers.
     pub(crate) fn review_moves(&mut self, topics: &mut Topics, now: Now) {
-        self.moves.given.retain(|_, given| {
-            given.until > now.at && record::claim_of(record::stamp(topics, &given.record)) <= given.claimed
-        });
+        self.moves
+            .given
+            .retain(|_, given| given.until > now.at && claim_of(record::stamp(topics, &given.record)) <= given.claimed);
         if let Some(until) = self.moves.given.values().map(|given| given.until).min() {
             self.set_timeout(until);
         }
@@ -203,7 +203,7 @@ impl Server {
             let has_will = self.sessions.get(client)?.will.is_some();
             let parcel = self.give_up(topics, now, (client, asked.from), reads_backlogs)?;
             let record = record::topic(client);
-            let claimed = record::claim_of(record::stamp(topics, &record));
+            let claimed = claim_of(record::stamp(topics, &record));
             let given = Given { fetch, parcel, record, claimed, has_will, sent: 0, until };
             self.moves.given.insert(client.to_owned(), given);
         } else if !is_begun {
@@ -303,7 +303,7 @@ impl Server {
     pub(crate) fn claim_moved(&mut self, topics: &mut Topics, now: Now, client: &str, has_will: bool) {
         let Some(session) = self.sessions.get_mut(client) else { return };
         let topic = record::topic(client);
-        if record::claim_of(record::stamp(topics, &topic)) > session.claimed {
+        if claim_of(record::stamp(topics, &topic)) > session.claimed {
             // The client has connected elsewhere while its session was on the way.
             return self.review_session(topics, now, &topic);
         }

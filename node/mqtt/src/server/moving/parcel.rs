@@ -4,12 +4,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Filter, Handle, Message, Now, Packer, Topics, Unpacker};
+use banyan_topics::{Filter, Handle, Message, Now, Packer, Topics, Unpacker, claim_of};
 
 use crate::{
     IN_FLIGHT_MAX,
     access::User,
-    record,
     server::shared::{self, Backlogs, Succession},
     session::{Delivery, Session, Subscription},
 };
@@ -240,7 +239,7 @@ impl Session {
         self.expiry_s = input.number()?;
         let away_s = u32::try_from(input.number::<u64>()?).unwrap_or(u32::MAX);
         self.earlier_absence = Duration::from_secs(away_s.into()) + age;
-        self.claimed = record::claim_of(input.number()?);
+        self.claimed = claim_of(input.number()?);
         self.serial = input.number()?;
         self.last_packet_id = input.number()?;
         self.visits = (0..input.number::<usize>()?).map(|_| input.number()).collect::<Option<_>>()?;

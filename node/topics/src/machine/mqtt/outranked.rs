@@ -6,16 +6,15 @@
 use std::sync::Arc;
 
 use crate::{
-    Draft, Message, Micros, RECORDS, RECORDS_MAX, STAMP_STEP,
+    Draft, Message, Micros, RECORDS, RECORDS_MAX, RecordState, WillKind, claim_of,
     machine::{Now, Topics},
-    message::FACT,
 };
 
 impl Topics {
     /// Called when a last value has replaced `old`. Remembers a will that this node has published for a client of its own.
     pub(super) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
         let is_own_will =
-            old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.stamp == will.claim());
+            old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.kind == WillKind::Confirmed);
         if is_own_will
             && !by.is_will()
             && by.born < old.born
@@ -37,7 +36,7 @@ impl Topics {
             if !value.is_will() && value.born < published && !self.is_birth(&value) {
                 let draft = Draft { receipt: false, ..message.draft.clone() };
                 // The will was written here before, so only a change of the rules can refuse it.
-                let _ = self.put_will(now, draft, value.stamp.saturating_add(FACT), (&will.record, will.claim()));
+                let _ = self.put_will(now, draft, will.kind.stamp_above(value.stamp), (**will).clone());
             }
         }
     }
@@ -46,19 +45,19 @@ impl Topics {
     fn first_published(&mut self, message: &Message) -> Option<Micros> {
         let will = message.will.as_ref()?;
         let record = self.values.get_mut(&will.record)?;
-        if record.message.stamp >= will.claim().saturating_add(STAMP_STEP) {
+        if claim_of(record.message.stamp) > will.claim {
             return None;
         }
         let first = &mut record.past.get_or_insert_default().outranked_will;
-        first.take_if(|(claim, _)| *claim != will.claim());
-        Some(first.get_or_insert((will.claim(), message.born)).1)
+        first.take_if(|(claim, _)| *claim != will.claim);
+        Some(first.get_or_insert((will.claim, message.born)).1)
     }
 
     /// Whether a connection has written `value` on the topic of its own will: it may be the same device under another id. Such a
     /// *birth* has the stamp of that connection's record.
     fn is_birth(&self, value: &Message) -> bool {
         let mut records = self.values.below(RECORDS, None).map(|entry| &entry.message);
-        value.stamp.is_multiple_of(STAMP_STEP)
+        RecordState::of(value.stamp) == RecordState::Open
             && records.any(|record| record.stamp == value.stamp && record.id.source() == value.id.source())
     }
 }

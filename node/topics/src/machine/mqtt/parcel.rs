@@ -485,7 +485,7 @@ impl Topics {
         if self.age(message) > self.config.log_age {
             return;
         }
-        if message.will.as_ref().is_some_and(|will| will.is_guess()) {
+        if message.will.as_ref().is_some_and(|will| will.is_presumed()) {
             self.admit(message);
         }
         if self.takes_value(message) {

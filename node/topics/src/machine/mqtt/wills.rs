@@ -10,9 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    Draft, Message, MessageId, RECORDS_MAX, STAMP_STEP, Topic, TopicError,
+    Draft, Message, MessageId, RECORDS_MAX, RecordState, Topic, TopicError, Will, WillKind, claim_of,
     machine::{Now, Topics},
-    message::{ADOPTED, FACT, RETRACTION, Will},
     values::{Past, RetractedBy},
 };
 
@@ -25,29 +24,17 @@ enum Standing {
     Refuted,
 }
 
-/// Whether a client's `record` was written by a node that took the session over without a connection of the client.
-const fn is_adoption(record: &Message) -> bool {
-    record.stamp % STAMP_STEP == ADOPTED
-}
-
 impl Topics {
-    /// Like [`Topics::put_at`], for the will of the MQTT connection during which the client's `record` had the stamp `claim`.
+    /// Writes a will or its retraction, with `stamp` for the time of day.
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.
-    pub fn put_will(
-        &mut self,
-        now: Now,
-        draft: Draft,
-        stamp: u64,
-        (record, claim): (&Topic, u64),
-    ) -> Result<MessageId, TopicError> {
-        let will = Will { record: record.clone(), stamp: claim };
+    pub fn put_will(&mut self, now: Now, draft: Draft, stamp: u64, will: Will) -> Result<MessageId, TopicError> {
         let id = self.write(now, draft, stamp, Some(Box::new(will.clone())))?;
         // A session that resumes here later gets the guess from the log, and must not get another node's as well.
-        if let Some(record) = self.values.get_mut(record).filter(|_| will.is_guess()) {
+        if let Some(record) = self.values.get_mut(&will.record).filter(|_| will.is_presumed()) {
             let delivered = &mut record.past.get_or_insert_default().delivered_will;
-            *delivered = delivered.filter(|(claim, _)| *claim == will.claim()).or(Some((will.claim(), id)));
+            *delivered = delivered.filter(|(claim, _)| *claim == will.claim).or(Some((will.claim, id)));
         }
         Ok(id)
     }
@@ -56,7 +43,7 @@ impl Topics {
         let (Some(keeper), Some(record)) = (&self.mqtt.keeper, self.value(&will.record)) else {
             return Standing::Believed;
         };
-        if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim() {
+        if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim {
             return Standing::Believed;
         }
         let server = record.id.source();
@@ -64,21 +51,21 @@ impl Topics {
         if keeper.present.contains(&will.record) && server == self.me {
             return Standing::Refuted;
         }
-        // An adoption is no connection, though it may have chosen the same claim behind a cut.
-        let offset = record.stamp - will.claim();
-        let is_same_connection = offset < STAMP_STEP && !is_adoption(record);
-        // A node of version 0.2.0 does not mark its guesses.
-        let is_guess = will.is_guess() || (is_same_connection && server.writer != message.id.writer);
+        let state = RecordState::of(record.stamp);
+        // Two nodes may choose the same claim during a partition. Only the one whose record has won can confirm the will.
+        let is_same_connection = claim_of(record.stamp) == will.claim && state != RecordState::Adopted;
+        let is_presumed = will.is_presumed() || (is_same_connection && server.writer != message.id.writer);
         // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
-        if !is_guess || server == message.id.source() {
+        if !is_presumed || server == message.id.source() {
             return Standing::Believed;
         }
-        match offset {
+        match state {
             // An adopted session has no connection, and its record no longer says how the last one ended.
-            _ if is_adoption(record) => Standing::Believed,
-            FACT.. => Standing::Refuted,
-            0 if server == self.me => Standing::Refuted,
-            0 if self.is_running(server.writer, server.epoch) => Standing::Doubted,
+            RecordState::Adopted => Standing::Believed,
+            _ if !is_same_connection => Standing::Refuted,
+            RecordState::Closed | RecordState::Ended => Standing::Refuted,
+            RecordState::Open if server == self.me => Standing::Refuted,
+            RecordState::Open if self.is_running(server.writer, server.epoch) => Standing::Doubted,
             _ => Standing::Believed,
         }
     }
@@ -87,7 +74,7 @@ impl Topics {
     pub(crate) fn admit(&mut self, message: &Message) -> bool {
         let Some(will) = &message.will else { return true };
         if self.standing(message, will) != Standing::Believed {
-            self.note_contradiction(&will.record, will.claim());
+            self.note_contradiction(&will.record, will.claim);
             return false;
         }
         let is_own = message.id.source() == self.me;
@@ -95,24 +82,24 @@ impl Topics {
         let Some(record) = self.values.get_mut(&will.record) else { return true };
         let Past { delivered_will: delivered, earlier_guess, retracted, .. } =
             &mut **record.past.get_or_insert_default();
-        let is_repeated = delivered.is_some_and(|(claim, id)| claim == will.claim() && id != message.id);
+        let is_repeated = delivered.is_some_and(|(claim, id)| claim == will.claim && id != message.id);
         if will.is_retraction() {
             if is_repeated {
                 *delivered = None;
             }
-            let was_guessed_earlier = earlier_guess.take_if(|claim| *claim == will.claim()).is_some();
+            let was_guessed_earlier = earlier_guess.take_if(|claim| *claim == will.claim).is_some();
             let by = if message.is_retained() { RetractedBy::Value } else { RetractedBy::Birth };
-            let follows_value = by == RetractedBy::Birth && *retracted == Some((will.claim(), RetractedBy::Value));
+            let follows_value = by == RetractedBy::Birth && *retracted == Some((will.claim, RetractedBy::Value));
             let is_admitted = is_repeated || was_guessed_earlier || follows_value;
             if is_admitted {
-                *retracted = Some((will.claim(), by));
+                *retracted = Some((will.claim, by));
             }
             return is_admitted;
         }
-        if is_late || (is_repeated && (!is_own || will.is_guess())) {
+        if is_late || (is_repeated && (!is_own || will.is_presumed())) {
             return false;
         }
-        *delivered = Some((will.claim(), message.id));
+        *delivered = Some((will.claim, message.id));
         true
     }
 
@@ -120,7 +107,7 @@ impl Topics {
     pub(crate) fn is_retracted_by_birth(&self, value: &Message) -> bool {
         let Some(will) = value.will.as_ref().filter(|will| will.is_retraction()) else { return false };
         let past = self.values.get(&will.record).and_then(|record| record.past.as_ref());
-        past.is_some_and(|past| past.retracted == Some((will.claim(), RetractedBy::Birth)))
+        past.is_some_and(|past| past.retracted == Some((will.claim, RetractedBy::Birth)))
     }
 
     /// Whether a third node has had the client since its will, or has replaced the will as a last value.
@@ -128,8 +115,8 @@ impl Topics {
         let source = message.id.source();
         if let Some(record) = self.value(&will.record)
             && record.id.source() != source
-            && record.stamp >= will.claim().saturating_add(STAMP_STEP)
-            && !is_adoption(record)
+            && claim_of(record.stamp) > will.claim
+            && RecordState::of(record.stamp) != RecordState::Adopted
         {
             return true;
         }
@@ -153,7 +140,7 @@ impl Topics {
             keeper.guesses.insert(message.topic().clone(), Arc::clone(message));
         }
         self.wake_keeper();
-        self.note_contradiction(&will.record, will.claim());
+        self.note_contradiction(&will.record, will.claim);
         true
     }
 
@@ -164,10 +151,10 @@ impl Topics {
         }
         let Some(open) = self.value(message.topic()) else { return false };
         let server = open.id.source();
-        let is_guess = open.stamp.is_multiple_of(STAMP_STEP)
-            && (1..FACT).contains(&message.stamp.wrapping_sub(open.stamp))
+        let is_presumed = claim_of(message.stamp) == open.stamp
+            && RecordState::of(message.stamp).is_presumed()
             && server.writer != message.id.writer;
-        if !is_guess || !self.is_running(server.writer, server.epoch) {
+        if !is_presumed || !self.is_running(server.writer, server.epoch) {
             return false;
         }
         self.note_contradiction(message.topic(), open.stamp);
@@ -226,7 +213,7 @@ impl Topics {
     fn holds_same_will(&self, guess: &Message, will: &Will) -> bool {
         let Some(value) = self.value(guess.topic()) else { return false };
         let Some(held) = value.will.as_ref().filter(|held| !held.is_retraction()) else { return false };
-        let is_same_guess = held.is_guess() && held.record == will.record && held.claim() == will.claim();
+        let is_same_guess = held.is_presumed() && held.record == will.record && held.claim == will.claim;
         is_same_guess || value.payload() == guess.payload()
     }
 
@@ -243,7 +230,8 @@ impl Topics {
             _ => Draft::new(guess.topic().clone(), Bytes::new()),
         };
         let draft = Draft { retain: true, receipt: false, qos: former.qos.min(1), client: None, ..former };
+        let retraction = Will { kind: WillKind::Retraction, ..will.clone() };
         // Where the rules forbid this node the topic, they have forbidden the will of its client too.
-        let _ = self.put_will(now, draft, guess.stamp.saturating_add(1), (&will.record, will.claim() + RETRACTION));
+        let _ = self.put_will(now, draft, retraction.kind.stamp_above(guess.stamp), retraction);
     }
 }
