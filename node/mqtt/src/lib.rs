@@ -10,12 +10,14 @@
 //! | `server/failover/` | makes the servers of a mesh act as one |
 //! | `server/moving/` | carries sessions to another node, and across a restart or a crash |
 //! | `server/shared/` | shared subscriptions |
+//! | `legacy.rs` | reads what earlier releases have stored |
 //! | `session/`, `access/`, `record.rs`, `codec.rs`, `limits.rs` | what these work with; none of it knows the server |
 //!
 //! This crate is an inner part of `banyan-node`. Its items may change.
 
 mod access;
 mod codec;
+mod legacy;
 mod limits;
 mod record;
 mod server;

@@ -26,7 +26,7 @@ pub(crate) struct Record {
     pub(crate) lasts: bool,
     /// The will, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
-    /// The client id and the user whose rights the will needs. Nodes of version 0.2.0 write neither.
+    /// The client id and the user whose rights the will needs. A stored record may lack them; see [`legacy`](crate::legacy).
     pub(crate) author: Option<(Arc<str>, User)>,
 }
 

@@ -81,7 +81,7 @@ pub(crate) struct Login {
 /// The user whose rights a client has. A session keeps it, so that the rights follow the files while the client is away.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum User {
-    /// A node of version 0.2.0 has admitted the client, and has not passed its user on.
+    /// The session has no user yet, or was stored without one; see [`legacy`](crate::legacy).
     Unknown,
     /// The client has proved no name.
     Nameless,
@@ -96,7 +96,6 @@ impl User {
             Self::Nameless => out.number(0_u8),
             Self::Named(name) => out.number(1_u8).bytes(&**name),
             Self::Unknown => out.number(2_u8),
-            // Older nodes read it as unknown, which has all rights too.
             Self::Unrestricted => out.number(3_u8),
         };
     }

@@ -17,6 +17,7 @@ use banyan_topics::{Handle, Now, Topics};
 use bytes::Buf;
 use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason};
 
+pub(crate) use self::moving::Unpacked;
 use self::{
     clients::Waiting,
     failover::{Failover, Stall},

@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// The group for which a message on `topic` waits in the session's own queue, if no other subscription wants it. Such a
-    /// message has come from version 0.2.0, or no other member may read it.
+    /// message is one that no other member may read, or comes from a [stored](crate::legacy) session.
     fn group_for(&self, topic: &Topic) -> Option<Arc<str>> {
         if self.shared.is_empty() || self.matching(topic).next().is_some() {
             return None;

@@ -134,7 +134,7 @@ impl Session {
     }
 
     fn to_record(&self, topics: &Topics) -> Record {
-        // Nodes of version 0.2.0 publish any will that a record has.
+        // Another node may have other ACLs, and must not publish a will that this one forbids.
         let will = self.permitted_will().cloned().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
         let author = Some((Arc::clone(&self.client), self.user.clone()));
         Record { holder: topics.me(), is_open: self.is_open, lasts: self.expiry_s > 0, will, author }

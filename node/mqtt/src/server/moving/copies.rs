@@ -28,6 +28,7 @@ use super::{
 use crate::{
     ConnectionId, Server,
     access::{Access, User},
+    legacy,
     record::{self, Record},
     server::{clients::FREE_SHARE, shared},
     session::{Session, State},
@@ -330,12 +331,11 @@ struct Head<'a> {
 
 impl<'a> Head<'a> {
     fn read(input: &mut Unpacker<'a>) -> Option<Self> {
-        let version: u64 = input.number().filter(|version| (2..=VERSION).contains(version))?;
+        let version: u64 = input.number().filter(|version| [VERSION, legacy::COPY_VERSION].contains(version))?;
         let claimed = input.number()?;
         let holder = PeerId::from_key_bytes(input.bytes()?.try_into().ok()?);
         let mut head = Self { claimed, holder, was_connected: input.flag()?, is_partial: false, filters: &[] };
-        // Releases up to 0.5.0 have stored version 2.
-        if version > 2 {
+        if version == VERSION {
             head.is_partial = input.flag()?;
             head.filters = input.bytes()?;
         }

@@ -22,7 +22,7 @@ use crate::{
 pub(super) const VERSION: u64 = 3;
 /// The age at which an unchanged copy is renewed, so that the writers still know what has followed its positions.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(600);
-/// A session may write whole copies at 500 bytes a second, after a burst of 2 MB. Older versions read only these.
+/// A session may write whole copies at 500 bytes a second, after a burst of 2 MB.
 const WHOLE_COST_PER_BYTE: Duration = Duration::from_millis(2);
 const WHOLE_CREDIT: Duration = Duration::from_secs(4000);
 /// Beyond that, the pause for each byte of the queue: before an increment, and before a whole copy where none is possible.
@@ -36,7 +36,7 @@ const INCREMENTS_MAX: u64 = 512;
 /// The most bytes of a queue that a copy has: always, and if there is room. The writers' logs must supply the rest.
 const SHORT_QUEUE_BYTES: usize = 64 << 10;
 const QUEUE_BYTES_MAX: usize = 8 << 20;
-/// An increment begins with these, which all versions read as an empty aside, and then its key.
+/// An increment begins with these bytes, with which no aside begins, and then its key.
 const MARK: [u8; 2] = [0; 2];
 pub(super) const PREFIX_BYTES: usize = MARK.len() + size_of::<u64>();
 

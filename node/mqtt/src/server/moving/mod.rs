@@ -21,7 +21,7 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker, claim_of};
 use bytes::Bytes;
 
-use self::parcel::Unpacked;
+pub(crate) use self::parcel::Unpacked;
 pub use self::saved::UnreadableSessions;
 pub(super) use self::{copies::Copies, handover::Handover};
 use crate::{
@@ -53,7 +53,7 @@ pub(crate) struct Moves {
 #[derive(Debug)]
 struct Given {
     /// The node that fetches, and its [`Fetch::id`].
-    fetch: (PeerId, Option<u64>),
+    fetch: (PeerId, u64),
     parcel: Bytes,
     /// The topic of the client's record, and its claim when the session was given up.
     record: Topic,
@@ -142,8 +142,7 @@ impl Server {
 
     fn ask_piece(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, fetch: Fetch) {
         let mut request = Packer::default();
-        // The flag says that this node reads the backlogs of groups.
-        request.bytes(&**client).number(fetch.bytes.len() as u64).number(true).number(fetch.id);
+        request.bytes(&**client).number(fetch.bytes.len() as u64).number(fetch.id);
         match topics.ask(now, (question(), request.finish().into()), PIECE_WAIT, &[(fetch.from, true)]) {
             Ok(ask) => {
                 self.watched.push_back((ask, true));
@@ -193,21 +192,19 @@ impl Server {
         let mut request = Unpacker::new(&asked.payload, Duration::ZERO);
         let client = request.text()?;
         let offset: usize = request.number()?;
-        // Nodes of version 0.2.0 send neither.
-        let reads_backlogs = request.flag().unwrap_or(false);
-        let fetch = (asked.from, request.number());
+        let fetch = (asked.from, request.number()?);
         let until = now.at + 2 * PIECE_WAIT;
         let is_begun = self.moves.given.get(client).is_some_and(|given| given.fetch == fetch);
-        let is_repeated = is_begun && fetch.1.is_some();
-        if offset == 0 && !is_repeated {
+        if !is_begun {
+            if offset > 0 {
+                return None;
+            }
             let has_will = self.sessions.get(client)?.will.is_some();
-            let parcel = self.give_up(topics, now, (client, asked.from), reads_backlogs)?;
+            let parcel = self.give_up(topics, now, client, asked.from)?;
             let record = record::topic(client);
             let claimed = claim_of(record::stamp(topics, &record));
             let given = Given { fetch, parcel, record, claimed, has_will, sent: 0, until };
             self.moves.given.insert(client.to_owned(), given);
-        } else if !is_begun {
-            return None;
         }
         let given = self.moves.given.get_mut(client)?;
         given.sent = given.parcel.len().min(offset.checked_add(PIECE_BYTES[usize::from(offset > 0)])?);
@@ -219,37 +216,20 @@ impl Server {
     }
 
     /// Turns the lasting session of `client` into a parcel for the node `to`.
-    fn give_up(
-        &mut self,
-        topics: &mut Topics,
-        now: Now,
-        (client, to): (&str, PeerId),
-        reads_backlogs: bool,
-    ) -> Option<Bytes> {
+    fn give_up(&mut self, topics: &mut Topics, now: Now, client: &str, to: PeerId) -> Option<Bytes> {
         let given: usize = self.moves.given.values().map(|given| given.parcel.len()).sum();
         if self.sessions.get(client)?.expiry_s == 0 || given >= PARCELS_BYTES_MAX {
             return None;
         }
-        let mut backlogs = self.take_backlogs(topics, now, client, to);
+        let backlogs = self.take_backlogs(topics, now, client, to);
         let session = self.sessions.get_mut(client)?;
-        if !reads_backlogs {
-            // A node of version 0.2.0 finds the messages in the session's own queue, and cannot go on at a group's positions.
-            for (name, backlog) in std::mem::take(&mut backlogs) {
-                self.shared.revoke_cession(&name);
-                for message in &backlog.messages {
-                    topics.requeue(session.listener, message);
-                }
-                if topics.misses_keeper() || backlog.succession.is_some_and(|succession| succession.has_lost) {
-                    topics.set_broken(session.listener);
-                }
-            }
-        }
         session.claimed = session.claimed.max(session.unclaimed_birth);
-        let parcel = session.seal(topics, now, to, &backlogs);
+        let mut parcel = Packer::default();
+        session.pack(topics, now, to, &backlogs, &mut parcel);
         self.forget_packed(topics, now, client);
         // If the asker never claims the client, its will is still due.
         self.review_orphan(topics, now, &record::topic(client));
-        Some(parcel.into())
+        Some(parcel.finish().into())
     }
 
     /// Drops a session that goes on in its parcel. Its deliveries are in there, so they do not return to their groups.
@@ -271,8 +251,7 @@ impl Server {
         let mut answer = Unpacker::new(answer, Duration::ZERO);
         let (length, piece): (usize, _) = (answer.number()?, answer.bytes().filter(|piece| !piece.is_empty())?);
         fetch.bytes.extend_from_slice(piece);
-        // Nodes of version 0.2.0 do not say.
-        fetch.has_will &= answer.flag().unwrap_or(true);
+        fetch.has_will &= answer.flag()?;
         if fetch.bytes.len() < length {
             let others: usize = self.moves.fetched.values().map(|other| other.bytes.len()).sum();
             if others + fetch.bytes.len() >= PARCELS_BYTES_MAX {
@@ -281,13 +260,15 @@ impl Server {
             self.ask_piece(topics, now, client, fetch);
             return Some(());
         }
-        let (_, body) = parcel::open(&fetch.bytes)?;
         let age = now.at - fetch.began;
-        let mut unpacked = unseal(topics, now, (client, fetch.from), age, body)?;
+        let read = |topics: &mut Topics| {
+            Unpacked::read(topics, now, (client, fetch.from), age, &mut Unpacker::new(&fetch.bytes, Duration::ZERO))
+        };
+        let mut unpacked = read(topics)?;
         if unpacked.refused > 0 && topics.free_filters().0 == 0 {
             topics.remove_listener(now, unpacked.session.listener);
             self.make_room_for_filters(topics, now, unpacked.session.subscription_count() + unpacked.refused);
-            unpacked = unseal(topics, now, (client, fetch.from), age, body)?;
+            unpacked = read(topics)?;
         }
         let successions = unpacked.backlogs.values().filter_map(|backlog| backlog.succession.as_ref());
         let filters: usize = successions.map(|succession| succession.positions().filters()).sum();
@@ -351,19 +332,4 @@ impl Server {
         self.add_backlogs(topics, &backlogs);
         Some(())
     }
-}
-
-/// Reads the body of the parcel of `client` from the node `from`, which was packed at most `age` ago.
-fn unseal(
-    topics: &mut Topics,
-    now: Now,
-    (client, from): (&Arc<str>, PeerId),
-    age: Duration,
-    body: &[u8],
-) -> Option<Unpacked> {
-    let mut parcel = Unpacker::new(body, Duration::ZERO);
-    if parcel.text()? != &**client {
-        return None;
-    }
-    Unpacked::read(topics, now, (client, from), age, &mut parcel)
 }

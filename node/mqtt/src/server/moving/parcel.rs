@@ -13,9 +13,6 @@ use crate::{
     session::{Delivery, Session, Subscription},
 };
 
-/// The beginning of a parcel for another node, and of the file of sessions of version 0.2.0.
-const HEADER: &[u8] = b"banyan-sessions 2\n";
-
 /// A session that has been read from a parcel. It has a listener already, so it must be adopted or that listener removed.
 #[derive(Debug)]
 pub(crate) struct Unpacked {
@@ -37,14 +34,14 @@ impl Unpacked {
         parcel: &mut Unpacker<'_>,
     ) -> Option<Self> {
         let mut unpacked = Self::read_head(topics, now, (client, from), age, parcel)?;
-        if !parcel.is_empty() && unpacked.read_tail(topics, now, from, age, parcel).is_none() {
+        if unpacked.read_tail(topics, now, from, age, parcel).is_none() {
             topics.remove_listener(now, unpacked.session.listener);
             return None;
         }
         Some(unpacked)
     }
 
-    /// Like [`Unpacked::read`], but reads only the fields that version 0.2.0 has too.
+    /// Reads what precedes [`Session::pack_tail`]: the listener, the subscriptions and the deliveries.
     pub(crate) fn read_head(
         topics: &mut Topics,
         now: Now,
@@ -104,9 +101,6 @@ impl Unpacked {
     ) -> Option<()> {
         self.session.user = User::unpack(input)?;
         for (name, _) in &self.shared {
-            if input.is_empty() {
-                break;
-            }
             for _ in 0..input.number::<u16>()? {
                 let packet_id: u16 = input.number()?;
                 if let Some(delivery) = self.session.in_flight.iter_mut().find(|sent| sent.packet_id == packet_id) {
@@ -118,14 +112,15 @@ impl Unpacked {
                 backlog.messages.push(unpack_message(topics, from, input)?);
             }
         }
-        input.number::<u64>();
-        self.session.is_borrowed = input.flag().unwrap_or(false);
+        let _reserved: u64 = input.number()?;
+        self.session.is_borrowed = input.flag()?;
         for (name, _) in &self.shared {
-            if input.flag().unwrap_or(false) {
+            if input.flag()? {
                 let backlog = self.backlogs.entry(Arc::clone(name)).or_default();
                 backlog.succession = Some(Succession::unpack(topics, now, age, input)?);
             }
         }
+        // A stored session may end here; see `legacy`.
         let spent_ms = input.number().filter(|ms| *ms > 0);
         self.session.spent = spent_ms.map(|ms| (now.at, Duration::from_millis(ms).saturating_add(age)));
         self.session.is_outdated = input.flag().unwrap_or(false);
@@ -151,23 +146,7 @@ fn pack_numbers<T: Copy + Into<u64>>(numbers: impl ExactSizeIterator<Item = T>, 
     }
 }
 
-/// Checks what [`Session::seal`] has returned. Returns its time of day and the rest.
-pub(crate) fn open(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (hash, rest) = bytes.strip_prefix(HEADER)?.split_first_chunk::<32>()?;
-    let (time, body) = rest.split_first_chunk()?;
-    (blake3::hash(rest) == *hash).then_some((u64::from_be_bytes(*time), body))
-}
-
 impl Session {
-    /// The session for the node `to`: the header, the hash of the rest, the time of day, the client id and the session.
-    pub(crate) fn seal(&self, topics: &mut Topics, now: Now, to: PeerId, backlogs: &Backlogs) -> Vec<u8> {
-        let mut parcel = Packer::default();
-        parcel.bytes(&*self.client);
-        self.pack(topics, now, to, backlogs, &mut parcel);
-        let rest = [&now.unix_us.to_be_bytes()[..], &parcel.finish()].concat();
-        [HEADER, blake3::hash(&rest).as_bytes(), &rest].concat()
-    }
-
     pub(crate) fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, backlogs: &Backlogs, out: &mut Packer) {
         // What marks a message as the client's own does not travel.
         topics.retain_queued(self.listener, |message| {
@@ -199,7 +178,7 @@ impl Session {
         self.pack_tail(topics, now, to, &deliveries, backlogs, out);
     }
 
-    /// Appends what version 0.2.0 does not read: the user, for each group its deliveries and its backlog, and later fields.
+    /// Appends the user, for each group its deliveries and its backlog, and what the session knows of possible repeats.
     fn pack_tail(
         &self,
         topics: &Topics,
@@ -221,7 +200,7 @@ impl Session {
                 topics.pack_message(message, out);
             }
         }
-        // Older versions end a session for a visit that it does not know, unless that is more than this many milliseconds old.
+        // Reserved.
         out.number(1_u8);
         out.number(self.is_borrowed);
         for name in self.shared.keys() {

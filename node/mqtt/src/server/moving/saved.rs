@@ -10,8 +10,8 @@ use banyan_topics::{Now, Packer, SharedMessages, Topics, Unpacker};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::parcel::{self, Unpacked};
-use crate::{Server, record};
+use super::Unpacked;
+use crate::{Server, legacy, record};
 
 const HEADER: &[u8] = b"banyan-sessions 3\n";
 /// The beginning of each record: the tag of self-described CBOR (RFC 8949, 3.4.6), and the head of an array of two items.
@@ -86,10 +86,8 @@ impl Server {
     pub fn restore(&mut self, topics: &mut Topics, now: Now, saved: &[u8]) -> Result<(), UnreadableSessions> {
         let is_whole = if let Some(records) = saved.strip_prefix(HEADER) {
             self.restore_records(topics, now, records)
-        } else if let Some((saved_us, parcel)) = parcel::open(saved) {
-            self.restore_parcel(topics, now, age(now, saved_us), parcel)
         } else {
-            saved.is_empty()
+            saved.is_empty() || legacy::restore_sessions(self, topics, now, saved).is_some()
         };
         // Only now, so that a session that ends leaves the backlogs of its groups to the other members.
         for client in self.sessions.keys().cloned().collect::<Vec<_>>() {
@@ -139,19 +137,7 @@ impl Server {
         is_whole
     }
 
-    /// Restores the file of version 0.2.0, which is one parcel with all sessions. Returns whether all could be read.
-    fn restore_parcel(&mut self, topics: &mut Topics, now: Now, age: Duration, bytes: &[u8]) -> bool {
-        let mut parcel = Unpacker::new(bytes, age);
-        while let Some(client) = parcel.text().map(Arc::<str>::from) {
-            let Some(unpacked) = Unpacked::read_head(topics, now, (&client, topics.me().0), age, &mut parcel) else {
-                return false;
-            };
-            self.resume_saved(topics, now, unpacked, age);
-        }
-        true
-    }
-
-    fn resume_saved(&mut self, topics: &mut Topics, now: Now, unpacked: Unpacked, age: Duration) {
+    pub(crate) fn resume_saved(&mut self, topics: &mut Topics, now: Now, unpacked: Unpacked, age: Duration) {
         let client = Arc::clone(&unpacked.session.client);
         if self.adopt(topics, now, unpacked, age).is_none() {
             self.warn(format!("the session of client {client:?} is dropped: a limit or a rule forbids it now"));

@@ -10,7 +10,7 @@
 //! | a client subscribes or unsubscribes | `join_group`, [`Shared::is_joining`], `leave_group` |
 //! | a member comes, goes, or has other rights | `review_groups_of`, `return_unsent`, `return_to_groups`, `leave_groups`, `review_all_members` |
 //! | a member has room, or the server is woken | `share_out`, `review_groups`, `review_leaving` |
-//! | a session moves, or is saved | `take_backlogs`, `add_backlogs`, [`Shared::revoke_cession`] |
+//! | a session moves, or is saved | `take_backlogs`, `add_backlogs` |
 //! | a round of copies is due, or the server starts or stops | `review_group_copies`, `write_group_copies_of`, `recover_groups`, `write_last_group_copies` |
 //! | a pass arrives, or the other servers change | `take_pass`, [`review_losses`] |
 //! | filters run short | [`Shared::leaving_count`], `end_idlest_leaving` |
@@ -87,7 +87,7 @@ struct Group {
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     pub(crate) messages: Vec<Arc<Message>>,
-    /// Only one member carries it, and none to or from version 0.2.0.
+    /// Only one member carries it.
     pub(crate) succession: Option<Succession>,
 }
 
@@ -132,13 +132,6 @@ impl Shared {
     pub(crate) fn handle_stall(&mut self, now: Now) {
         for group in self.groups.values_mut() {
             group.handle_stall(now);
-        }
-    }
-
-    /// Notes that no node goes on at the positions in the [`Backlog`] that was taken of the group `name`.
-    pub(crate) fn revoke_cession(&mut self, name: &str) {
-        if let Some(group) = self.groups.get_mut(name) {
-            group.seats.revoke_cession();
         }
     }
 }

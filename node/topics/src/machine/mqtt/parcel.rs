@@ -38,8 +38,8 @@ const FIRST_VALUE: u64 = 4;
 pub(super) const OPEN: u64 = 0;
 pub(super) const CLOSED: u64 = 1;
 
-/// The number of further times in a parcel that only older versions use, to drop messages of QoS 2 that might be duplicates.
-const UNUSED_TIMES: usize = 3;
+/// The number of reserved fields before the entries of a queue. They are written as 0, and ignored.
+const RESERVED_FIELDS: usize = 3;
 
 /// Writes a parcel, or any other sequence of numbers and byte strings.
 #[derive(Debug, Default)]
@@ -280,7 +280,7 @@ impl Topics {
         packer.number(is_broken).number(queue.stale);
         // For how long this node may have lacked the values of another.
         (if self.misses_keeper() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
-        (0..UNUSED_TIMES).for_each(|_| Micros::put(&0, &mut packer.out, 0));
+        (0..RESERVED_FIELDS).for_each(|_| Micros::put(&0, &mut packer.out, 0));
         let skipped = if packer.is_increment { queue.copied } else { 0 };
         packer.is_increment = skipped > 0;
         for entry in queue.entries.iter().take(fitting).skip(skipped) {
@@ -430,7 +430,7 @@ impl Topics {
     fn unpack_queue(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
         let (mut broken, stale) = (parcel.flag()?, parcel.flag()?);
         parcel.uninformed = parcel.field::<Micros>()?.clamp(0, TIME_MAX);
-        for _ in 0..UNUSED_TIMES {
+        for _ in 0..RESERVED_FIELDS {
             parcel.field::<Micros>()?;
         }
         loop {

@@ -189,11 +189,6 @@ impl Seats {
         self.reunited = now.unix_us;
     }
 
-    /// Takes [`Seats::cede`] back.
-    pub(crate) fn revoke_cession(&mut self) {
-        self.ceded = None;
-    }
-
     /// The time of the newest message that this node has taken or skipped.
     pub(crate) const fn newest(&self) -> u64 {
         self.newest
@@ -342,7 +337,8 @@ impl Seats {
         if !is_taken {
             return false;
         }
-        // A node of version 0.2.0 that joins later reads only the weights. Those of a ceded seat must stay as its successor has them.
+        // A waiver covers only the time of the weights, so they are extended to a message that a standby has won. Those of a
+        // ceded seat must stay as its successor has them.
         if matches!(own, Some((Bid::Standby { .. }, _)))
             && self.ceded.is_none()
             && self.rivals.seats().all(|(_, seat)| seat.has_ended_by(time))

@@ -296,7 +296,7 @@ impl Rivals {
     /// The node to which `message` is passed. Without `must_leave` that is one with connected members and an open stream.
     pub(crate) fn heir(&self, topics: &Topics, message: &Message, must_leave: bool) -> Option<PeerId> {
         let mut best = None;
-        for (node, seat) in self.seats().filter(|(_, seat)| seat.takes_passes && seat.last() > 0) {
+        for (node, seat) in self.seats().filter(|(_, seat)| seat.last() > 0) {
             let has_stream = topics.has_values_of(*node);
             if must_leave || (has_stream && seat.last() > AWAY) {
                 best = best.max(Some((has_stream, Bid::of(seat.last(), node, message), *node)));
@@ -305,10 +305,9 @@ impl Rivals {
         best.map(|(.., node)| node)
     }
 
-    /// A node that had members when it was lost, and takes passes. One with connected members comes first.
+    /// A node that had members when it was lost. One with connected members comes first.
     pub(crate) fn missed_heir(&self) -> Option<PeerId> {
-        let heirs = self.all.iter().filter(|(_, rival)| rival.seat.takes_passes);
-        let missed = heirs.filter_map(|(node, rival)| Some((*node, rival.missed()?)));
+        let missed = self.all.iter().filter_map(|(node, rival)| Some((*node, rival.missed()?)));
         missed.max_by_key(|(_, loss)| (loss.weight > AWAY, loss.noticed)).map(|(node, _)| node)
     }
 

@@ -29,8 +29,6 @@ pub(crate) struct Seat {
     /// Oldest first.
     standbys: Vec<Standby>,
     pub(crate) takeovers: Takeovers,
-    /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
-    pub(crate) takes_passes: bool,
     /// Whether all members have subscribed with QoS 1.
     pub(crate) has_qos_1: bool,
 }
@@ -166,8 +164,7 @@ impl Seat {
             return None;
         }
         let open = self.standbys.iter().filter(|standby| standby.times.end == u64::MAX);
-        // A node of version 0.2.0 has no standby.
-        Some(open.map(|standby| standby.times.start).min().unwrap_or(0))
+        open.map(|standby| standby.times.start).min()
     }
 
     /// When the earliest of the remembered standbys begins.
@@ -240,7 +237,7 @@ impl Seat {
     pub(crate) fn pack(&self) -> Vec<u8> {
         let mut record = Packer::default();
         record.number(VERSION);
-        // Always the same number of pairs, behind which a node of version 0.2.0 stops reading.
+        // The record begins with a fixed number of pairs. The newest is repeated to fill it.
         let mut changes: Vec<_> = self.weights.iter().rev().collect();
         changes.resize(changes.len().max(FIRST_CHANGES), changes.first().copied().unwrap_or((&0, &0)));
         for (from, weight) in changes.drain(..FIRST_CHANGES) {
@@ -264,12 +261,13 @@ impl Seat {
         self.takeovers = Takeovers::default();
         self.standbys.clear();
         let mut changes = BTreeMap::new();
-        self.takes_passes = self.unpack(&mut Unpacker::new(record, Duration::ZERO), clock, &mut changes).is_some();
+        // A stored record may end early; see `legacy`.
+        let _ = self.unpack(&mut Unpacker::new(record, Duration::ZERO), clock, &mut changes);
         self.replace_from(changes);
         self.trim();
     }
 
-    /// Returns `None` if the record ends early, as one of version 0.2.0 does.
+    /// Returns `None` if the record ends early.
     fn unpack(&mut self, input: &mut Unpacker<'_>, clock: Clock, changes: &mut BTreeMap<u64, u32>) -> Option<()> {
         if input.number::<u64>()? != VERSION {
             return None;
