@@ -78,13 +78,20 @@ impl Group {
         positions
     }
 
-    /// The copy of this group, with as many of the `waiting` messages as fit into `bytes_max`. Its positions lie before the
-    /// others, and before those that are not divided yet.
-    fn pack(&self, topics: &Topics, now: Now, name: &str, waiting: &[Arc<Message>], bytes_max: usize) -> Bytes {
+    /// The copy of this group, with as many of the `waiting` messages as fit into `bytes_max`. The `positions` are moved
+    /// back before the others.
+    fn pack(
+        &self,
+        topics: &Topics,
+        now: Now,
+        name: &str,
+        waiting: &[Arc<Message>],
+        bytes_max: usize,
+        mut positions: Positions,
+    ) -> Bytes {
         let mut out = Packer::default();
         let is_partial = waiting.iter().map(|message| message.weight()).sum::<usize>() > bytes_max;
         out.number(VERSION).number(is_partial).bytes(name);
-        let mut positions = self.divided_until(topics);
         let mut bytes = 0;
         for message in waiting {
             bytes += message.weight();
@@ -212,19 +219,22 @@ impl Server {
         let (inherited, inherited_bytes) = topics.queue_version(group.inherited);
         let count = handed.clone().count() + topics.queued(group.inherited) + topics.queued(group.listener);
         let version = [arrivals + inherited, count as u64, group.seats.weight().into()];
-        let epochs = group.divided_until(topics).closed_epochs();
         let last = self.shared.copied.get(name).copied();
+        if last.is_some_and(|last| last.version == version && now.at < last.at + RENEWAL) {
+            return;
+        }
+        let positions = group.divided_until(topics);
+        let epochs = positions.closed_epochs();
         if let Some(last) = last {
             let pause = WHOLE_PAUSE_PER_BYTE * u32::try_from(last.bytes.min(inherited_bytes)).unwrap_or(u32::MAX);
-            let is_current = last.version == version && now.at < last.at + RENEWAL;
-            if is_current || (!is_urgent && epochs == last.epochs && now.at < last.at + pause.min(PAUSE_MAX)) {
+            if !is_urgent && epochs == last.epochs && now.at < last.at + pause.min(PAUSE_MAX) {
                 return;
             }
         }
         let waiting = handed.chain(topics.queued_messages(group.inherited));
         let waiting: Vec<_> = waiting.filter(|message| message.draft().qos > 0).cloned().collect();
         for bytes_max in [copying::room(topics, last.map_or(0, |last| last.bytes)), 0] {
-            let copy = group.pack(topics, now, name, &waiting, bytes_max);
+            let copy = group.pack(topics, now, name, &waiting, bytes_max, positions.clone());
             self.shared.copied.insert(Arc::clone(name), Copied { at: now.at, version, epochs, bytes: copy.len() });
             if put(topics, now, name, copy) {
                 break;
