@@ -89,5 +89,8 @@ pub(super) fn is_move(before: &[Fingerprint], after: &[Fingerprint]) -> bool {
 
 /// The keys that a change from `before` to `after` removes. A move removes none, because the node may move back.
 pub(super) fn removed(before: &[Fingerprint], after: &[Fingerprint]) -> Vec<Fingerprint> {
-    before.iter().filter(|key| !after.contains(key) && !is_move(before, after)).copied().collect()
+    if is_move(before, after) {
+        return Vec::new();
+    }
+    before.iter().filter(|key| !after.contains(key)).copied().collect()
 }
