@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{Access, Limits, Policy, Server};
+use banyan_mqtt::{Access, Limits, Server};
 use banyan_runtime::{Node, service::Service};
 use banyan_system::{logging, ports::Clients, repeats::Repeats};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -70,8 +70,6 @@ pub struct Settings {
     pub files: Files,
     /// The limits of the server.
     pub limits: Limits,
-    /// The choices that MQTT leaves to a server.
-    pub policy: Policy,
     /// Whether the server shares no client ids with other nodes, and stores only the values that are written here.
     pub is_alone: bool,
 }

@@ -55,7 +55,7 @@ impl Port {
     /// Creates a server. Also returns whether it is the first of its node.
     pub(super) fn open(hub: &Arc<Hub>, settings: &Settings) -> (Arc<Self>, bool) {
         let called = hub.with(|_, now| now);
-        let server = Server::with_settings(settings.access.clone(), settings.limits, settings.policy, called);
+        let server = Server::new(settings.access.clone(), settings.limits, called);
         let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
         let state = Mutex::new(State { server, wakers: BTreeMap::new(), budgets, pulse: Pulse::new(called) });
         let close_permits = Semaphore::new(CLOSING_MAX);

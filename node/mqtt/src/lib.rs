@@ -25,11 +25,8 @@ mod session;
 
 pub use access::{Access, Acl, Exemptions, LineError, Origin, Passwords};
 pub use limits::Limits;
-pub use limits::Policy;
-pub use server::Server;
-pub use server::{ClientStatus, Mishap, UnreadableSessions};
-pub use session::ConnectionId;
-pub use session::acks::Disk;
+pub use server::{ClientStatus, Mishap, Server, UnreadableSessions};
+pub use session::{ConnectionId, acks::Disk};
 
 /// Largest CONNECT packet, in bytes.
 const CONNECT_BYTES_MAX: usize = 128 * 1024;

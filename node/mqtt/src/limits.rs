@@ -15,17 +15,6 @@ pub struct Limits {
     pub strangers: usize,
     /// Maximum number of subscriptions per session.
     pub subscriptions: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { sessions: 4096, strangers: 2048, subscriptions: 16_384 }
-    }
-}
-
-/// The limits of a server on the size and the age of what it carries.
-#[derive(Debug, Clone, Copy)]
-pub struct Policy {
     /// Largest payload of a client's message, in bytes. Each client may have one in its input.
     pub payload_bytes: usize,
     /// Longest time for which a session outlives its connection, in seconds; `u32::MAX` means forever.
@@ -34,13 +23,20 @@ pub struct Policy {
     pub qos0_age: Duration,
 }
 
-impl Default for Policy {
+impl Default for Limits {
     fn default() -> Self {
-        Self { payload_bytes: 4 << 20, expiry_s: u32::MAX, qos0_age: Duration::from_secs(10) }
+        Self {
+            sessions: 4096,
+            strangers: 2048,
+            subscriptions: 16_384,
+            payload_bytes: 4 << 20,
+            expiry_s: u32::MAX,
+            qos0_age: Duration::from_secs(10),
+        }
     }
 }
 
-impl Policy {
+impl Limits {
     /// Largest packet, in bytes: a message with the maximum payload, properties and topic.
     #[must_use]
     pub const fn packet_bytes(&self) -> usize {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Acl, Limits, Passwords, Server};
+use banyan_mqtt::{Access, Acl, Limits, Passwords, Server};
 use banyan_topics::{Config, Draft, Now, Output, PeerRow, Presence, Subscription, Tags, Topics, journal};
 
 /// The input in pieces, each with a byte that says what to do with it.
@@ -77,8 +77,8 @@ pub fn mqtt(data: &[u8]) {
     const CONNECT: [&[u8]; 2] = [b"\x10\x0d\0\x04MQTT\x04\0\0\x09\0\x01a", b"\x10\x0e\0\x04MQTT\x05\0\0\x09\0\0\x01b"];
     let mut now = Now { at: Instant::now(), unix_us: 1 };
     let _ = (Passwords::parse(&String::from_utf8_lossy(data)), Acl::parse(&String::from_utf8_lossy(data)));
-    let limits = Limits { sessions: 3, strangers: 2, subscriptions: 8 };
-    let (mut node, mut server) = (node(now), Server::new(None, limits));
+    let limits = Limits { sessions: 3, strangers: 2, subscriptions: 8, ..Limits::default() };
+    let (mut node, mut server) = (node(now), Server::new(Access::default(), limits, now));
     server.join(&mut node, now, false);
     let mut clients = [None; 2];
     for (choice, piece) in pieces(data) {
@@ -102,6 +102,6 @@ pub fn mqtt(data: &[u8]) {
         }
         assert!(server.clients() <= 2);
     }
-    server.shut_down(&mut node, now);
+    server.suspend(&mut node, now);
     assert_eq!((node.stats().listeners, node.stats().filters), (0, 0));
 }

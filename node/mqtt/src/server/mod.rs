@@ -30,7 +30,6 @@ use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
     access::{Exemptions, Origin},
     codec::{self, Input},
-    limits::Policy,
     session::{Connection, ConnectionId, Session, State},
 };
 
@@ -50,7 +49,6 @@ const NOTICES_MAX: usize = 1024;
 #[derive(Debug)]
 pub struct Server {
     limits: Limits,
-    policy: Policy,
     access: Access,
     disk: Disk,
     /// The highest mark for which an acknowledgement has waited.
@@ -73,7 +71,7 @@ pub struct Server {
     counters: Counters,
     /// What has happened to which client, until the driver takes it.
     mishaps: BTreeSet<(Arc<str>, Mishap)>,
-    started: Option<Instant>,
+    started: Instant,
     watched: VecDeque<(Handle, bool)>,
     sessions: BTreeMap<Arc<str>, Session>,
     /// The earliest time at which a will message may be due or a session may expire.
@@ -85,14 +83,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates a server that stands alone until it [joins](Server::join) the others. All clients need the `password`; if it is
-    /// `None`, only those on this machine are admitted.
+    /// Creates a server that stands alone until it [joins](Server::join) the others.
     #[must_use]
-    pub fn new(password: Option<&str>, limits: Limits) -> Self {
+    pub fn new(access: Access, limits: Limits, now: Now) -> Self {
         Self {
             limits,
-            policy: Policy::default(),
-            access: Access::with_password(password),
+            access,
             disk: Disk { saved: u64::MAX, is_failing: false },
             awaited: 0,
             waiting: BTreeMap::new(),
@@ -106,7 +102,7 @@ impl Server {
             stall: None,
             counters: Counters::default(),
             mishaps: BTreeSet::new(),
-            started: None,
+            started: now.at,
             watched: VecDeque::new(),
             connections: BTreeMap::new(),
             strangers: BTreeSet::new(),
@@ -119,16 +115,9 @@ impl Server {
         }
     }
 
-    /// Like [`Server::new`], with all settings.
-    #[must_use]
-    pub fn with_settings(access: Access, limits: Limits, policy: Policy, now: Now) -> Self {
-        Self { access, policy, started: Some(now.at), ..Self::new(None, limits) }
-    }
-
     /// Registers a new connection, and returns its id. `is_owner` says whether the client is the node's owner.
     pub fn accept(&mut self, now: Now, is_owner: bool) -> ConnectionId {
         let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_owner, exemptions: Exemptions::NONE };
-        self.started.get_or_insert(now.at);
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()
         {
@@ -154,7 +143,7 @@ impl Server {
             let (client, bytes_max) = match &connection.state {
                 State::New => (None, CONNECT_BYTES_MAX),
                 State::Waiting => return connection.input.extend_from_slice(bytes),
-                State::Connected(client) => (Some(Arc::clone(client)), self.policy.packet_bytes()),
+                State::Connected(client) => (Some(Arc::clone(client)), self.limits.packet_bytes()),
                 State::Refused | State::Closing => return,
             };
             // Any bytes reset the keep-alive timer, because a large packet on a slow link takes long to arrive.

@@ -94,7 +94,7 @@ impl Server {
 
     fn status(&self, topics: &Topics, now: Now) -> Vec<(&'static str, String)> {
         let (counters, stats, connected) = (&self.counters, topics.stats(), self.clients());
-        let uptime = now.at.saturating_duration_since(self.started.unwrap_or(now.at)).as_secs();
+        let uptime = now.at.saturating_duration_since(self.started).as_secs();
         let sizes = [
             ("clients/connected", connected),
             ("clients/active", connected),

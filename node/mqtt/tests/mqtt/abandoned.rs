@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_mqtt::{Limits, Policy};
+use banyan_mqtt::Limits;
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 
@@ -50,7 +50,7 @@ fn the_expiry_of_the_node_reaches_older_sessions_and_counts_all_their_absence() 
     bench.leave_session(connect("young", u32::MAX), "a");
     for expiry_s in [u32::MAX, 60] {
         let saved = bench.server.suspend(&mut bench.topics, bench.now).0;
-        bench = Bench::with(Policy { expiry_s, ..Policy::default() }, Config::default());
+        bench = Bench::new(None, Limits { expiry_s, ..Limits::default() }, Config::default());
         bench.server.restore(&mut bench.topics, bench.now, &saved).expect("it is whole");
     }
     let away = bench.server.sessions(&bench.topics, bench.now).next().map(|session| session.since);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use banyan_mqtt::{Disk, Limits, Policy};
+use banyan_mqtt::{Disk, Limits};
 use banyan_topics::{Config, LARGE_PAYLOAD_BYTES_MAX};
 use banyan_tree::Rules;
 use mqtt_proto::{
@@ -42,7 +42,11 @@ fn a_password_holds_on_this_machine_too_and_a_guess_takes_a_second() {
 
 #[test]
 fn sessions_strangers_and_subscriptions_are_bounded() {
-    let mut bench = Bench::new(None, Limits { sessions: 2, strangers: 2, subscriptions: 1 }, Config::default());
+    let mut bench = Bench::new(
+        None,
+        Limits { sessions: 2, strangers: 2, subscriptions: 1, ..Limits::default() },
+        Config::default(),
+    );
     let strangers = [(); 3].map(|()| bench.accept(LOCAL));
     assert_eq!(strangers.map(|id| bench.bytes(id).1), [false, true, true]);
     bench.wait(10.0);
@@ -123,7 +127,7 @@ const CONNECT_3: &[u8] = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o";
 fn a_message_beyond_a_bound_is_refused_and_its_client_goes_on() {
     for payload_bytes in [1000, LARGE_PAYLOAD_BYTES_MAX] {
         let mut bench =
-            Bench::with(Policy { payload_bytes, ..Policy::default() }, Config { values: 1, ..Config::default() });
+            Bench::new(None, Limits { payload_bytes, ..Limits::default() }, Config { values: 1, ..Config::default() });
         let (client, reader) = (bench.client("a"), bench.client("reader"));
         bench.subscribe(reader, "#", QoS::Level0);
         let retained = |topic| v5::Publish { retain: true, ..publish(topic, "x", 1, 1) };
@@ -142,7 +146,7 @@ fn a_message_beyond_a_bound_is_refused_and_its_client_goes_on() {
             assert_eq!((ack.reason_code as u8, bench.bytes(reader).0.is_empty()), (code, !is_delivered));
         }
     }
-    let mut bench = Bench::with(Policy { payload_bytes: 1000, ..Policy::default() }, Config::default());
+    let mut bench = Bench::new(None, Limits { payload_bytes: 1000, ..Limits::default() }, Config::default());
     let old = bench.accept(LOCAL);
     let talk = [CONNECT_3, b"\x32\x85\x80\x08\0\x01a\0\x07", &[0; 1 << 17], b"\x32\x06\0\x01a\0\x08x"].concat();
     talk.chunks(7).for_each(|piece| bench.raw(old, piece));
@@ -186,7 +190,7 @@ fn only_the_acknowledgement_of_a_value_waits_for_the_disk_and_a_full_disk_is_no_
 
 #[test]
 fn a_session_ends_at_the_expiry_that_the_node_allows() {
-    let mut bench = Bench::with(Policy { expiry_s: 60, ..Policy::default() }, Config::default());
+    let mut bench = Bench::new(None, Limits { expiry_s: 60, ..Limits::default() }, Config::default());
     let mut id = bench.open(connect("a", u32::MAX)).0;
     for (seconds, is_resumed) in [(59.0, true), (61.0, false)] {
         bench.drop_connection(id);

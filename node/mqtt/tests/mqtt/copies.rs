@@ -470,7 +470,7 @@ fn a_server_without_failover_takes_no_copy() {
     write(&mut mesh, 0, "old command");
     mesh.kill(0);
     mesh.start(0);
-    mesh.with(0, |own, _| own.server = Server::new(None, Limits::default()));
+    mesh.with(0, |own, now| own.server = Server::new(Access::default(), Limits::default(), now));
     assert_eq!(copies(&mut mesh, 0), 1);
     mesh.send_to(reader, Some(0), true);
     mesh.run(10 * S);

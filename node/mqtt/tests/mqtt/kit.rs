@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Access, ConnectionId, Exemptions, Limits, Origin, Policy, Server};
+use banyan_mqtt::{Access, ConnectionId, Exemptions, Limits, Origin, Server};
 use banyan_topics::{Config, Draft, Now, Topics};
 use mqtt_proto::{
     Pid, QoS, QosPid,
@@ -36,12 +36,7 @@ impl Bench {
     pub(crate) fn new(password: Option<&str>, limits: Limits, config: Config) -> Self {
         let now = Now { at: Instant::now(), unix_us: 1 };
         let topics = Topics::new(PeerId::from_key_bytes([1; 32]), 1, config, Vec::new(), now);
-        Self { server: Server::new(password, limits), topics, now }
-    }
-
-    pub(crate) fn with(policy: Policy, config: Config) -> Self {
-        let bench = Self::new(None, Limits::default(), config);
-        Self { server: Server::with_settings(Access::default(), Limits::default(), policy, bench.now), ..bench }
+        Self { server: Server::new(Access::with_password(password), limits, now), topics, now }
     }
 
     pub(crate) fn accept(&mut self, origin: Origin) -> ConnectionId {

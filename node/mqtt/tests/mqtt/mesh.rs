@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Mishap, Policy, Server};
+use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Mishap, Server};
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
 use crate::{device::Device, races::Moment};
@@ -217,7 +217,7 @@ impl Mesh {
         (own.epoch, own.is_stopping, own.has_left) = (own.epoch + 1, false, false);
         let mut topics = Topics::new(peer(node), own.epoch, self.config.clone(), stored.values, now);
         topics.restore_wal(now, stored.logged);
-        let mut server = Server::with_settings(self.access.clone(), Limits::default(), Policy::default(), now);
+        let mut server = Server::new(self.access.clone(), Limits::default(), now);
         server.handle_saved(Disk { saved: 0, is_failing: false });
         server.join(&mut topics, now, own.epoch > 1);
         own.sessions

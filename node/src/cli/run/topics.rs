@@ -7,7 +7,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 #[cfg(feature = "mqtt")]
 use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen};
 #[cfg(feature = "mqtt")]
-use banyan_mqtt::{Access, Limits, Policy};
+use banyan_mqtt::{Access, Limits};
 use banyan_runtime::topics::Settings as TopicSettings;
 use banyan_system::text;
 use banyan_topics::Config;
@@ -133,22 +133,20 @@ pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
     let (users, acl) = files.read().map_err(|error| {
         Failure::usage(error, "the file must be one that mosquitto reads, and be readable by this user")
     })?;
-    let (limits, policy) = (Limits::default(), Policy::default());
+    let limits = Limits::default();
     let limits = Limits {
         sessions: args.mqtt_max_sessions.map_or(limits.sessions, |sessions| sessions as usize),
         subscriptions: run.topics.settings().config.filters,
+        payload_bytes: args.mqtt_max_message.unwrap_or(limits.payload_bytes),
+        expiry_s: args.mqtt_session_expiry.map_or(limits.expiry_s, |time| time.as_secs() as u32),
+        qos0_age: args.mqtt_qos0_age.unwrap_or(limits.qos0_age),
         ..limits
-    };
-    let policy = Policy {
-        payload_bytes: args.mqtt_max_message.unwrap_or(policy.payload_bytes),
-        expiry_s: args.mqtt_session_expiry.map_or(policy.expiry_s, |time| time.as_secs() as u32),
-        qos0_age: args.mqtt_qos0_age.unwrap_or(policy.qos0_age),
     };
     let password = run.mqtt_password.as_ref().map(|password| password.0.as_str());
     let has_anonymous_port = args.mqtt_listen.iter().any(|port| port.exemptions.admits_nameless());
     let anonymous = args.mqtt_anonymous || run.anonymous.contains(&Protocol::Mqtt);
     let access = Access { users, anonymous, has_anonymous_port, acl, ..Access::with_password(password) };
-    Ok(Settings { access, files, limits, policy, is_alone: args.no_mqtt_failover })
+    Ok(Settings { access, files, limits, is_alone: args.no_mqtt_failover })
 }
 
 /// Binds the MQTT ports; `None` if the settings name none.

@@ -208,9 +208,9 @@ impl Server {
         let expiry_s = connect.properties.session_expiry_interval.unwrap_or(0);
         let properties = ConnackProperties {
             receive_max: Some(IN_FLIGHT_MAX),
-            max_packet_size: Some(self.policy.packet_bytes() as u32),
+            max_packet_size: Some(self.limits.packet_bytes() as u32),
             topic_alias_max: Some(ALIASES_MAX),
-            session_expiry_interval: (expiry_s > self.policy.expiry_s).then_some(self.policy.expiry_s),
+            session_expiry_interval: (expiry_s > self.limits.expiry_s).then_some(self.limits.expiry_s),
             assigned_client_id: connect.client_id.is_empty().then(|| Arc::clone(&client)),
             ..ConnackProperties::default()
         };
@@ -224,7 +224,7 @@ impl Server {
         session.birth = None;
         session.earlier_absence = Duration::ZERO;
         session.has_moved = false;
-        session.expiry_s = expiry_s.min(self.policy.expiry_s);
+        session.expiry_s = expiry_s.min(self.limits.expiry_s);
         connection.is_unconfirmed =
             session.is_outdated || roll.is_some_and(|called| !topics.have_all_confirmed(called));
         if std::mem::take(&mut session.is_outdated) {

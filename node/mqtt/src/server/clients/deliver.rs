@@ -55,7 +55,7 @@ impl Server {
             if sent == session.in_flight.len() {
                 let Some((item, is_first)) = topics.poll_delivery(now, session.listener) else { break };
                 let (kind, message) = match item {
-                    Item::Message(message) => (self.policy.kind_of(topics, &message), message),
+                    Item::Message(message) => (self.limits.kind_of(topics, &message), message),
                     Item::Value(message) => (if is_first { Kind::First } else { Kind::Correction }, message),
                     _ => continue,
                 };

@@ -121,11 +121,6 @@ impl Server {
         }
     }
 
-    /// Ends all sessions and connections.
-    pub fn shut_down(&mut self, topics: &mut Topics, now: Now) {
-        self.suspend(topics, now);
-    }
-
     pub(crate) fn disconnect_all(&mut self, topics: &mut Topics, now: Now) {
         self.review_records(topics, now);
         // All are away at once, also for each other's wills.

@@ -14,7 +14,6 @@ use mqtt_proto::{
 use crate::{
     ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
     codec::{self, Incoming},
-    limits::Policy,
     server::{Mishap, shared},
     session::{Connection, Session, Subscription, acks::Verdict},
 };
@@ -27,7 +26,6 @@ struct Request<'a> {
     topics: &'a mut Topics,
     now: Now,
     limits: &'a Limits,
-    policy: &'a Policy,
     connection: &'a mut Connection,
     session: &'a mut Session,
 }
@@ -42,7 +40,7 @@ impl Server {
     ) -> Result<Request<'a>, Reason> {
         let (connection, session) =
             self.connections.get_mut(&id).zip(self.sessions.get_mut(client)).ok_or(Reason::UnspecifiedError)?;
-        Ok(Request { topics, now, limits: &self.limits, policy: &self.policy, connection, session })
+        Ok(Request { topics, now, limits: &self.limits, connection, session })
     }
 
     /// Handles a message from a connected client. An error closes the connection.
@@ -113,7 +111,7 @@ impl Server {
     /// Handles a message of version 3 that is too large to be read. Closing the connection would only bring it again.
     pub(crate) fn on_oversized(&mut self, id: ConnectionId, client: &str, message: QosPid) {
         self.connections.entry(id).and_modify(|connection| connection.acks.push(message, Verdict::NoRoom));
-        self.on_refused(id, client, &too_large(&self.policy));
+        self.on_refused(id, client, &too_large(&self.limits));
     }
 
     fn on_refused(&mut self, id: ConnectionId, client: &str, why: &str) {
@@ -201,8 +199,8 @@ impl Server {
 
 const FULL: TopicError = TopicError::Full("filters of one client");
 
-fn too_large(policy: &Policy) -> String {
-    format!("it has more than the {} bytes of --mqtt-max-message", policy.payload_bytes)
+fn too_large(limits: &Limits) -> String {
+    format!("it has more than the {} bytes of --mqtt-max-message", limits.payload_bytes)
 }
 
 impl Request<'_> {
@@ -226,8 +224,8 @@ impl Request<'_> {
             Ok(topic) if !self.session.rights.may_write(&topic) => {
                 Err((Verdict::Forbidden, format!("it may not write {:?}", topic.as_str())))
             }
-            Ok(_) if publish.payload.len() > self.policy.payload_bytes => {
-                Err((Verdict::NoRoom, too_large(self.policy)))
+            Ok(_) if publish.payload.len() > self.limits.payload_bytes => {
+                Err((Verdict::NoRoom, too_large(self.limits)))
             }
             topic => match topic.and_then(|topic| self.write(topic, publish)) {
                 Ok(()) => Ok(()),
@@ -336,7 +334,7 @@ impl Request<'_> {
     fn leave(&mut self, disconnect: &v5::Disconnect) -> Result<(), Reason> {
         match disconnect.properties.session_expiry_interval {
             Some(1..) if self.session.expiry_s == 0 => return Err(Reason::ProtocolError),
-            Some(seconds) => self.session.expiry_s = seconds.min(self.policy.expiry_s),
+            Some(seconds) => self.session.expiry_s = seconds.min(self.limits.expiry_s),
             None => {}
         }
         if disconnect.reason_code == Reason::NormalDisconnect {

@@ -308,7 +308,7 @@ impl Server {
     pub(crate) fn adopt(&mut self, topics: &mut Topics, now: Now, unpacked: Unpacked, since: Duration) -> Option<()> {
         let Unpacked { mut session, shared, mut backlogs, refused } = unpacked;
         let client = Arc::clone(&session.client);
-        session.expiry_s = session.expiry_s.min(self.policy.expiry_s);
+        session.expiry_s = session.expiry_s.min(self.limits.expiry_s);
         if refused > 0 || self.sessions.contains_key(&client) || self.make_room(topics, now).is_err() {
             topics.remove_listener(now, session.listener);
             return None;

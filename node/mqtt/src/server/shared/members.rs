@@ -223,7 +223,7 @@ impl Server {
             match group.choose(&self.sessions, &message) {
                 Choice::Connected(client) => {
                     if let Some(session) = self.sessions.get_mut(&client) {
-                        let kind = self.policy.kind_of(topics, &message);
+                        let kind = self.limits.kind_of(topics, &message);
                         session.enqueue_shared(message, name, kind);
                         self.woken.extend(session.connection);
                     }
