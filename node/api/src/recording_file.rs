@@ -39,7 +39,7 @@ pub(super) fn range_of(uri: &Uri) -> Result<Range<u64>, ApiError> {
 
 /// The index of the file at `path`, from the fragment at the offset `from` on.
 pub(super) async fn index(path: PathBuf, from: u64) -> io::Result<Index> {
-    on_disk(move || Index::read_from(&mut open(&path)?, from)).await
+    on_disk(move || Index::read(&mut open(&path)?, from)).await
 }
 
 /// A response with the bytes in `range` of the file at `path`.

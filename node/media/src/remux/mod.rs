@@ -56,7 +56,7 @@ pub use flv::{FlvError, FlvReader};
 pub use mp4_out::Mp4Writer;
 pub use muxer::TsMuxer;
 pub use reader::Reader;
-pub use rtp::{RtpFormat, RtpPacket, RtpReader};
+pub(crate) use rtp::{RtpPacket, RtpReader};
 pub use timeline::Timeline;
 pub use ts_out::TsWriter;
 
@@ -206,12 +206,6 @@ impl Streams {
             Kind::Video => &mut self.video,
             Kind::Sound => &mut self.sound,
         }
-    }
-
-    /// Whether MPEG-TS can carry all streams.
-    #[must_use]
-    pub fn fit_ts(&self) -> bool {
-        [&self.video, &self.sound].into_iter().flatten().all(Stream::fits_ts)
     }
 }
 

@@ -8,48 +8,37 @@ use super::{
     access::Stamp,
     gather::EventQueue,
     pictures::Pictures,
-    rtp_sound::{FieldBits, Sound, SoundFormat},
+    rtp_sound::{Sound, SoundFormat},
 };
 
 const START_CODE: [u8; 4] = [0, 0, 0, 1];
 
 /// The payload format of an RTP stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RtpFormat {
+pub(crate) enum RtpFormat {
     /// H.264, with the parameter sets from the session description.
     H264(Vec<Bytes>),
     /// H.265, with the parameter sets from the session description.
-    H265(Vec<Bytes>),
-    /// AAC with this `AudioSpecificConfig`, as `AAC-hbr`.
-    Aac(Bytes),
-    /// Opus, with its number of channels.
-    Opus(u8),
-}
-
-/// The successor of [`RtpFormat`], with more formats of sound.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Format {
-    H264(Vec<Bytes>),
     H265(Vec<Bytes>),
     Sound(SoundFormat),
 }
 
 /// One packet of a stream.
 #[derive(Debug, Clone, Copy)]
-pub struct RtpPacket<'a> {
+pub(crate) struct RtpPacket<'a> {
     /// The presentation time, in ticks. All streams count from the same zero point.
-    pub time: i64,
+    pub(crate) time: i64,
     /// The marker bit: whether this packet ends a picture or an audio packet.
-    pub ends: bool,
+    pub(crate) ends: bool,
     /// Whether packets were lost just before this one.
-    pub lost: bool,
+    pub(crate) lost: bool,
     /// The payload.
-    pub payload: &'a [u8],
+    pub(crate) payload: &'a [u8],
 }
 
 /// Reads the streams of one source.
 #[derive(Debug)]
-pub struct RtpReader {
+pub(crate) struct RtpReader {
     streams: Vec<Payload>,
     queue: EventQueue,
 }
@@ -74,27 +63,16 @@ struct Video {
 
 impl RtpReader {
     /// A reader of these streams, at most one with video and one with sound.
-    #[must_use]
-    pub fn new(formats: Vec<RtpFormat>) -> Self {
-        let successor = |format| match format {
-            RtpFormat::H264(sets) => Format::H264(sets),
-            RtpFormat::H265(sets) => Format::H265(sets),
-            RtpFormat::Aac(config) => Format::Sound(SoundFormat::Aac(Some(config), FieldBits::HIGH_RATE)),
-            RtpFormat::Opus(channels) => Format::Sound(SoundFormat::Opus(channels)),
-        };
-        Self::of(formats.into_iter().map(successor).collect())
-    }
-
-    pub(crate) fn of(formats: Vec<Format>) -> Self {
+    pub(crate) fn new(formats: Vec<RtpFormat>) -> Self {
         let mut queue = EventQueue::default();
-        let kind = |format: &Format| if matches!(format, Format::Sound(_)) { Kind::Sound } else { Kind::Video };
+        let kind = |format: &RtpFormat| if matches!(format, RtpFormat::Sound(_)) { Kind::Sound } else { Kind::Video };
         queue.expect_kinds(formats.iter().map(kind).collect());
         let streams = formats.into_iter().map(|format| Payload::new(format, &mut queue)).collect();
         Self { streams, queue }
     }
 
     /// Adds the next packet of the stream at `index` in the list of formats.
-    pub fn push(&mut self, index: usize, packet: RtpPacket<'_>) {
+    pub(crate) fn push(&mut self, index: usize, packet: RtpPacket<'_>) {
         match self.streams.get_mut(index) {
             Some(Payload::Video(video)) => video.push(&mut self.queue, packet),
             Some(Payload::Sound(sound)) => sound.push(&mut self.queue, packet),
@@ -103,18 +81,17 @@ impl RtpReader {
     }
 
     /// The next event, or `None` until more packets come.
-    #[expect(clippy::should_implement_trait, reason = "there may be more later")]
-    pub fn next(&mut self) -> Option<Event> {
+    pub(crate) fn next(&mut self) -> Option<Event> {
         self.queue.next()
     }
 }
 
 impl Payload {
-    fn new(format: Format, queue: &mut EventQueue) -> Self {
+    fn new(format: RtpFormat, queue: &mut EventQueue) -> Self {
         match format {
-            Format::H264(sets) => Self::Video(Box::new(Video::new(nal::Codec::H264, &sets))),
-            Format::H265(sets) => Self::Video(Box::new(Video::new(nal::Codec::H265, &sets))),
-            Format::Sound(format) => Self::Sound(Sound::new(format, queue)),
+            RtpFormat::H264(sets) => Self::Video(Box::new(Video::new(nal::Codec::H264, &sets))),
+            RtpFormat::H265(sets) => Self::Video(Box::new(Video::new(nal::Codec::H265, &sets))),
+            RtpFormat::Sound(format) => Self::Sound(Sound::new(format, queue)),
         }
     }
 }
@@ -254,6 +231,10 @@ mod tests {
         payloads
     }
 
+    fn aac(config: Bytes) -> RtpFormat {
+        RtpFormat::Sound(SoundFormat::Aac(Some(config), crate::remux::rtp_sound::FieldBits::HIGH_RATE))
+    }
+
     fn events(mut reader: RtpReader) -> Vec<Sample> {
         let events = std::iter::from_fn(|| reader.next());
         events.filter_map(|event| if let Event::Sample(sample) = event { Some(sample) } else { None }).collect()
@@ -334,7 +315,7 @@ mod tests {
     #[test]
     fn frames_of_aac_come_together_or_in_parts() {
         let (sent, sound) = recorded(H264_AAC);
-        let mut reader = RtpReader::new(vec![RtpFormat::Aac(sound.expect("it has sound").config)]);
+        let mut reader = RtpReader::new(vec![aac(sound.expect("it has sound").config)]);
         let frames: Vec<&Sample> = sent.iter().filter(|sample| sample.kind == Kind::Sound).take(4).collect();
         let head = |frames: &[&Sample]| {
             let mut head = ((frames.len() * 16) as u16).to_be_bytes().to_vec();
@@ -361,8 +342,8 @@ mod tests {
             let formats = vec![
                 RtpFormat::H264(vec![Bytes::new()]),
                 RtpFormat::H265(Vec::new()),
-                RtpFormat::Aac(Bytes::from_static(&[0x12, 0x10])),
-                RtpFormat::Opus(9),
+                aac(Bytes::from_static(&[0x12, 0x10])),
+                RtpFormat::Sound(SoundFormat::Opus(9)),
             ];
             let mut reader = RtpReader::new(formats);
             for (index, time, ends, lost, payload) in packets {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::parameter;
 use crate::remux::{
-    rtp::Format,
+    rtp::RtpFormat,
     rtp_sound::{FieldBits, SoundFormat},
 };
 
@@ -32,7 +32,7 @@ pub struct Medium {
     /// The RTP clock rate, in Hz.
     pub(super) rate: u32,
     /// The payload format. `None` for MPEG-TS.
-    pub(super) format: Option<Format>,
+    pub(super) format: Option<RtpFormat>,
 }
 
 impl Description {
@@ -98,10 +98,10 @@ impl Medium {
         let unknown = || name.chars().filter(|letter| (' '..='~').contains(letter)).take(NAME_MAX).collect::<String>();
         let config = parameter(parameters, "config").and_then(hexadecimal);
         let number = |name| parameter(parameters, name).and_then(|number| number.parse::<u32>().ok());
-        let sound = |format| Some(Format::Sound(format));
+        let sound = |format| Some(RtpFormat::Sound(format));
         let format = match name.to_ascii_uppercase().as_str() {
-            "H264" => Some(Format::H264(sets(&["sprop-parameter-sets"]))),
-            "H265" | "HEVC" => Some(Format::H265(sets(&["sprop-vps", "sprop-sps", "sprop-pps"]))),
+            "H264" => Some(RtpFormat::H264(sets(&["sprop-parameter-sets"]))),
+            "H265" | "HEVC" => Some(RtpFormat::H265(sets(&["sprop-vps", "sprop-sps", "sprop-pps"]))),
             "MPEG4-GENERIC" if section[0].starts_with("m=audio") => {
                 let widths = match number("sizelength") {
                     None | Some(13) if number("indexlength").is_none() => FieldBits::HIGH_RATE,

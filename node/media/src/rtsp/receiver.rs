@@ -65,7 +65,7 @@ impl Receiver {
             ..Stream::default()
         });
         let formats: Option<Vec<_>> = description.media.iter().map(|medium| medium.format.clone()).collect();
-        let (streams, reader) = (streams.collect(), formats.map(RtpReader::of));
+        let (streams, reader) = (streams.collect(), formats.map(RtpReader::new));
         let names: Vec<String> = description.left_out.iter().map(|codec| format!("{codec} sound")).collect();
         let mut muxer = TsMuxer::default();
         muxer.name_left_out(&names.iter().map(String::as_str).collect::<Vec<_>>());

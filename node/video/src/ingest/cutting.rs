@@ -60,7 +60,7 @@ impl Inlet {
         Ok(())
     }
 
-    /// Says that the coming pause of live media is [`Parting::Lost`], by an empty last object. Players of all versions skip it.
+    /// Says that the coming pause of live media is [`Parting::Lost`], by an empty last object. Players skip it.
     pub async fn mark_source_lost(&mut self) -> Result<(), NodeError> {
         // An empty first object would clear the screens.
         if self.objects > 0 {

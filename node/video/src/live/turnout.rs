@@ -22,13 +22,11 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Turnout {
     viewers: usize,
     /// The number of further viewers, who are connected but take no data.
-    #[serde(default)]
     stalled: usize,
     /// The number of nodes that record the track at the moment, and of those that should but cannot.
     recording: usize,
     failing: usize,
     /// The most seconds that one of their open recordings lacks.
-    #[serde(default)]
     missing_s: u64,
     /// The number of members that were not asked, or did not answer in time.
     unknown: usize,

@@ -109,7 +109,7 @@ impl Entry {
     /// and is deleted, or another file has replaced it.
     pub(super) fn close(&mut self) -> io::Result<bool> {
         let mut file = File::options().read(true).write(true).open(self.file())?;
-        let index = match Index::read(&mut file) {
+        let index = match Index::read(&mut file, 0) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(false),
             index => index?,
         };

@@ -34,13 +34,9 @@ struct Run {
 }
 
 impl Index {
-    /// Walks the boxes of `file`. The error is of the kind `InvalidData` if the file has samples outside fragments.
-    pub fn read(file: &mut (impl Read + Seek)) -> io::Result<Self> {
-        Self::read_from(file, 0)
-    }
-
-    /// As [`Self::read`], but skips the fragments before the offset `from`. That is for a file that has grown.
-    pub fn read_from(file: &mut (impl Read + Seek), from: u64) -> io::Result<Self> {
+    /// Walks the boxes of `file`, and skips the fragments before the offset `from`. The error is of the kind `InvalidData` if
+    /// the file has samples outside fragments.
+    pub fn read(file: &mut (impl Read + Seek), from: u64) -> io::Result<Self> {
         let length = file.seek(SeekFrom::End(0))?;
         let mut index = Self::default();
         let mut track = None;
@@ -146,7 +142,7 @@ mod tests {
     #[test]
     fn index_has_the_length_and_a_start_for_each_key_frame() {
         let file = recording();
-        let index = Index::read(&mut Cursor::new(&file)).expect("it is read");
+        let index = Index::read(&mut Cursor::new(&file), 0).expect("it is read");
         assert_eq!((index.bytes, index.length_s.round(), index.starts.len()), (file.len() as u64, 3.0, 3));
         for (second, (time, offset)) in (0..).zip(index.starts) {
             assert_eq!((time.round(), &file[offset as usize + 4..][..4]), (f64::from(second), &b"moof"[..]));
@@ -156,7 +152,7 @@ mod tests {
     #[test]
     fn index_goes_on_from_any_start_and_takes_any_offset() {
         let file = recording();
-        let read = |from| Index::read_from(&mut Cursor::new(&file), from);
+        let read = |from| Index::read(&mut Cursor::new(&file), from);
         let whole = read(0).expect("it is read");
         for (at, (_, offset)) in whole.starts.iter().enumerate() {
             assert_eq!(read(*offset).ok(), Some(Index { starts: whole.starts[at..].to_vec(), ..whole }));
@@ -175,7 +171,7 @@ mod tests {
                 let at = random.usize(..file.len());
                 file[at] = [0, 0xFF, random.u8(..)][random.usize(..3)];
             }
-            assert!(Index::read(&mut Cursor::new(&file)).map_or(0, |index| index.bytes) <= file.len() as u64);
+            assert!(Index::read(&mut Cursor::new(&file), 0).map_or(0, |index| index.bytes) <= file.len() as u64);
         }
     }
 }
