@@ -1,6 +1,6 @@
 //! Packetizing samples for RTP, and describing their streams in SDP: the reverse of the readers of RTP.
 
-use data_encoding::BASE64;
+use data_encoding::{BASE64, HEXLOWER};
 
 use super::{Codec, Kind, Sample, Stream, nals, rescale};
 
@@ -55,7 +55,6 @@ impl Packer {
     /// The stream's media section, without its control URL.
     pub(crate) fn describe(&self) -> String {
         let (number, name, rate) = (self.payload_type(), self.name, self.clock_rate());
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let sets = self.sets();
         let listed = |is_wanted: &dyn Fn(u8) -> bool| {
             let wanted = sets.iter().filter(|set| set.first().is_some_and(|head| is_wanted(*head)));
@@ -63,7 +62,8 @@ impl Packer {
         };
         let (channels, parameters) = match name {
             "H264" => {
-                let (profile, sets) = (hex(self.stream.config.get(1..4).unwrap_or_default()), listed(&|_| true));
+                let (profile, sets) =
+                    (HEXLOWER.encode(self.stream.config.get(1..4).unwrap_or_default()), listed(&|_| true));
                 (None, format!("packetization-mode=1;profile-level-id={profile};sprop-parameter-sets={sets}"))
             }
             "H265" => {
@@ -73,7 +73,7 @@ impl Packer {
             "MPEG4-GENERIC" => {
                 let mode =
                     "streamtype=5;profile-level-id=1;mode=AAC-hbr;sizelength=13;indexlength=3;indexdeltalength=3";
-                (Some(self.stream.channels), format!("{mode};config={}", hex(&self.stream.config)))
+                (Some(self.stream.channels), format!("{mode};config={}", HEXLOWER.encode(&self.stream.config)))
             }
             "opus" => (Some(2), format!("sprop-stereo={}", u8::from(self.stream.channels == 2))),
             "AC3" => (Some(self.stream.channels), String::new()),

@@ -1,6 +1,7 @@
 //! The streams of a camera, from its session description (RFC 8866).
 
 use bytes::Bytes;
+use data_encoding::{BASE64_NOPAD, HEXLOWER_PERMISSIVE, Specification};
 
 use super::parameter;
 use crate::remux::{
@@ -131,18 +132,18 @@ fn attribute<'a>(section: &[&'a str], beginning: &str) -> Option<&'a str> {
 
 /// Decodes Base64 with or without padding. Strips a leading start code, which some cameras put before a parameter set.
 fn base64(text: &str) -> Bytes {
-    let alphabet = || (b'A'..=b'Z').chain(b'a'..=b'z').chain(b'0'..=b'9').chain(*b"+/");
-    let digits: Vec<usize> = text.bytes().filter_map(|letter| alphabet().position(|known| known == letter)).collect();
-    let bytes = digits.chunks(4).flat_map(|group| {
-        let number = group.iter().fold(0, |number, digit| number << 6 | *digit as u32) << (6 * (4 - group.len()));
-        number.to_be_bytes().into_iter().skip(1).take(group.len() - 1)
-    });
-    let bytes: Vec<u8> = bytes.collect();
+    // One stray character, or bits that are set in the last digit, must not cost the whole video.
+    let mut digits: Vec<u8> =
+        text.bytes().filter(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(byte)).collect();
+    if digits.len() % 4 == 1 {
+        digits.pop();
+    }
+    let lenient = Specification { check_trailing_bits: false, ..BASE64_NOPAD.specification() };
+    let bytes = lenient.encoding().expect("it is Base64").decode(&digits).unwrap_or_default();
     Bytes::copy_from_slice(bytes.strip_prefix(&[0, 0, 0, 1]).unwrap_or(&bytes))
 }
 
 fn hexadecimal(text: &str) -> Option<Bytes> {
-    let (pairs, _) = text.as_bytes().as_chunks::<2>();
-    let pairs = pairs.iter().map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
-    pairs.collect::<Option<Vec<u8>>>().filter(|config| config.len() >= 2).map(Bytes::from)
+    let pairs = text.as_bytes().as_chunks::<2>().0.as_flattened();
+    HEXLOWER_PERMISSIVE.decode(pairs).ok().filter(|config| config.len() >= 2).map(Bytes::from)
 }
