@@ -1,8 +1,17 @@
 //! The server side of RTMP, for encoders that push: OBS, ffmpeg, cameras.
 //!
 //! [`Session`] is one connection without IO: it consumes received bytes, and yields bytes to send and the encoder's
-//! requests. The node's server publishes the stream as MPEG-TS. RTMP is implemented here because the known crates lack
-//! three guarantees: bounded nesting of values, correct interleaving of messages, and bounded buffers.
+//! requests. The node's server publishes the stream as MPEG-TS.
+//!
+//! # Why this is not a library
+//!
+//! The port is open to anyone before the stream key is checked, so every buffer and the nesting of AMF values need a bound.
+//!
+//! - `rml_rtmp` 0.8 parses nested values without a limit on their depth. It also has one buffer for all chunk streams, so it
+//!   mixes up messages whose chunks are interleaved.
+//! - `scuffle-rtmp` 0.2 does its own IO on tokio, and this crate has none.
+//! - `rtmpx` 3 has bounds and no IO, and would be the one to try. But it has over 20,000 lines, also for clients, playback and
+//!   AMF3, where receiving a stream takes about 500 here.
 
 mod amf;
 mod chunks;
