@@ -6,6 +6,7 @@
 #![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
 pub mod ingest;
+mod legacy;
 pub mod live;
 pub mod record;
 pub mod rtmp;

@@ -23,12 +23,12 @@ const COPY_DELAY: Duration = Duration::from_secs(1);
 pub const SENTINEL: &str = "version.ini";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     pub(super) folder: PathBuf,
-    /// The mount point of its disk. `None` in the ledgers of version 0.2.0.
+    /// The mount point of its disk. `None` only in [old ledgers](crate::legacy).
     pub(super) mount: Option<PathBuf>,
-    /// The track and its publication. `None` in the ledgers of version 0.2.0.
-    pub(super) source: Option<(String, u64)>,
+    /// The track and its publication. `None` only in [old ledgers](crate::legacy).
+    pub(crate) source: Option<(String, u64)>,
     /// The lesson's title, as the sentinel has it.
     title: Option<String>,
     pub(super) bytes: u64,
@@ -36,7 +36,7 @@ pub(super) struct Entry {
     pub(super) written: Option<SystemTime>,
     /// The time of the file's last change. `None` until the file is closed.
     pub(super) modified: Option<SystemTime>,
-    /// `None` until the file is closed, and in the ledgers of version 0.2.0.
+    /// `None` until the file is closed, and in [old ledgers](crate::legacy).
     length_s: Option<u64>,
     #[serde(default)]
     pub(super) missing_s: u64,
@@ -65,13 +65,6 @@ impl Entry {
         }
     }
 
-    /// Gives a recording of version 0.2.0, which names no track, to `track` if it is named like that track's.
-    pub(super) fn claim(&mut self, track: &TrackName) {
-        if self.source.is_none() && self.stem() == stem(track) {
-            self.source = Some((track.to_string(), 0));
-        }
-    }
-
     /// The recording's track, and what its viewers may learn of it. `None` if the track is unknown.
     pub(super) fn listing(&self) -> Option<(String, Recording)> {
         let (track, epoch) = self.source.clone()?;
@@ -84,7 +77,7 @@ impl Entry {
     }
 
     /// The track's part of the name.
-    pub(super) fn stem(&self) -> &str {
+    pub(crate) fn stem(&self) -> &str {
         let name = self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         name.split('_').next().unwrap_or_default()
     }
@@ -203,7 +196,7 @@ pub(super) fn name(track: &TrackName, now_s: u64) -> String {
 }
 
 /// The part of a recording's name that stands for `track`. Of a long track name both ends stay, and a hash stands for the middle.
-fn stem(track: &TrackName) -> String {
+pub(crate) fn stem(track: &TrackName) -> String {
     let mut plain = track.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     if plain.len() > TRACK_BYTES_MAX {
         let hash = format!("-{}-", &blake3::hash(plain.as_bytes()).to_hex()[..4]);

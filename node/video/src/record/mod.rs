@@ -9,7 +9,7 @@
 //! track is recorded. So a recorder that starts again reads all that the mesh still has, and goes on where it has left off.
 
 mod backlog;
-mod entry;
+pub(crate) mod entry;
 pub mod index;
 mod outages;
 mod pattern;

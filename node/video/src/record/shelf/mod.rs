@@ -35,6 +35,7 @@ use super::{
     backlog::ObjectId,
     entry::{self, Entry},
 };
+use crate::legacy;
 
 /// Maximum number of recordings. Beyond it one is deleted, as beyond the quota. A library lists at most 16,384 packages.
 /// As many absent ones are remembered besides.
@@ -170,14 +171,10 @@ impl Shelf {
         self.length = length;
     }
 
-    /// Lists the recordings in `status` from now on. Those of version 0.2.0 are listed if they belong to one of `tracks`.
+    /// Lists the recordings in `status` from now on. Those without a track are listed if they belong to one of `tracks`.
     pub(super) fn list_in(&mut self, status: VideoStatus, tracks: &[TrackName]) {
         self.status = status;
-        for entry in &mut self.entries {
-            for track in tracks {
-                entry.claim(track);
-            }
-        }
+        legacy::assign_tracks(&mut self.entries, tracks);
         self.list();
     }
 
@@ -211,8 +208,8 @@ impl Shelf {
     ) -> io::Result<String> {
         self.check_disk()?;
         self.follow_moved();
+        legacy::assign_tracks(&mut self.entries, std::slice::from_ref(track));
         for entry in &mut self.entries {
-            entry.claim(track);
             if entry.epoch_of(track).is_some_and(|recorded| recorded != epoch) {
                 entry.spared_until = None;
             }

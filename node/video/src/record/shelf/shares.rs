@@ -10,7 +10,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 
-use crate::record::entry::Entry;
+use crate::{legacy, record::entry::Entry};
 
 /// The limit that the recordings have reached.
 #[derive(Debug, Clone, Copy)]
@@ -84,13 +84,7 @@ pub(super) fn count_tracks(entries: &VecDeque<Entry>) -> usize {
 }
 
 fn usages(entries: &VecDeque<Entry>, may_go: impl Fn(&Entry) -> bool) -> BTreeMap<&str, Usage> {
-    // The ledgers of version 0.2.0 name no track. Such a recording belongs to the track whose recordings are named alike.
-    let mut by_stem = BTreeMap::new();
-    for entry in entries {
-        if let Some((track, _)) = &entry.source {
-            by_stem.insert(entry.stem(), track.as_str());
-        }
-    }
+    let by_stem = legacy::tracks_by_stem(entries);
     let mut tracks: BTreeMap<&str, Usage> = BTreeMap::new();
     for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| !entry.is_absent) {
         let track = match &entry.source {
