@@ -108,7 +108,7 @@ impl Place {
             || (is_given_up && self.span.is_none_or(|span| span.next <= number))
     }
 
-    /// The position of a subscription that comes from a parcel.
+    /// The position of a subscription that comes from a snapshot.
     pub(super) fn inherited(span: Option<Span>, is_closed: bool) -> Self {
         let state = if is_closed { State::Closed } else { State::Idle };
         Self { state, span, inherited: span.map_or(0, |span| span.next), ..Self::default() }

@@ -1,4 +1,4 @@
-//! The *copy* of a lasting session: its [parcel](super::parcel) as a last value, and so on the disk of every server.
+//! The *copy* of a lasting session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
 //!
 //! **When a session's node has lost it, or cannot be asked for it, the session goes on from its copy.** The copy has positions in
 //! the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each such session: it
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::{
     asides,
     copying::{self, PAUSE_MAX, RENEWAL, VERSION},
-    parcel::Unpacked,
+    snapshot::Unpacked,
 };
 use crate::{
     ConnectionId, Server,
@@ -378,7 +378,7 @@ impl Stored {
         (1..).map_while(next).collect()
     }
 
-    /// Reads up to the parcel. Returns that, whether deliveries are left out, the client and its user.
+    /// Reads up to the snapshot. Returns that, whether deliveries are left out, the client and its user.
     fn open(&self, earlier: Option<Handle>) -> Option<(Unpacker<'_>, bool, Arc<str>, User)> {
         let mut input = Unpacker::of_copy(&self.bytes, self.age, earlier);
         Head::read(&mut input)?;

@@ -1,15 +1,15 @@
-//! Carries lasting sessions to another node, each as a [parcel].
+//! Carries lasting sessions to another node, each as a [snapshot].
 //!
-//! The node to which a client connects *fetches* the session: it asks the holder for the parcel, piece by piece. The holder
-//! gives the session up with the first piece, and keeps the parcel until the other node has claimed the client. So a piece can be
+//! The node to which a client connects *fetches* the session: it asks the holder for the snapshot, piece by piece. The holder
+//! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client. So a piece can be
 //! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [copy](copies).
 
 pub(super) mod asides;
 pub(super) mod copies;
 pub(super) mod copying;
 mod handover;
-mod parcel;
 mod saved;
+mod snapshot;
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,8 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker, claim_of};
 use bytes::Bytes;
 
-pub(crate) use self::parcel::Unpacked;
 pub use self::saved::UnreadableSessions;
+pub(crate) use self::snapshot::Unpacked;
 pub(super) use self::{copies::Copies, handover::Handover};
 use crate::{
     Server,
@@ -38,14 +38,14 @@ const PIECE_WAIT: Duration = Duration::from_secs(10);
 const RETRIES_MAX: u32 = 3;
 /// A group that comes without its positions begins this long before the request, with what was still on its way to the holder.
 const GROUP_OVERLAP: Duration = Duration::from_secs(1);
-/// No further session is given or fetched while the parcels in that direction have this many bytes.
-const PARCELS_BYTES_MAX: usize = 256 << 20;
+/// No further session is given or fetched while the snapshots in that direction have this many bytes.
+const SNAPSHOTS_BYTES_MAX: usize = 256 << 20;
 
 /// The sessions that are on their way between this node and another.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
     responder: Option<Handle>,
-    /// The parcels that other nodes are fetching, or have not claimed yet, by their clients.
+    /// The snapshots that other nodes are fetching, or have not claimed yet, by their clients.
     given: BTreeMap<String, Given>,
     fetched: BTreeMap<Arc<str>, Fetch>,
 }
@@ -54,21 +54,21 @@ pub(crate) struct Moves {
 struct Given {
     /// The node that fetches, and its [`Fetch::id`].
     fetch: (PeerId, u64),
-    parcel: Bytes,
+    snapshot: Bytes,
     /// The topic of the client's record, and its claim when the session was given up.
     record: Topic,
     claimed: u64,
     has_will: bool,
     /// Where the last piece has ended.
     sent: usize,
-    /// When the parcel is dropped.
+    /// When the snapshot is dropped.
     until: Instant,
 }
 
 #[derive(Debug)]
 struct Fetch {
     from: PeerId,
-    /// The time of day of the first request. A later fetch must not get the same parcel, whose messages may have been delivered.
+    /// The time of day of the first request. A later fetch must not get the same snapshot, whose messages may have been delivered.
     id: u64,
     retries: u32,
     ask: Handle,
@@ -81,7 +81,7 @@ struct Fetch {
 impl Moves {
     /// Whether a session is on its way here, or a piece of one has yet to be asked for.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.fetched.is_empty() || self.given.values().any(|given| given.sent < given.parcel.len())
+        !self.fetched.is_empty() || self.given.values().any(|given| given.sent < given.snapshot.len())
     }
 
     /// Whether the session of `client` is on its way here.
@@ -187,7 +187,7 @@ impl Server {
         }
     }
 
-    /// Returns the piece that another node asks for, preceded by the size of the parcel, and followed by whether a will is pending.
+    /// Returns the piece that another node asks for, preceded by the size of the snapshot, and followed by whether a will is pending.
     fn give(&mut self, topics: &mut Topics, now: Now, asked: &Question) -> Option<Bytes> {
         let mut request = Unpacker::new(&asked.payload, Duration::ZERO);
         let client = request.text()?;
@@ -200,39 +200,39 @@ impl Server {
                 return None;
             }
             let has_will = self.sessions.get(client)?.will.is_some();
-            let parcel = self.give_up(topics, now, client, asked.from)?;
+            let snapshot = self.give_up(topics, now, client, asked.from)?;
             let record = record::topic(client);
             let claimed = claim_of(record::stamp(topics, &record));
-            let given = Given { fetch, parcel, record, claimed, has_will, sent: 0, until };
+            let given = Given { fetch, snapshot, record, claimed, has_will, sent: 0, until };
             self.moves.given.insert(client.to_owned(), given);
         }
         let given = self.moves.given.get_mut(client)?;
-        given.sent = given.parcel.len().min(offset.checked_add(PIECE_BYTES[usize::from(offset > 0)])?);
+        given.sent = given.snapshot.len().min(offset.checked_add(PIECE_BYTES[usize::from(offset > 0)])?);
         given.until = until;
         let mut piece = Packer::default();
-        piece.number(given.parcel.len() as u64).bytes(given.parcel.get(offset..given.sent)?).number(given.has_will);
+        piece.number(given.snapshot.len() as u64).bytes(given.snapshot.get(offset..given.sent)?).number(given.has_will);
         self.set_timeout(until);
         Some(piece.finish().into())
     }
 
-    /// Turns the lasting session of `client` into a parcel for the node `to`.
+    /// Turns the lasting session of `client` into a snapshot for the node `to`.
     fn give_up(&mut self, topics: &mut Topics, now: Now, client: &str, to: PeerId) -> Option<Bytes> {
-        let given: usize = self.moves.given.values().map(|given| given.parcel.len()).sum();
-        if self.sessions.get(client)?.expiry_s == 0 || given >= PARCELS_BYTES_MAX {
+        let given: usize = self.moves.given.values().map(|given| given.snapshot.len()).sum();
+        if self.sessions.get(client)?.expiry_s == 0 || given >= SNAPSHOTS_BYTES_MAX {
             return None;
         }
         let backlogs = self.take_backlogs(topics, now, client, to);
         let session = self.sessions.get_mut(client)?;
         session.claimed = session.claimed.max(session.unclaimed_birth);
-        let mut parcel = Packer::default();
-        session.pack(topics, now, to, &backlogs, &mut parcel);
+        let mut snapshot = Packer::default();
+        session.pack(topics, now, to, &backlogs, &mut snapshot);
         self.forget_packed(topics, now, client);
         // If the asker never claims the client, its will is still due.
         self.review_orphan(topics, now, &record::topic(client));
-        Some(parcel.finish().into())
+        Some(snapshot.finish().into())
     }
 
-    /// Drops a session that goes on in its parcel. Its deliveries are in there, so they do not return to their groups.
+    /// Drops a session that goes on in its snapshot. Its deliveries are in there, so they do not return to their groups.
     pub(crate) fn forget_packed(&mut self, topics: &mut Topics, now: Now, client: &str) {
         if let Some(session) = self.sessions.get_mut(client) {
             session.in_flight.clear();
@@ -254,7 +254,7 @@ impl Server {
         fetch.has_will &= answer.flag()?;
         if fetch.bytes.len() < length {
             let others: usize = self.moves.fetched.values().map(|other| other.bytes.len()).sum();
-            if others + fetch.bytes.len() >= PARCELS_BYTES_MAX {
+            if others + fetch.bytes.len() >= SNAPSHOTS_BYTES_MAX {
                 return None;
             }
             self.ask_piece(topics, now, client, fetch);

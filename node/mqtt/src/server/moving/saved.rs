@@ -41,7 +41,8 @@ enum Item {
     /// A session, packed as for another node, but with indexes in place of its messages.
     Session {
         client: String,
-        parcel: ByteBuf,
+        #[serde(rename = "parcel")]
+        snapshot: ByteBuf,
     },
     Message {
         index: u64,
@@ -61,8 +62,8 @@ impl Server {
             let backlogs = self.take_backlogs(topics, now, client, topics.me().0);
             let Some(session) = self.sessions.get(client) else { continue };
             session.pack(topics, now, topics.me().0, &backlogs, &mut packer);
-            let (parcel, messages) = packer.take_parcel();
-            let own = Item::Session { client: session.client.to_string(), parcel: parcel.into() };
+            let (snapshot, messages) = packer.take_snapshot();
+            let own = Item::Session { client: session.client.to_string(), snapshot: snapshot.into() };
             let messages =
                 messages.into_iter().map(|(index, message)| Item::Message { index, message: message.into() });
             for item in std::iter::once(own).chain(messages) {
@@ -103,7 +104,7 @@ impl Server {
         let mut is_whole = true;
         let mut first = None;
         let mut messages = SharedMessages::default();
-        let mut parcels = Vec::new();
+        let mut snapshots = Vec::new();
         while !records.is_empty() {
             let Some(entry) = Entry::take_from(&mut records) else {
                 is_whole = false;
@@ -114,7 +115,7 @@ impl Server {
                 continue;
             }
             match entry.item {
-                Item::Session { client, parcel } => parcels.push((Arc::<str>::from(client), parcel)),
+                Item::Session { client, snapshot } => snapshots.push((Arc::<str>::from(client), snapshot)),
                 Item::Message { index, message } => {
                     topics.unpack_apart(now, age(now, entry.saved_us), index, &message, &mut messages);
                 }
@@ -122,17 +123,17 @@ impl Server {
             }
         }
         let Some((saved_us, count)) = first else { return is_whole };
-        is_whole &= parcels.len() == count;
+        is_whole &= snapshots.len() == count;
         let age = age(now, saved_us);
-        for (client, bytes) in parcels {
-            let mut parcel = Unpacker::with_messages(&bytes, age, messages);
-            if let Some(unpacked) = Unpacked::read(topics, now, (&client, topics.me().0), age, &mut parcel) {
+        for (client, bytes) in snapshots {
+            let mut snapshot = Unpacker::with_messages(&bytes, age, messages);
+            if let Some(unpacked) = Unpacked::read(topics, now, (&client, topics.me().0), age, &mut snapshot) {
                 self.resume_saved(topics, now, unpacked, age);
             } else {
                 self.warn(format!("the saved session of client {client:?} is damaged, and is dropped"));
                 is_whole = false;
             }
-            messages = parcel.into_messages();
+            messages = snapshot.into_messages();
         }
         is_whole
     }

@@ -9,7 +9,7 @@
 //! | [`wal`] | the messages that sessions need, across a crash of their writer |
 //! | [`reach`] | when a peer was last heard, and whether its clock agrees |
 //! | [`queues`] | control of a session's queue |
-//! | [`parcel`], [`positions`] | listeners as bytes |
+//! | [`snapshot`], [`positions`] | listeners as bytes |
 //!
 //! The state is [`Mqtt`], with a [`Contact`] for each peer and a [`Listing`] for each stream to one. The rest of the machine sees
 //! none of their fields. It asks [`Mqtt::is_keeper`], and calls:
@@ -28,11 +28,11 @@
 mod contact;
 mod keeper;
 mod outranked;
-mod parcel;
 mod positions;
 mod queues;
 mod reach;
 mod roll;
+mod snapshot;
 mod unread;
 mod wal;
 mod wills;
@@ -48,8 +48,8 @@ pub(super) use self::{
 };
 use self::{keeper::Keeper, unread::Unread};
 pub use self::{
-    parcel::{Packer, SharedMessages, Unpacker},
     positions::Positions,
+    snapshot::{Packer, SharedMessages, Unpacker},
 };
 use crate::Micros;
 

@@ -1,4 +1,4 @@
-//! The positions of a listener in the writers' logs, without its queue. Unlike a [parcel](super::parcel), they can be added to
+//! The positions of a listener in the writers' logs, without its queue. Unlike a [snapshot](super::snapshot), they can be added to
 //! a listener that is running already.
 //!
 //! The listener then has several subscriptions with the same filters, each of which reads from its own positions. A listener gets
@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 
-use super::parcel::{CLOSED, OPEN, Packer, Unpacker};
+use super::snapshot::{CLOSED, OPEN, Packer, Unpacker};
 use crate::{
     Message, MessageId, Micros, SECOND, TIME_MAX, Topic, TopicError,
     inbox::Entry,
@@ -42,7 +42,7 @@ struct Reading {
 /// The position in one epoch of one writer.
 #[derive(Debug, Clone)]
 struct Mark {
-    /// The state as in a parcel.
+    /// The state as in a snapshot.
     state: u64,
     /// The numbers of the messages that were read; `None` if the writer has not said where the subscription begins.
     read: Option<Range<u64>>,
@@ -178,7 +178,7 @@ impl Topics {
         Positions(readings)
     }
 
-    /// Appends `positions` to a parcel.
+    /// Appends `positions` to a snapshot.
     pub fn pack_positions(&self, positions: &Positions, packer: &mut Packer) {
         packer.number(positions.0.len() as u64);
         for reading in &positions.0 {
@@ -195,19 +195,19 @@ impl Topics {
     }
 
     /// Reads what [`Topics::pack_positions`] has written `age` ago.
-    pub fn unpack_positions(&self, age: Duration, parcel: &mut Unpacker<'_>) -> Option<Positions> {
-        let count: usize = parcel.number()?;
+    pub fn unpack_positions(&self, age: Duration, snapshot: &mut Unpacker<'_>) -> Option<Positions> {
+        let count: usize = snapshot.number()?;
         if count > READINGS_MAX {
             return None;
         }
         let mut readings = Vec::new();
         for _ in 0..count {
-            let lasted = micros(Duration::from_micros(parcel.number()?).saturating_add(age));
+            let lasted = micros(Duration::from_micros(snapshot.number()?).saturating_add(age));
             let mut marks = BTreeMap::new();
-            for _ in 0..parcel.number::<usize>()? {
-                let source = Source::take(&mut parcel.bytes()?, 0)?;
-                let state = parcel.number()?;
-                let read = if parcel.flag()? { Some(parcel.number()?..parcel.number()?) } else { None };
+            for _ in 0..snapshot.number::<usize>()? {
+                let source = Source::take(&mut snapshot.bytes()?, 0)?;
+                let state = snapshot.number()?;
+                let read = if snapshot.flag()? { Some(snapshot.number()?..snapshot.number()?) } else { None };
                 marks.insert(source, Mark { state, read });
             }
             readings.push(Reading { since: (self.now - lasted).max(-TIME_MAX), marks });

@@ -1,6 +1,6 @@
 //! A group goes on where it has stopped reading, when its last member on a node moves or the node restarts.
 //!
-//! The member's parcel has the group's positions in the writers' logs. The next node reads on from there, and takes the unread
+//! The member's snapshot has the group's positions in the writers' logs. The next node reads on from there, and takes the unread
 //! messages that fall to the former node's [seat], or to the seat of a node that the former one has succeeded.
 
 use std::time::Duration;

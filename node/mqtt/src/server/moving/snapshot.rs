@@ -1,4 +1,4 @@
-//! A session as bytes: its *parcel*. It is [moved](super) to another node, [saved](super::saved) across a restart, or
+//! A session as bytes: its *snapshot*. It is [moved](super) to another node, [saved](super::saved) across a restart, or
 //! [copied](super::copies) against a crash.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -13,7 +13,7 @@ use crate::{
     session::{Delivery, Session, Subscription},
 };
 
-/// A session that has been read from a parcel. It has a listener already, so it must be adopted or that listener removed.
+/// A session that has been read from a snapshot. It has a listener already, so it must be adopted or that listener removed.
 #[derive(Debug)]
 pub(crate) struct Unpacked {
     pub(crate) session: Session,
@@ -25,16 +25,16 @@ pub(crate) struct Unpacked {
 }
 
 impl Unpacked {
-    /// Reads what [`Session::pack`] has written `age` ago on the node `from`. Returns `None` if the parcel is malformed.
+    /// Reads what [`Session::pack`] has written `age` ago on the node `from`. Returns `None` if the snapshot is malformed.
     pub(crate) fn read(
         topics: &mut Topics,
         now: Now,
         (client, from): (&Arc<str>, PeerId),
         age: Duration,
-        parcel: &mut Unpacker<'_>,
+        snapshot: &mut Unpacker<'_>,
     ) -> Option<Self> {
-        let mut unpacked = Self::read_head(topics, now, (client, from), age, parcel)?;
-        if unpacked.read_tail(topics, now, from, age, parcel).is_none() {
+        let mut unpacked = Self::read_head(topics, now, (client, from), age, snapshot)?;
+        if unpacked.read_tail(topics, now, from, age, snapshot).is_none() {
             topics.remove_listener(now, unpacked.session.listener);
             return None;
         }
@@ -47,18 +47,18 @@ impl Unpacked {
         now: Now,
         (client, from): (&Arc<str>, PeerId),
         age: Duration,
-        parcel: &mut Unpacker<'_>,
+        snapshot: &mut Unpacker<'_>,
     ) -> Option<Self> {
-        let (listener, handles) = topics.unpack_listener(now, from, parcel)?;
+        let (listener, handles) = topics.unpack_listener(now, from, snapshot)?;
         let mut unpacked = Self {
             session: Session::new(Arc::clone(client), listener, now.at),
             shared: Vec::new(),
             backlogs: Backlogs::new(),
             refused: handles.values().filter(|handle| handle.is_none()).count(),
         };
-        let is_whole = unpacked.session.unpack_numbers(age, parcel).is_some()
-            && unpacked.read_subscriptions(&handles, parcel).is_some()
-            && unpacked.session.unpack_deliveries(topics, from, parcel).is_some();
+        let is_whole = unpacked.session.unpack_numbers(age, snapshot).is_some()
+            && unpacked.read_subscriptions(&handles, snapshot).is_some()
+            && unpacked.session.unpack_deliveries(topics, from, snapshot).is_some();
         if !is_whole {
             topics.remove_listener(now, listener);
             return None;

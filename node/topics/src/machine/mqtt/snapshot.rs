@@ -1,4 +1,4 @@
-//! A *parcel*: listeners as bytes, to be continued on another node or after a restart.
+//! A *snapshot*: listeners as bytes, to be continued on another node or after a restart.
 //!
 //! A listener is its queue, and for each subscription its position in each writer's log. The node that unpacks it asks the
 //! writers for what follows these positions, so no message is lost or repeated on the way.
@@ -27,27 +27,27 @@ use crate::{
     wire::{Field, put_slice, take_slice},
 };
 
-/// The kinds of queue entries in a parcel.
+/// The kinds of queue entries in a snapshot.
 const END: u64 = 0;
 const MESSAGE: u64 = 1;
 const RELIABLE_MESSAGE: u64 = 2;
 const CORRECTION: u64 = 3;
 const FIRST_VALUE: u64 = 4;
 
-/// The states of a position in a parcel. Any other number means the first.
+/// The states of a position in a snapshot. Any other number means the first.
 pub(super) const OPEN: u64 = 0;
 pub(super) const CLOSED: u64 = 1;
 
 /// The number of reserved fields before the entries of a queue. They are written as 0, and ignored.
 const RESERVED_FIELDS: usize = 3;
 
-/// Writes a parcel, or any other sequence of numbers and byte strings.
+/// Writes a snapshot, or any other sequence of numbers and byte strings.
 #[derive(Debug, Default)]
 pub struct Packer {
     out: Vec<u8>,
     /// The messages written so far, each with its index. A message that waits for many listeners is written once.
     written: BTreeMap<MessageId, u64>,
-    /// If set, a parcel has only the indexes of its messages, and the messages are collected here.
+    /// If set, a snapshot has only the indexes of its messages, and the messages are collected here.
     apart: Option<Vec<(u64, Vec<u8>)>>,
     /// Set for the copy of a listener that goes on: the most bytes of its queue.
     copied_bytes_max: Option<usize>,
@@ -55,12 +55,12 @@ pub struct Packer {
     is_increment: bool,
 }
 
-/// The messages of a parcel, or of several parcels that refer to them, each with the count of its queues.
+/// The messages of a snapshot, or of several snapshots that refer to them, each with the count of its queues.
 #[derive(Debug, Default)]
 pub struct SharedMessages(BTreeMap<u64, (Arc<Message>, Weak<()>)>);
 
 impl Packer {
-    /// A packer of several parcels that can each be read without the others. Their messages are kept apart from them.
+    /// A packer of several snapshots that can each be read without the others. Their messages are kept apart from them.
     #[must_use]
     pub fn with_messages_apart() -> Self {
         Self { apart: Some(Vec::new()), ..Self::default() }
@@ -79,8 +79,8 @@ impl Packer {
         self.is_increment
     }
 
-    /// Ends a parcel, and begins the next. Returns the parcel, and with their indexes the messages that no earlier one has had.
-    pub fn take_parcel(&mut self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
+    /// Ends a snapshot, and begins the next. Returns the snapshot, and with their indexes the messages that no earlier one has had.
+    pub fn take_snapshot(&mut self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
         (std::mem::take(&mut self.out), self.apart.as_mut().map(std::mem::take).unwrap_or_default())
     }
 
@@ -109,14 +109,14 @@ pub struct Unpacker<'a> {
     input: &'a [u8],
     age: Micros,
     read: SharedMessages,
-    /// Whether the parcel has only the indexes of its messages.
+    /// Whether the snapshot has only the indexes of its messages.
     has_messages_apart: bool,
     is_copy: bool,
-    /// The scopes of the listener in the parcel.
+    /// The scopes of the listener in the snapshot.
     scopes: Option<Vec<Arc<Scope>>>,
     /// For an increment: the listener that has the earlier parts of the queue.
     earlier: Option<Handle>,
-    /// For how long the node of the parcel may have lacked the values of another.
+    /// For how long the node of the snapshot may have lacked the values of another.
     uninformed: Micros,
 }
 
@@ -137,24 +137,24 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// Reads a parcel of [`Packer::for_copy`]. An increment continues the listener of [`Topics::unpack_earlier`].
+    /// Reads a snapshot of [`Packer::for_copy`]. An increment continues the listener of [`Topics::unpack_earlier`].
     #[must_use]
     pub fn of_copy(input: &'a [u8], age: Duration, earlier: Option<Handle>) -> Self {
         Self { is_copy: true, earlier, ..Self::new(input, age) }
     }
 
-    /// Gives the listener in the parcel its [scopes](Topics::set_scopes) before it catches up.
+    /// Gives the listener in the snapshot its [scopes](Topics::set_scopes) before it catches up.
     pub fn set_scopes(&mut self, scopes: Option<Vec<Arc<Scope>>>) {
         self.scopes = scopes;
     }
 
-    /// Reads a parcel of [`Packer::with_messages_apart`].
+    /// Reads a snapshot of [`Packer::with_messages_apart`].
     #[must_use]
     pub fn with_messages(input: &'a [u8], age: Duration, messages: SharedMessages) -> Self {
         Self { read: messages, has_messages_apart: true, ..Self::new(input, age) }
     }
 
-    /// Returns the messages, for the next parcel.
+    /// Returns the messages, for the next snapshot.
     #[must_use]
     pub fn into_messages(self) -> SharedMessages {
         self.read
@@ -215,7 +215,7 @@ impl Topics {
         self.allows(Right::Subscribe, topic, &node)
     }
 
-    /// Appends a message to a parcel.
+    /// Appends a message to a snapshot.
     pub fn pack_message(&self, message: &Arc<Message>, packer: &mut Packer) {
         let next = packer.written.len() as u64;
         let index = *packer.written.entry(message.id).or_insert(next);
@@ -233,7 +233,7 @@ impl Topics {
         }
     }
 
-    /// Adds a message of [`Packer::take_parcel`], which was packed `age` ago, to `messages`. A malformed one is left out.
+    /// Adds a message of [`Packer::take_snapshot`], which was packed `age` ago, to `messages`. A malformed one is left out.
     pub fn unpack_apart(
         &mut self,
         now: Now,
@@ -249,11 +249,11 @@ impl Topics {
     }
 
     /// Reads what [`Topics::pack_message`] has written.
-    pub fn unpack_message(&self, parcel: &mut Unpacker<'_>) -> Option<Arc<Message>> {
-        parcel.message(self.now).map(|(message, _)| Arc::clone(message))
+    pub fn unpack_message(&self, snapshot: &mut Unpacker<'_>) -> Option<Arc<Message>> {
+        snapshot.message(self.now).map(|(message, _)| Arc::clone(message))
     }
 
-    /// Appends `listener` to a parcel for the node `to`. That is this node itself if it is about to restart.
+    /// Appends `listener` to a snapshot for the node `to`. That is this node itself if it is about to restart.
     pub fn pack_listener(&mut self, now: Now, listener: Handle, to: PeerId, packer: &mut Packer) {
         self.advance(now);
         let unlisted = self.inbox.queues.get_mut(&listener).map(|queue| std::mem::take(&mut queue.unlisted));
@@ -363,17 +363,17 @@ impl Topics {
     }
 
     /// Reads the stamps of the last values that the listener has had on `from`, and marks the newer ones here as owed.
-    fn unpack_values(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
-        let known = (0..parcel.number::<usize>()?).map(|_| parcel.number().zip(parcel.number()));
+    fn unpack_values(&mut self, listener: Handle, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<()> {
+        let known = (0..snapshot.number::<usize>()?).map(|_| snapshot.number().zip(snapshot.number()));
         let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;
-        if parcel.is_copy {
+        if snapshot.is_copy {
             // The message of a later value may be lost with the log of its writer.
             for value in self.listed_values(listener, true).into_values() {
                 // An earlier will may not have reached the node of the copy before that lost the writer.
                 let is_missed = value.is_will()
-                    && value.born > self.now - parcel.age - parcel.uninformed - NOTICE_MAX
+                    && value.born > self.now - snapshot.age - snapshot.uninformed - NOTICE_MAX
                     && self.lacks(listener, &value);
-                if value.draft.qos > 0 && (value.born > self.now - parcel.age || is_missed) {
+                if value.draft.qos > 0 && (value.born > self.now - snapshot.age || is_missed) {
                     self.mark_owed(listener, value.topic(), self.now);
                 }
             }
@@ -393,20 +393,20 @@ impl Topics {
     }
 
     /// Continues a listener that the node `from` has packed. Returns its handle, and a map from each subscription's handle at
-    /// `from` to its new one. A subscription that a limit or a rule forbids has no new handle. Returns `None` if the parcel is
+    /// `from` to its new one. A subscription that a limit or a rule forbids has no new handle. Returns `None` if the snapshot is
     /// malformed.
     pub fn unpack_listener(
         &mut self,
         now: Now,
         from: PeerId,
-        parcel: &mut Unpacker<'_>,
+        snapshot: &mut Unpacker<'_>,
     ) -> Option<(Handle, BTreeMap<Handle, Option<Handle>>)> {
         self.advance(now);
-        let listener = parcel.earlier.unwrap_or_else(|| self.add_listener());
-        let handles = self.unpack_queue(listener, from, parcel).and_then(|()| {
-            let count: usize = parcel.number()?;
-            let handles = (0..count).map(|_| self.unpack_subscription(listener, parcel)).collect::<Option<_>>()?;
-            self.unpack_values(listener, from, parcel).map(|()| handles)
+        let listener = snapshot.earlier.unwrap_or_else(|| self.add_listener());
+        let handles = self.unpack_queue(listener, from, snapshot).and_then(|()| {
+            let count: usize = snapshot.number()?;
+            let handles = (0..count).map(|_| self.unpack_subscription(listener, snapshot)).collect::<Option<_>>()?;
+            self.unpack_values(listener, from, snapshot).map(|()| handles)
         });
         if handles.is_none() {
             self.remove_listener(now, listener);
@@ -417,27 +417,27 @@ impl Topics {
     }
 
     /// Reads only the queue of a copy that an increment follows, and returns a listener with it. Removes that on failure.
-    pub fn unpack_earlier(&mut self, now: Now, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<Handle> {
+    pub fn unpack_earlier(&mut self, now: Now, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<Handle> {
         self.advance(now);
-        let listener = parcel.earlier.unwrap_or_else(|| self.add_listener());
-        if self.unpack_queue(listener, from, parcel).is_none() {
+        let listener = snapshot.earlier.unwrap_or_else(|| self.add_listener());
+        if self.unpack_queue(listener, from, snapshot).is_none() {
             self.remove_listener(now, listener);
         }
         self.inbox.queues.get_mut(&listener)?.owed.clear();
         Some(listener)
     }
 
-    fn unpack_queue(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
-        let (mut broken, stale) = (parcel.flag()?, parcel.flag()?);
-        parcel.uninformed = parcel.field::<Micros>()?.clamp(0, TIME_MAX);
+    fn unpack_queue(&mut self, listener: Handle, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<()> {
+        let (mut broken, stale) = (snapshot.flag()?, snapshot.flag()?);
+        snapshot.uninformed = snapshot.field::<Micros>()?.clamp(0, TIME_MAX);
         for _ in 0..RESERVED_FIELDS {
-            parcel.field::<Micros>()?;
+            snapshot.field::<Micros>()?;
         }
         loop {
-            let entry = match parcel.number()? {
+            let entry = match snapshot.number()? {
                 END => break,
                 kind @ (MESSAGE | RELIABLE_MESSAGE) => {
-                    let (message, shared) = parcel.message(self.now)?;
+                    let (message, shared) = snapshot.message(self.now)?;
                     // Messages are not signed, so the same holds as for copies.
                     if !self.trusts(&from, message.topic()) {
                         broken |= kind == RELIABLE_MESSAGE;
@@ -451,17 +451,18 @@ impl Topics {
                     Entry::Message(Arc::clone(message), kind == RELIABLE_MESSAGE, Some(queued))
                 }
                 kind @ (CORRECTION | FIRST_VALUE) => Entry::Value {
-                    topic: parcel.field()?,
-                    version: (parcel.number()?, parcel.number()?),
+                    topic: snapshot.field()?,
+                    version: (snapshot.number()?, snapshot.number()?),
                     is_first: kind == FIRST_VALUE,
                 },
                 _ => return None,
             };
             match &entry {
-                Entry::Message(message, ..) if parcel.is_copy => self.learn_from_copy(message),
+                Entry::Message(message, ..) if snapshot.is_copy => self.learn_from_copy(message),
                 // The node of the copy had an older value. This entry will be skipped, but may have been meant as a correction.
                 Entry::Value { topic, version: (stamp, _), is_first: false }
-                    if parcel.is_copy && self.value(topic).is_some_and(|value| Entry::version_of(value).0 > *stamp) =>
+                    if snapshot.is_copy
+                        && self.value(topic).is_some_and(|value| Entry::version_of(value).0 > *stamp) =>
                 {
                     self.mark_owed(listener, topic, self.now);
                 }
@@ -469,13 +470,13 @@ impl Topics {
             }
             self.inbox.push(listener, entry, false);
         }
-        for _ in 0..parcel.number::<usize>()? {
-            self.mark_owed(listener, &parcel.field()?, self.now);
+        for _ in 0..snapshot.number::<usize>()? {
+            self.mark_owed(listener, &snapshot.field()?, self.now);
         }
         let queue = self.inbox.queues.get_mut(&listener)?;
         (queue.broken, queue.stale, queue.away) = (broken, stale, true);
-        queue.scopes = parcel.scopes.take();
-        queue.is_copy = parcel.is_copy;
+        queue.scopes = snapshot.scopes.take();
+        queue.is_copy = snapshot.is_copy;
         Some(())
     }
 
@@ -494,14 +495,19 @@ impl Topics {
     }
 
     /// Returns the old handle, and the new one unless a limit or a rule forbids the subscription.
-    fn unpack_subscription(&mut self, listener: Handle, parcel: &mut Unpacker<'_>) -> Option<(Handle, Option<Handle>)> {
-        let (old, values, reliable, is_holding) = (parcel.number()?, parcel.flag()?, parcel.flag()?, parcel.flag()?);
-        let filters: Vec<Filter> = parcel.field()?;
-        let since = Duration::from_micros((parcel.field::<Micros>()?.max(0) + parcel.age).unsigned_abs());
+    fn unpack_subscription(
+        &mut self,
+        listener: Handle,
+        snapshot: &mut Unpacker<'_>,
+    ) -> Option<(Handle, Option<Handle>)> {
+        let (old, values, reliable, is_holding) =
+            (snapshot.number()?, snapshot.flag()?, snapshot.flag()?, snapshot.flag()?);
+        let filters: Vec<Filter> = snapshot.field()?;
+        let since = Duration::from_micros((snapshot.field::<Micros>()?.max(0) + snapshot.age).unsigned_abs());
         let mut places = BTreeMap::new();
-        for _ in 0..parcel.number::<usize>()? {
+        for _ in 0..snapshot.number::<usize>()? {
             let (source, state, next) =
-                (parcel.field()?, parcel.number::<u64>()?, parcel.number::<u64>()?.checked_sub(1));
+                (snapshot.field()?, snapshot.number::<u64>()?, snapshot.number::<u64>()?.checked_sub(1));
             // `add_interest` advances the clock by 1.
             let span = next.map(|next| Span { start: next, next, since: self.now + 1 });
             places.insert(source, Place::inherited(span, state == CLOSED));
