@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{ClientStatus, Mishap};
+use banyan_mqtt::{ClientStatus, Violation};
 use banyan_system::problems::{Kind, Report};
 use tokio::time::sleep;
 
@@ -19,8 +19,8 @@ const SESSION_REPEATS: Kind = Kind::doubt("session_repeats").past();
 const SESSION_ABANDONED: Kind = Kind::doubt("session_abandoned");
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Each report of a mishap is a line in the log, and a slow client loses all the time.
-const MISHAP_INTERVAL: Duration = Duration::from_secs(20);
+/// Each report of a violation is a line in the log, and a slow client loses all the time.
+const VIOLATION_INTERVAL: Duration = Duration::from_secs(20);
 /// A session counts as abandoned if its client has been away for as long as one of these, with so many queued messages.
 /// The first is mosquitto's limit of a queue. The delay lets a client restart.
 const ABANDONED: [(Duration, usize); 2] = [(Duration::from_secs(10), 1000), (Duration::from_hours(24), 100)];
@@ -32,17 +32,17 @@ pub(super) async fn keep_listed(port: &Port) -> Infallible {
     let mut waiting = BTreeSet::new();
     let mut alarms = BTreeMap::new();
     loop {
-        let (mishaps, abandoned) = port.with(|server, topics, now| {
-            let mishaps: Vec<_> = std::iter::from_fn(|| server.poll_mishap()).collect();
-            (mishaps, server.sessions(topics, now).filter(is_abandoned).collect::<Vec<_>>())
+        let (violations, abandoned) = port.with(|server, topics, now| {
+            let violations: Vec<_> = std::iter::from_fn(|| server.poll_violation()).collect();
+            (violations, server.sessions(topics, now).filter(is_abandoned).collect::<Vec<_>>())
         });
-        reported.retain(|_, at: &mut Instant| at.elapsed() < MISHAP_INTERVAL);
+        reported.retain(|_, at: &mut Instant| at.elapsed() < VIOLATION_INTERVAL);
         // A repetition waits for its turn. It is not dropped, because the user may have dismissed the first report.
-        waiting.extend(mishaps);
-        waiting.retain(|(client, mishap)| {
-            let Entry::Vacant(turn) = reported.entry((Arc::clone(client), *mishap)) else { return true };
+        waiting.extend(violations);
+        waiting.retain(|(client, violation)| {
+            let Entry::Vacant(turn) = reported.entry((Arc::clone(client), *violation)) else { return true };
             turn.insert(Instant::now());
-            let (kind, report) = describe(client, *mishap);
+            let (kind, report) = describe(client, *violation);
             problems.raise(kind, report);
             false
         });
@@ -70,28 +70,28 @@ fn short(client: &str) -> String {
     client.chars().take(64).collect()
 }
 
-fn describe(client: &str, mishap: Mishap) -> (Kind, Report) {
+fn describe(client: &str, violation: Violation) -> (Kind, Report) {
     let check_repeats = "check whether a repeated message has done harm";
-    let (kind, what, remedy) = match mishap {
-        Mishap::Lost => (
+    let (kind, what, remedy) = match violation {
+        Violation::Lost => (
             SESSION_GAP,
             "has lost messages of QoS 1 or 2: a node has failed with them, or a queue or a message log was full",
             "publish them again; if the client reads too slowly or stays away for long, raise `topics-queue`",
         ),
-        Mishap::MaybeLost => {
+        Violation::MaybeLost => {
             (GAP_IN_DOUBT, "may lack the last messages of a node that has failed", "publish them again if they matter")
         }
-        Mishap::MaybeRepeated => (
+        Violation::MaybeRepeated => (
             SESSION_REPEATS,
             "may have received messages twice, because its session has resumed from a replica",
             check_repeats,
         ),
-        Mishap::MaybeRepublished => (
+        Violation::MaybeRepublished => (
             SESSION_REPEATS,
             "has resent a message of QoS 2 after a failover, which its subscribers may have received twice",
             check_repeats,
         ),
-        Mishap::Forked => (
+        Violation::Forked => (
             SESSION_REPEATS,
             "was served by two nodes that could not reach each other; it may have received messages twice, and may lack a \
              subscription that it made meanwhile",

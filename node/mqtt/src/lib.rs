@@ -25,7 +25,7 @@ mod session;
 
 pub use access::{Access, Acl, Exemptions, LineError, Origin, Passwords};
 pub use limits::Limits;
-pub use server::{ClientStatus, Mishap, Server, UnreadableSessions};
+pub use server::{ClientStatus, Server, UnreadableSessions, Violation};
 pub use session::{ConnectionId, acks::Disk};
 
 /// Largest CONNECT packet, in bytes.

@@ -2,10 +2,10 @@
 
 mod clients;
 mod failover;
-mod mishaps;
 mod moving;
 mod shared;
 mod status;
+mod violations;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,7 +25,7 @@ use self::{
     shared::Shared,
     status::Counters,
 };
-pub use self::{mishaps::Mishap, moving::UnreadableSessions, status::ClientStatus};
+pub use self::{moving::UnreadableSessions, status::ClientStatus, violations::Violation};
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
     access::{Exemptions, Origin},
@@ -37,7 +37,7 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of unsent responses at which the server stops reading from a connection, in bytes.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of queued log notices, and of mishaps.
+/// Maximum number of queued log notices, and of violations.
 const NOTICES_MAX: usize = 1024;
 
 /// The MQTT server of one node.
@@ -70,7 +70,7 @@ pub struct Server {
     stall: Option<Stall>,
     counters: Counters,
     /// What has happened to which client, until the driver takes it.
-    mishaps: BTreeSet<(Arc<str>, Mishap)>,
+    violations: BTreeSet<(Arc<str>, Violation)>,
     started: Instant,
     watched: VecDeque<(Handle, bool)>,
     sessions: BTreeMap<Arc<str>, Session>,
@@ -101,7 +101,7 @@ impl Server {
             copies: Copies::default(),
             stall: None,
             counters: Counters::default(),
-            mishaps: BTreeSet::new(),
+            violations: BTreeSet::new(),
             started: now.at,
             watched: VecDeque::new(),
             connections: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use banyan_mqtt::{Access, Acl, Limits, Mishap, Server};
+use banyan_mqtt::{Access, Acl, Limits, Server, Violation};
 use banyan_topics::Config;
 use banyan_tree::Rules;
 use mqtt_proto::{Pid, QoS, v5};
@@ -206,7 +206,7 @@ fn a_message_of_qos_2_that_is_resent_after_a_power_cut_is_published_and_reported
     mesh.run(15 * S);
     assert_eq!(mesh.devices[reader].payloads("data/"), ["resent"]);
     assert_eq!(mesh.devices[writer].resumed, [false, true]);
-    assert_eq!((mesh.mishaps(writer), mesh.mishaps(reader)), (vec![Mishap::MaybeRepublished], vec![]));
+    assert_eq!((mesh.violations(writer), mesh.violations(reader)), (vec![Violation::MaybeRepublished], vec![]));
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_session_that_has_ended_does_not_come_back_with_a_node_that_was_off_for_long
 
 #[test]
 fn the_log_supplies_the_end_of_a_queue_that_its_copy_lacks_or_else_the_client_is_reported() {
-    let cases = [(20_000_000, 10, None), (1_500_000, 9, Some(Mishap::Lost))];
+    let cases = [(20_000_000, 10, None), (1_500_000, 9, Some(Violation::Lost))];
     for (filters, (copies_bytes, delivered, loss)) in
         [DATA, GROUP].into_iter().flat_map(|it| cases.map(|case| (it, case)))
     {
@@ -267,7 +267,7 @@ fn the_log_supplies_the_end_of_a_queue_that_its_copy_lacks_or_else_the_client_is
         mesh.run(15 * S);
         let device = &mesh.devices[reader];
         assert_eq!((device.payloads("data/").len(), device.began.len()), (delivered, 1));
-        assert_eq!(mesh.mishaps(reader).first(), loss.as_ref());
+        assert_eq!(mesh.violations(reader).first(), loss.as_ref());
     }
 }
 
@@ -497,6 +497,6 @@ fn a_delivery_that_a_rule_keeps_out_of_the_copy_is_lost_only_for_a_session_that_
         mesh.run(15 * S);
         let device = &mesh.devices[reader];
         assert_eq!((device.payloads("data/").len(), device.began.len()), (usize::from(!crashes), 1));
-        assert_eq!(mesh.mishaps(reader).contains(&Mishap::Lost), crashes);
+        assert_eq!(mesh.violations(reader).contains(&Violation::Lost), crashes);
     }
 }

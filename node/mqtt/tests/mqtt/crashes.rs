@@ -1,7 +1,7 @@
 //! A node crashes with acknowledged messages that another node has not read. Persistent sessions get them when it returns, and
 //! exactly the clients that lack one are reported.
 
-use banyan_mqtt::Mishap;
+use banyan_mqtt::Violation;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
@@ -12,7 +12,7 @@ const DATA: [(&str, QoS); 1] = [("data/a", QoS::Level1)];
 /// Whether a device, which must have kept its session, is reported to have lost messages.
 fn is_reported(mesh: &Mesh, device: usize) -> bool {
     assert_eq!(mesh.devices[device].began.len(), 1);
-    mesh.mishaps(device).contains(&Mishap::Lost)
+    mesh.violations(device).contains(&Violation::Lost)
 }
 
 /// Adds a device whose session does not last, and so has no copy in which a message could outlast its writer's crash.
@@ -139,7 +139,7 @@ fn beyond_the_limit_of_topics_a_client_is_reported_by_the_first_level() {
 
 #[test]
 fn a_crash_without_a_cut_is_only_a_doubt_for_the_sessions_elsewhere_and_none_with_a_write_ahead_log() {
-    for (qos, mishaps) in [(0, vec![Mishap::MaybeLost]), (1, vec![])] {
+    for (qos, violations) in [(0, vec![Violation::MaybeLost]), (1, vec![])] {
         let mut mesh = Mesh::new(1, 2, Config::default());
         let (readers, writer) = ([(); 2].map(|()| mesh.plug(0, true, &DATA)), mesh.plug(1, false, &[]));
         mesh.publish(writer, "data/a", "first", qos, false);
@@ -148,7 +148,7 @@ fn a_crash_without_a_cut_is_only_a_doubt_for_the_sessions_elsewhere_and_none_wit
         mesh.start(1);
         mesh.run(15 * S);
         assert_eq!(readers.map(|reader| is_reported(&mesh, reader)), [false; 2]);
-        assert_eq!(readers.map(|reader| mesh.mishaps(reader)), [mishaps.clone(), mishaps]);
+        assert_eq!(readers.map(|reader| mesh.violations(reader)), [violations.clone(), violations]);
     }
 }
 

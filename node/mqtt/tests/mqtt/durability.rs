@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_mqtt::{Disk, Mishap};
+use banyan_mqtt::{Disk, Violation};
 use banyan_topics::Config;
 use mqtt_proto::{QoS, v5::Packet};
 
@@ -65,8 +65,8 @@ fn check(mesh: &Mesh, writers: &[usize], readers: &[usize]) -> Result<(), String
         return Err(format!("{readers:?} lack {} of {} messages, from {first} to {last}", lost.len(), mesh.loaded));
     }
     for reader in readers {
-        if mesh.devices[*reader].began.len() != 1 || mesh.mishaps(*reader).contains(&Mishap::Lost) {
-            return Err(format!("{reader} has lost its session, or is reported: {:?}", mesh.mishaps(*reader)));
+        if mesh.devices[*reader].began.len() != 1 || mesh.violations(*reader).contains(&Violation::Lost) {
+            return Err(format!("{reader} has lost its session, or is reported: {:?}", mesh.violations(*reader)));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Two or three servers that act as one.
 
-use banyan_mqtt::Mishap;
+use banyan_mqtt::Violation;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
@@ -152,7 +152,7 @@ fn a_client_that_returns_from_the_other_side_of_a_partition_keeps_its_session_an
         mesh.start(1);
         mesh.run(15 * S);
         let got = mesh.devices[reader].payloads("");
-        let is_reported = mesh.mishaps(reader).contains(&Mishap::Forked);
+        let is_reported = mesh.violations(reader).contains(&Violation::Forked);
         assert!(got == ["0"] || (got == ["0"; 2] && is_reported), "{nodes} nodes: {got:?}");
         assert_eq!(mesh.devices[reader].resumed, [false, true, true]);
     }
@@ -223,7 +223,7 @@ fn a_session_that_is_resumed_behind_a_cut_is_reported_when_a_later_one_becomes_k
         (mesh.devices[reader].payloads("data/"), &mesh.devices[reader].resumed[..]),
         (vec!["once"; 2], &[false, true, true][..])
     );
-    assert!(mesh.mishaps(reader).contains(&Mishap::Forked));
+    assert!(mesh.violations(reader).contains(&Violation::Forked));
 }
 
 #[test]

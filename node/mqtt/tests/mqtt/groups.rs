@@ -1,6 +1,6 @@
 //! Shared subscriptions with members on several nodes.
 
-use banyan_mqtt::Mishap;
+use banyan_mqtt::Violation;
 use banyan_topics::Config;
 use mqtt_proto::{
     Pid, QoS,
@@ -418,6 +418,6 @@ fn a_group_that_overflows_delivers_the_rest_and_its_member_is_reported() {
         let count = received(&mesh, &[member]).len();
         assert!((20..1000).contains(&count), "{home}: {count}");
         assert_eq!(mesh.devices[member].resumed, [false, true], "{home}");
-        assert_eq!(mesh.mishaps(member), [Mishap::Lost], "{home}");
+        assert_eq!(mesh.violations(member), [Violation::Lost], "{home}");
     }
 }

@@ -1,6 +1,6 @@
 //! Nodes that stop in good order.
 
-use banyan_mqtt::Mishap;
+use banyan_mqtt::Violation;
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 
@@ -139,7 +139,8 @@ fn stop_in_any_order(filters: &[(&'static str, QoS)]) {
         let device = &mesh.devices[reader];
         let is_whole = written.iter().all(|payload| device.payloads("data/").contains(&payload.as_str()));
         assert_eq!(device.resumed, [false, true], "BANYAN_SEEDS={seed}");
-        let is_reported = mesh.mishaps(reader).iter().any(|mishap| matches!(mishap, Mishap::Lost | Mishap::MaybeLost));
+        let is_reported =
+            mesh.violations(reader).iter().any(|violation| matches!(violation, Violation::Lost | Violation::MaybeLost));
         assert!(is_whole || is_reported, "BANYAN_SEEDS={seed}: {:?} of {written:?}", device.payloads("data/"));
         whole += usize::from(is_whole && !is_reported);
     }
@@ -219,7 +220,7 @@ fn a_client_loses_nothing_if_a_writer_has_crashed_while_its_node_was_down() {
     mesh.run(15 * S);
     assert_eq!(mesh.devices[reader].payloads("data/"), ["first", "acknowledged"]);
     assert_eq!(mesh.devices[reader].resumed, [false, true]);
-    assert_eq!(mesh.mishaps(reader), []);
+    assert_eq!(mesh.violations(reader), []);
 }
 
 #[test]

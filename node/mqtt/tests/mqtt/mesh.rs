@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Mishap, Server};
+use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Server, Violation};
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
 use crate::{device::Device, races::Moment};
@@ -57,7 +57,7 @@ pub(crate) struct Node {
     /// The other lines of its log.
     pub(crate) events: Vec<String>,
     /// What it has reported of which client.
-    pub(crate) mishaps: BTreeSet<(Arc<str>, Mishap)>,
+    pub(crate) violations: BTreeSet<(Arc<str>, Violation)>,
     /// Its last values at the end of each epoch.
     pub(crate) final_values: BTreeMap<u64, BTreeMap<String, String>>,
     /// When each epoch has ended.
@@ -165,7 +165,7 @@ impl Mesh {
 
     /// Carries out the outputs of a node. Returns whether that may have caused more.
     fn drain(&mut self, node: usize, now: Now) -> bool {
-        let Node { running: Some(own), epoch, warnings, events, mishaps, .. } = &mut self.nodes[node] else {
+        let Node { running: Some(own), epoch, warnings, events, violations, .. } = &mut self.nodes[node] else {
             return false;
         };
         let (mut is_woken, mut has_advertised) = (false, false);
@@ -192,7 +192,7 @@ impl Mesh {
         own.due.extend(std::iter::from_fn(|| own.server.poll_woken()));
         warnings.extend(std::iter::from_fn(|| own.server.poll_notice()));
         events.extend(std::iter::from_fn(|| own.server.poll_event()));
-        mishaps.extend(std::iter::from_fn(|| own.server.poll_mishap()));
+        violations.extend(std::iter::from_fn(|| own.server.poll_violation()));
         let is_busy = is_woken || !own.due.is_empty();
         if is_woken {
             own.server.handle_woken(&mut own.topics, now);
@@ -304,10 +304,10 @@ impl Mesh {
     }
 
     /// What any node has reported of a device.
-    pub(crate) fn mishaps(&self, device: usize) -> Vec<Mishap> {
-        let all = self.nodes.iter().flat_map(|node| &node.mishaps);
+    pub(crate) fn violations(&self, device: usize) -> Vec<Violation> {
+        let all = self.nodes.iter().flat_map(|node| &node.violations);
         let own = all.filter(|(client, _)| *client == self.devices[device].hello.client_id);
-        Vec::from_iter(BTreeSet::from_iter(own.map(|(_, mishap)| *mishap)))
+        Vec::from_iter(BTreeSet::from_iter(own.map(|(_, violation)| *violation)))
     }
 
     /// Whether a node stores a copy of the session of `client`.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use banyan_mqtt::Mishap;
+use banyan_mqtt::Violation;
 use banyan_testkit::Seeds;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
@@ -288,7 +288,10 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
 /// A message of QoS 2 comes twice only across a reconnection, and then a node names the client that has reconnected.
 fn check_repeats(mesh: &Mesh, written: &BTreeMap<String, Time>, number: usize) -> Result<(), String> {
     let device = &mesh.devices[number];
-    let is_named = mesh.mishaps(number).iter().any(|mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked));
+    let is_named = mesh
+        .violations(number)
+        .iter()
+        .any(|violation| matches!(violation, Violation::MaybeRepeated | Violation::Forked));
     let mut seen = BTreeMap::new();
     for ((topic, payload, _), &(connection, link, _)) in device.got.iter().zip(&device.arrivals) {
         let first = seen.insert(payload, (connection, link)).filter(|_| topic.starts_with("data/"));
@@ -297,7 +300,7 @@ fn check_repeats(mesh: &Mesh, written: &BTreeMap<String, Time>, number: usize) -
         let ended = first_link.and_then(|(node, epoch)| mesh.nodes[node].ended.get(&epoch));
         let is_unwitnessed = ended.is_some_and(|ended| *ended <= device.greeted[first - 1] + TRANSIT);
         let is_republished = mesh.devices.iter().enumerate().any(|(number, writer)| {
-            writer.resent.contains(payload) && mesh.mishaps(number).contains(&Mishap::MaybeRepublished)
+            writer.resent.contains(payload) && mesh.violations(number).contains(&Violation::MaybeRepublished)
         });
         // A new subscription reaches back by the time in transit, so that it misses nothing. A copy has made two hops.
         let is_at_start =
@@ -320,7 +323,7 @@ fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twic
             let got = device.payloads("data/");
             let repeats = got.len() - BTreeSet::from_iter(&got).len();
             let counts =
-                [1, stirred.mesh.mishaps(number).contains(&Mishap::Forked).into(), resumed, got.len(), repeats];
+                [1, stirred.mesh.violations(number).contains(&Violation::Forked).into(), resumed, got.len(), repeats];
             totals = std::array::from_fn(|at| totals[at] + counts[at]);
         }
     }
@@ -336,7 +339,7 @@ fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_messa
         assert_eq!(check(&stirred), Ok(()), "{replay}");
         let written: BTreeSet<&str> = stirred.written.keys().map(String::as_str).collect();
         for (number, device) in stirred.mesh.devices.iter().enumerate() {
-            assert_eq!(stirred.mesh.mishaps(number), [], "{replay}");
+            assert_eq!(stirred.mesh.violations(number), [], "{replay}");
             assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");
             assert_eq!(BTreeSet::from_iter(device.payloads("data/")), written, "{replay}");
         }

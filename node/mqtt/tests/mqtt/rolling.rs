@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_mqtt::Mishap;
+use banyan_mqtt::Violation;
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
@@ -166,12 +166,13 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, has_overlaps, .. 
         let adoption = format!("the session of client \"d{device}\" resumes from its replica");
         let is_copied_member =
             workers.contains(device) && mesh.nodes.iter().any(|node| node.events.contains(&adoption));
-        *was_cut && mesh.mishaps(*device).contains(&if is_copied_member { Mishap::MaybeLost } else { Mishap::Lost })
+        *was_cut
+            && mesh.violations(*device).contains(&if is_copied_member { Violation::MaybeLost } else { Violation::Lost })
     };
     for audience in readers.chunks(1).chain([&workers[..]]) {
-        let is_named = |mishap: &Mishap| matches!(mishap, Mishap::MaybeRepeated | Mishap::Forked);
+        let is_named = |violation: &Violation| matches!(violation, Violation::MaybeRepeated | Violation::Forked);
         // A client that cannot reach its session goes on from the copy.
-        let is_failover = *was_cut && audience.iter().any(|device| mesh.mishaps(*device).iter().any(is_named));
+        let is_failover = *was_cut && audience.iter().any(|device| mesh.violations(*device).iter().any(is_named));
         let may_repeat = is_failover || (*may_repeat && audience == workers);
         let mut got = BTreeSet::new();
         for payload in audience.iter().flat_map(|device| mesh.devices[*device].payloads("data/")) {

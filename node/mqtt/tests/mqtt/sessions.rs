@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_mqtt::{Limits, Mishap};
+use banyan_mqtt::{Limits, Violation};
 use banyan_topics::Config;
 use mqtt_proto::{
     QoS, QosPid,
@@ -78,8 +78,8 @@ fn a_session_that_has_lost_messages_of_qos_1_is_reported_and_goes_on() {
     }
     assert_eq!(payloads(&bench.read(lossy)).last().map(String::as_str), Some("199"));
     assert_eq!(["away", "stalled", "lossy"].map(|name| bench.open(connect(name, 1000)).1), [true; 3]);
-    let reported = Vec::from_iter(std::iter::from_fn(|| bench.server.poll_mishap()));
-    assert_eq!(reported, ["away", "stalled"].map(|client| (client.into(), Mishap::Lost)));
+    let reported = Vec::from_iter(std::iter::from_fn(|| bench.server.poll_violation()));
+    assert_eq!(reported, ["away", "stalled"].map(|client| (client.into(), Violation::Lost)));
 }
 
 #[test]

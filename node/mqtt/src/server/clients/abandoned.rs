@@ -5,7 +5,7 @@ use std::sync::Arc;
 use banyan_topics::{Now, Topics};
 use mqtt_proto::v5::{ConnectReasonCode as Code, DisconnectReasonCode as Reason};
 
-use crate::{Server, record, server::Mishap};
+use crate::{Server, record, server::Violation};
 
 /// Absent sessions leave one in this many of the node's filters free, for listeners that are no MQTT clients.
 pub(crate) const FREE_SHARE: usize = 64;
@@ -47,7 +47,7 @@ impl Server {
             "the limit of {limit} is reached: the session of client {client:?} is ended, with {queued} messages"
         ));
         if queued > 0 {
-            self.report(&client, Mishap::Lost);
+            self.report(&client, Violation::Lost);
         }
         self.end_session(topics, now, &client, Reason::QuotaExceeded);
         true

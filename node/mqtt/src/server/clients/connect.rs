@@ -21,7 +21,7 @@ use crate::{
     access::Login,
     codec,
     record::{self, Record},
-    server::{Mishap, mishaps::TRANSIT},
+    server::{Violation, violations::TRANSIT},
     session::{Connection, Session, State, visits},
 };
 
@@ -175,7 +175,7 @@ impl Server {
             self.claim_moved(topics, now, client, true);
         } else if !self.copies.has_expired(topics, &record::topic(client)) {
             self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
-            self.report(client, Mishap::MaybeLost);
+            self.report(client, Violation::MaybeLost);
         }
         false
     }
@@ -276,7 +276,7 @@ impl Server {
         self.expire(topics, now, client);
         match self.sessions.get(client) {
             Some(_) if !clean => {
-                self.review_mishaps(topics, client);
+                self.review_violations(topics, client);
                 return Ok(true);
             }
             Some(_) => self.end_session(topics, now, client, Reason::SessionTakenOver),

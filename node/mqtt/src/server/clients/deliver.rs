@@ -7,7 +7,7 @@ use mqtt_proto::{Pid, Protocol, v5};
 
 use crate::{
     ConnectionId, Server, codec,
-    server::{Mishap, mishaps::TRANSIT, shared},
+    server::{Violation, shared, violations::TRANSIT},
     session::{Connection, Delivery, Kind, Miss, Session, State, Subscription},
 };
 
@@ -43,7 +43,7 @@ impl Server {
             }
             out.extend(std::mem::take(&mut connection.subacks));
         }
-        let loss = Mishap::take_loss(topics, session.listener, session.expiry_s > 0);
+        let loss = Violation::take_loss(topics, session.listener, session.expiry_s > 0);
         let spent_age = session.spent_age(now);
         let connected = now.at.saturating_duration_since(session.since) + TRANSIT;
         let mut may_repeat = false;
@@ -101,8 +101,8 @@ impl Server {
             };
             self.warn(format!("{who} misses messages {which}"));
         }
-        for mishap in loss.into_iter().chain(may_repeat.then_some(Mishap::MaybeRepeated)) {
-            self.report(&client, mishap);
+        for violation in loss.into_iter().chain(may_repeat.then_some(Violation::MaybeRepeated)) {
+            self.report(&client, violation);
         }
     }
 }

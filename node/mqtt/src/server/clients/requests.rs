@@ -14,7 +14,7 @@ use mqtt_proto::{
 use crate::{
     ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
     codec::{self, Incoming},
-    server::{Mishap, shared},
+    server::{Violation, shared},
     session::{Connection, Session, Subscription, acks::Verdict},
 };
 
@@ -73,7 +73,7 @@ impl Server {
         self.awaited = self.awaited.max(mark);
         match refusal {
             Some(refusal) => self.on_refused(id, client, &refusal),
-            None if may_repeat => self.report(client, Mishap::MaybeRepublished),
+            None if may_repeat => self.report(client, Violation::MaybeRepublished),
             None => {}
         }
         Ok(())

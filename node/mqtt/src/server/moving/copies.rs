@@ -196,7 +196,7 @@ impl Server {
             }
             let lasting = self.sessions.values().filter(|session| session.expiry_s > 0);
             for client in lasting.map(|session| Arc::clone(&session.client)).collect::<Vec<_>>() {
-                self.review_mishaps(topics, &client);
+                self.review_violations(topics, &client);
             }
             self.write_copies(topics, now, false);
             self.review_group_copies(topics, now);

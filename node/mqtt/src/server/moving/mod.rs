@@ -27,7 +27,7 @@ pub(super) use self::{copies::Copies, handover::Handover};
 use crate::{
     Server,
     record::{self, Record},
-    server::Mishap,
+    server::Violation,
 };
 
 /// The size of the first piece, and that of the others.
@@ -182,7 +182,7 @@ impl Server {
                 self.warn(format!(
                     "the session of client {client:?} is lost: it is damaged, or a limit or a rule forbids it here"
                 ));
-                self.report(&client, Mishap::Lost);
+                self.report(&client, Violation::Lost);
             }
         }
     }

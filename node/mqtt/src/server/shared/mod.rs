@@ -37,7 +37,7 @@ pub(super) use self::{
     copies::is_partial_copy,
     seats::{losses::review as review_losses, succession::Succession},
 };
-use crate::{record, server::Mishap, session::Session};
+use crate::{record, server::Violation, session::Session};
 
 /// A member is passed over while this many messages for it are unsent.
 const UNSENT_MAX: usize = 8;
@@ -234,9 +234,9 @@ impl Group {
     }
 
     /// What the group has lost since the last call.
-    fn take_loss(&self, topics: &mut Topics) -> Option<Mishap> {
-        let loss = Mishap::take_loss(topics, self.listener, true);
-        if topics.take_broken(self.inherited) { Some(Mishap::Lost) } else { loss }
+    fn take_loss(&self, topics: &mut Topics) -> Option<Violation> {
+        let loss = Violation::take_loss(topics, self.listener, true);
+        if topics.take_broken(self.inherited) { Some(Violation::Lost) } else { loss }
     }
 
     /// Empties the group's queues, and leaves what it has not read to the node `to`.
@@ -246,7 +246,7 @@ impl Group {
         self.due.extend(self.seats.review(topics, now));
         let messages = std::iter::from_fn(|| self.next(topics, now, skipped_max)).collect();
         let mut succession = self.seats.cede(me, now, topics.positions(self.listener, to));
-        succession.has_lost = self.take_loss(topics) == Some(Mishap::Lost);
+        succession.has_lost = self.take_loss(topics) == Some(Violation::Lost);
         Backlog { messages, succession: Some(succession) }
     }
 

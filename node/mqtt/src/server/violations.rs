@@ -1,5 +1,7 @@
-//! What a client's messages have suffered. No mishap ends a session: its subscriptions and the rest of its queue are still good,
-//! and many clients never look whether their session is present. The node's list of problems names the client instead.
+//! Violations of the delivery guarantees: lost and repeated messages. They are reported in the node's list of problems.
+//!
+//! No violation ends a session. Its subscriptions and the rest of its queue are still good, and many clients never check whether
+//! their session is present.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +15,7 @@ pub(super) const TRANSIT: Duration = Duration::from_millis(250);
 
 /// A breach of the guarantees of QoS 1 or 2 for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mishap {
+pub enum Violation {
     /// Messages for the client are lost.
     Lost,
     /// Messages for the client may have been lost with a node.
@@ -26,7 +28,7 @@ pub enum Mishap {
     Forked,
 }
 
-impl Mishap {
+impl Violation {
     /// What `listener` has lost since the last call. Unless it `lasts`, it is promised nothing across a crash.
     pub(crate) fn take_loss(topics: &mut Topics, listener: Handle, lasts: bool) -> Option<Self> {
         let is_in_doubt = topics.take_doubt(listener) && lasts;
@@ -35,28 +37,28 @@ impl Mishap {
 }
 
 impl Server {
-    /// The next mishap, with the id of its client.
-    pub fn poll_mishap(&mut self) -> Option<(Arc<str>, Mishap)> {
-        self.mishaps.pop_first()
+    /// The next violation, with the id of its client.
+    pub fn poll_violation(&mut self) -> Option<(Arc<str>, Violation)> {
+        self.violations.pop_first()
     }
 
-    pub(crate) fn report(&mut self, client: &str, mishap: Mishap) {
-        if self.mishaps.len() < NOTICES_MAX {
-            self.mishaps.insert((client.into(), mishap));
+    pub(crate) fn report(&mut self, client: &str, violation: Violation) {
+        if self.violations.len() < NOTICES_MAX {
+            self.violations.insert((client.into(), violation));
         }
     }
 
     /// Reports the losses of the session of `client`, and whether it has forked.
-    pub(crate) fn review_mishaps(&mut self, topics: &mut Topics, client: &str) {
+    pub(crate) fn review_violations(&mut self, topics: &mut Topics, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
-        let loss = Mishap::take_loss(topics, session.listener, true);
+        let loss = Violation::take_loss(topics, session.listener, true);
         // Until the peers are heard, this session may be the one that has to yield.
         if topics.is_informed()
             && let Some(age) = session.learn_visits(topics)
         {
             // The other session may have left the client with other values.
             topics.correct_values(session.listener, age);
-            self.report(client, Mishap::Forked);
+            self.report(client, Violation::Forked);
         }
         if let Some(loss) = loss {
             self.report(client, loss);
