@@ -152,7 +152,7 @@ impl Topics {
     /// Merges a last value; returns `false` if there was no room.
     /// `vouched` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
-        if self.sets_aside(message) {
+        if self.withholds(message) {
             return true;
         }
         let (topic, writer) = (message.topic(), message.id.writer);

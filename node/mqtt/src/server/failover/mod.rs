@@ -25,7 +25,7 @@ use crate::{
     Server,
     record::{self, Record},
     server::{
-        moving::{asides, copies},
+        moving::{backups, copies},
         shared,
     },
     session::Session,
@@ -167,7 +167,7 @@ impl Server {
             wills: BTreeMap::new(),
         });
         self.watched.push_back((listener, true));
-        asides::write(topics, now);
+        backups::write(topics, now);
         self.offer_sessions(topics, now);
         self.accept_handovers(topics, now);
         copies::note_all_filters(topics);
@@ -198,7 +198,7 @@ impl Server {
             if let Some(record) = copies::record_of(&topic) {
                 copies::note_filters(topics, &topic);
                 self.review_spare(topics, now, &record);
-                self.review_asides(topics, now, &record);
+                self.review_backups(topics, now, &record);
             } else {
                 self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);

@@ -21,7 +21,7 @@ use banyan_topics::{
 use bytes::Bytes;
 
 use super::{
-    asides,
+    backups,
     copying::{self, PAUSE_MAX, RENEWAL, VERSION},
     snapshot::Unpacked,
 };
@@ -90,12 +90,12 @@ pub(super) fn topic_of(record: &Topic) -> Option<Topic> {
     Topic::new(&format!("{SESSION_COPIES}{}", record.as_str().strip_prefix(&record::prefix())?)).ok()
 }
 
-/// The topic of the client's record, if `topic` is that of a copy or an aside.
+/// The topic of the client's record, if `topic` is that of a copy or a backup.
 pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
     Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_COPIES)?.split('/').next()?)).ok()
 }
 
-/// Removes the copy and the asides of the session that has `record`. Unless that `is_fact`, any later copy of the
+/// Removes the copy and the backups of the session that has `record`. Unless that `is_fact`, any later copy of the
 /// session's own node wins.
 pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: bool) {
     if let Some(topic) = topic_of(record)
@@ -104,7 +104,7 @@ pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: boo
         // Where records cannot be written there is no copy either.
         let _ = topics.put_copy(now, topic, Bytes::new(), is_fact);
     }
-    asides::remove(topics, now, &asides::values(topics, record));
+    backups::remove(topics, now, &backups::values(topics, record));
 }
 
 /// Tells the topics of the durable filters in the copy `topic`, which has changed.
@@ -112,7 +112,7 @@ pub(crate) fn note_filters(topics: &mut Topics, topic: &Topic) {
     let Some(copy) = topics.value(topic) else { return };
     let mut filters = Vec::new();
     let mut is_partial = shared::is_partial_copy(copy);
-    // Asides, increments and the copies of groups have further levels.
+    // Backups, increments and the copies of groups have further levels.
     if !topic.as_str()[SESSION_COPIES.len()..].contains('/')
         && let Some(head) = Head::read(&mut Unpacker::new(copy.payload(), Duration::ZERO))
     {
@@ -214,16 +214,16 @@ impl Server {
     pub(crate) fn write_copies(&mut self, topics: &mut Topics, now: Now, is_urgent: bool) {
         for session in self.sessions.values_mut() {
             let Some(record) = session.record.clone() else { continue };
-            // Until the peers are heard, the session may have to yield to another node's, which needs the asides.
-            let mut others = if topics.is_informed() { asides::values(topics, &record) } else { Vec::new() };
+            // Until the peers are heard, the session may have to yield to another node's, which needs the backups.
+            let mut others = if topics.is_informed() { backups::values(topics, &record) } else { Vec::new() };
             others.retain(|value| !session.has_increment(value));
             if !others.is_empty() {
                 // They may have come before the session did.
-                session.take_from_asides(topics, now, &self.access, &record);
+                session.take_from_backups(topics, now, &self.access, &record);
             }
             session.update_copy(topics, now, is_urgent || !others.is_empty());
             others.retain(|value| topics.value(value.topic()) == Some(value));
-            asides::remove(topics, now, &others);
+            backups::remove(topics, now, &others);
         }
         for (record, spare) in &mut self.copies.spares {
             if let Some(stamp) = spare.unpacked.session.write_copy(topics, now, record, Some(spare.holder), is_urgent) {
@@ -304,7 +304,7 @@ impl Server {
         let is_handed_over = is_adopted && claim.saturating_sub(copy.claimed) <= 2 * STAMP_STEP;
         // Otherwise it may have gone on: at a node whose copy has lost against an older one, or that writes none.
         if copy.holder != holder && !is_handed_over {
-            let own = asides::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim));
+            let own = backups::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim));
             copy = own.unwrap_or(copy);
         }
         let mut unpacked = copy.unpack(topics, now, &self.access, record)?;
@@ -313,7 +313,7 @@ impl Server {
             session.note_later_use(copy.age);
         }
         session.claimed = claim;
-        session.take_from_asides(topics, now, &self.access, record);
+        session.take_from_backups(topics, now, &self.access, record);
         Some(Spare { unpacked, holder, stamp })
     }
 }
@@ -368,7 +368,7 @@ impl Stored {
 
     /// The increments that follow this copy without a hole.
     fn increments(&self, topics: &Topics, record: &Topic) -> Vec<Self> {
-        let keyed = asides::values(topics, record).into_iter().filter_map(|it| Some((copying::key_of(&it)?, it)));
+        let keyed = backups::values(topics, record).into_iter().filter_map(|it| Some((copying::key_of(&it)?, it)));
         let mut by_key: BTreeMap<_, _> = keyed.collect();
         let base = if by_key.is_empty() { 0 } else { copying::key_of_whole(&self.bytes) };
         let next = |number| {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use banyan_gossip::PeerId;
 use banyan_topics::{Message, Now, Packer, Topic, Topics};
 
-use super::{asides, copies};
+use super::{backups, copies};
 use crate::{
     server::shared::{self, Backlogs},
     session::{Copied, Delivery, Session},
@@ -36,7 +36,7 @@ const INCREMENTS_MAX: u64 = 512;
 /// The most bytes of a queue that a copy has: always, and if there is room. The writers' logs must supply the rest.
 const SHORT_QUEUE_BYTES: usize = 64 << 10;
 const QUEUE_BYTES_MAX: usize = 8 << 20;
-/// An increment begins with these bytes, with which no aside begins, and then its key.
+/// An increment begins with these bytes, with which no backup begins, and then its key.
 const MARK: [u8; 2] = [0; 2];
 pub(super) const PREFIX_BYTES: usize = MARK.len() + size_of::<u64>();
 
@@ -122,11 +122,11 @@ impl Session {
             }
             let bytes = out.finish();
             let base = key_of_whole(&bytes);
-            let mut outdated = asides::values(topics, record);
+            let mut outdated = backups::values(topics, record);
             outdated.retain(|value| self.has_increment(value));
             self.copied = Some(Copied { at: now.at, version, epochs, queue_bytes, paid, base, increments: 0 });
             let is_written = topics.put_copy(now, topic.clone(), bytes.into(), holder.is_none()).is_ok();
-            asides::remove(topics, now, &outdated);
+            backups::remove(topics, now, &outdated);
             if is_written {
                 return topics.value(&topic).map(|copy| copy.unix_us());
             }

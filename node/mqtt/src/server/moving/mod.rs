@@ -4,7 +4,7 @@
 //! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client. So a piece can be
 //! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [copy](copies).
 
-pub(super) mod asides;
+pub(super) mod backups;
 pub(super) mod copies;
 pub(super) mod copying;
 mod handover;

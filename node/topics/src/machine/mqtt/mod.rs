@@ -18,7 +18,7 @@
 //! |---|---|
 //! | a message is written | `append_to_wal`, `note_unread` |
 //! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
-//! | a last value arrives, is stored, or is owed to a listener | `sets_aside`, `on_value_kept`, `is_retracted_by_birth` |
+//! | a last value arrives, is stored, or is owed to a listener | `withholds`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_readings` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
 //! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_keeper`, `on_peer_parted` |

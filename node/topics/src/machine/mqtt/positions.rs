@@ -154,7 +154,7 @@ impl Topics {
             .any(|span| span.next <= message.id.number)
     }
 
-    /// The topics of the guessed wills for `listener` that this node has set aside.
+    /// The topics of the guessed wills for `listener` that this node has withheld.
     pub(super) fn undecided_for(&self, listener: Handle) -> impl Iterator<Item = &Topic> {
         let guesses = self.mqtt.keeper.iter().flat_map(|keeper| keeper.guesses.values());
         guesses

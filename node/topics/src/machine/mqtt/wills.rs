@@ -127,8 +127,8 @@ impl Topics {
     }
 
     /// Whether a message must not become a last value now, because it is a guess that this keeper does not believe.
-    pub(crate) fn sets_aside(&mut self, message: &Arc<Message>) -> bool {
-        let Some(will) = &message.will else { return self.sets_closing_aside(message) };
+    pub(crate) fn withholds(&mut self, message: &Arc<Message>) -> bool {
+        let Some(will) = &message.will else { return self.withholds_closing(message) };
         if !self.would_win(message) || self.standing(message, will) == Standing::Believed {
             return false;
         }
@@ -145,7 +145,7 @@ impl Topics {
     }
 
     /// Whether `message` closes the record of a connection in the stead of a server that runs.
-    fn sets_closing_aside(&mut self, message: &Message) -> bool {
+    fn withholds_closing(&mut self, message: &Message) -> bool {
         if self.mqtt.keeper.is_none() || !message.is_closing_record() {
             return false;
         }
@@ -180,7 +180,7 @@ impl Topics {
         self.mqtt.keeper.as_mut()?.contradicted.pop_first()
     }
 
-    /// Decides on the retained guesses that were set aside, and repeats outranked wills. Call it when the keeper's listener is woken.
+    /// Decides on the retained guesses that were withheld, and repeats outranked wills. Call it when the keeper's listener is woken.
     pub fn review_wills(&mut self, now: Now) {
         self.repeat_outranked(now);
         let Some(keeper) = &mut self.mqtt.keeper else { return };

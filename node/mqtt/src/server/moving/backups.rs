@@ -1,7 +1,8 @@
-//! A node that starts *sets aside* the [copies](super::copies) that it has written, as last values of their own.
+//! At its start, a node backs up the [copies](super::copies) that it has written, as last values of their own.
 //!
-//! Another node may have started earlier, and have gone on from an older copy. Its next copy then replaces this node's, which
-//! alone has what was written in between. So **a session takes from each aside what it has not read.** Its node then removes them.
+//! Another node may have started earlier, and have resumed a session from an older copy. Its next copy then replaces this node's,
+//! which alone has the messages in between. So **a session takes from each backup the messages that it has not read.** Its node
+//! then removes the backups.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,15 +12,15 @@ use bytes::Bytes;
 use super::copies::{Stored, topic_of};
 use crate::{Server, access::Access, session::Session};
 
-/// Sets aside the copies that this node has written in earlier runs, if there are other servers.
+/// Backs up the copies that this node has written in earlier runs, if there are other servers.
 pub(crate) fn write(topics: &mut Topics, now: Now) {
     if !topics.misses_keeper() {
         return;
     }
     let me = topics.me().0;
     let is_own_copy = |value: &&Arc<Message>| {
-        let is_aside = value.topic().as_str()[SESSION_COPIES.len()..].contains('/');
-        value.id().writer == me && !value.payload().is_empty() && !is_aside
+        let is_backup = value.topic().as_str()[SESSION_COPIES.len()..].contains('/');
+        value.id().writer == me && !value.payload().is_empty() && !is_backup
     };
     for copy in topics.values_below(SESSION_COPIES).filter(is_own_copy).cloned().collect::<Vec<_>>() {
         let mut out = Packer::default();
@@ -31,52 +32,52 @@ pub(crate) fn write(topics: &mut Topics, now: Now) {
     }
 }
 
-/// The asides of the client that has `record`, and the increments of its copies.
+/// The backups of the client that has `record`, and the increments of its copies.
 pub(super) fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
     let Some(topic) = topic_of(record) else { return Vec::new() };
     topics.values_below(&format!("{topic}/")).filter(|value| !value.payload().is_empty()).cloned().collect()
 }
 
-/// The asides of the client that has `record`.
+/// The backups of the client that has `record`.
 pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<Stored> {
     let read = |value: Arc<Message>| {
         let mut input = Unpacker::new(value.payload(), Duration::ZERO);
         let age = Duration::from_micros(input.number()?).saturating_add(topics.age(&value));
         Stored::read(value.id().writer, age, value.payload().slice_ref(input.bytes()?))
     };
-    // An increment reads as an empty aside, which is none.
+    // An increment reads as an empty backup, which is none.
     values(topics, record).into_iter().filter_map(read).collect()
 }
 
-/// Removes asides and increments.
+/// Removes backups and increments.
 pub(super) fn remove(topics: &mut Topics, now: Now, values: &[Arc<Message>]) {
-    for aside in values {
-        // Where records cannot be written there is no aside either.
-        let _ = topics.put_copy(now, aside.topic().clone(), Bytes::new(), false);
+    for backup in values {
+        // Where records cannot be written there is no backup either.
+        let _ = topics.put_copy(now, backup.topic().clone(), Bytes::new(), false);
     }
 }
 
 impl Server {
-    /// Lets the session here that has `record`, or else its spare, take from its asides.
-    pub(crate) fn review_asides(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
+    /// Lets the session here that has `record`, or else its spare, take from its backups.
+    pub(crate) fn review_backups(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let session = match self.client_of(record) {
             Some(client) => self.sessions.get_mut(&client),
             None => self.copies.spare_of(record),
         };
         if let Some(session) = session {
-            session.take_from_asides(topics, now, &self.access, record);
+            session.take_from_backups(topics, now, &self.access, record);
         }
     }
 }
 
 impl Session {
-    /// Queues the messages of this session's asides that it has not read.
-    pub(super) fn take_from_asides(&self, topics: &mut Topics, now: Now, access: &Access, record: &Topic) {
+    /// Queues the messages of this session's backups that it has not read.
+    pub(super) fn take_from_backups(&self, topics: &mut Topics, now: Now, access: &Access, record: &Topic) {
         // A client that was connected may have got them.
-        for aside in all(topics, record).into_iter().filter(|aside| !aside.was_connected) {
-            let Some(other) = aside.unpack(topics, now, access, record) else { continue };
+        for backup in all(topics, record).into_iter().filter(|backup| !backup.was_connected) {
+            let Some(other) = backup.unpack(topics, now, access, record) else { continue };
             if other.session.serial == self.serial {
-                // The aside's positions lie behind its unacknowledged messages too, so no log supplies those later.
+                // The backup's positions lie behind its unacknowledged messages too, so no log supplies those later.
                 let own = other.session.in_flight.iter().filter(|delivery| delivery.group.is_none());
                 let in_flight: Vec<_> = own.filter_map(|delivery| delivery.message.as_ref()).collect();
                 topics.take_unread(self.listener, other.session.listener, &in_flight);
