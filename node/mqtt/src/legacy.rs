@@ -16,8 +16,8 @@ use banyan_topics::{Now, Topics, Unpacker};
 
 use crate::{Server, server::Unpacked};
 
-/// The version of the copies of sessions up to 0.5.0. Their head ends before the flag of a partial queue.
-pub(crate) const COPY_VERSION: u64 = 2;
+/// The version of the replicas of sessions up to 0.5.0. Their head ends before the flag of a partial queue.
+pub(crate) const REPLICA_VERSION: u64 = 2;
 /// The beginning of the file of sessions of version 0.2.0.
 const SESSIONS_HEADER: &[u8] = b"banyan-sessions 2\n";
 

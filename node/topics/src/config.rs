@@ -29,8 +29,8 @@ pub(crate) const OLD_REMOVALS_BYTES_MAX: usize = 16 * MIB;
 /// Maximum number and size of records, which do not count as last values.
 pub(crate) const RECORDS_MAX: usize = 65_536;
 pub(crate) const RECORDS_BYTES_MAX: usize = 64 * MIB;
-/// Maximum size of the records that are copies of MQTT sessions. They count apart, so that they crowd out no others.
-pub(crate) const SESSION_COPIES_BYTES_MAX: usize = 32 * MIB;
+/// Maximum size of the records that are replicas of MQTT sessions. They count apart, so that they crowd out no others.
+pub(crate) const SESSION_REPLICAS_BYTES_MAX: usize = 32 * MIB;
 
 /// The limits of a node. Sizes include the overhead of each entry.
 #[derive(Debug, Clone)]

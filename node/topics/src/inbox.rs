@@ -137,8 +137,8 @@ pub(crate) struct Queue {
     pub(crate) bytes: usize,
     /// The number of entries that were ever added, and of wills and reliable messages that were left out.
     pub(crate) arrivals: u64,
-    /// The number of entries at the front that the last copy of the queue has; 0 once the front has changed.
-    pub(crate) copied: usize,
+    /// The number of entries at the front that the last replica of the queue has; 0 once the front has changed.
+    pub(crate) replicated: usize,
     /// Gaps for the entries that were dropped from the front. They are delivered before `entries`.
     gaps: BTreeMap<(PeerId, GapReason), Gap>,
     notes: VecDeque<Item>,
@@ -152,8 +152,8 @@ pub(crate) struct Queue {
     /// The topics of which the listener has had a newer value on another node than this node has, each with that value's stamp.
     /// The stamp is [`FALLEN_BACK`] once a log has given the listener an older value here.
     pub(crate) ahead: BTreeMap<Topic, u64>,
-    /// Whether the listener goes on from a copy. Its original may have had values of which the copy knows nothing.
-    pub(crate) is_copy: bool,
+    /// Whether the listener goes on from a replica. Its original may have had values of which the replica knows nothing.
+    pub(crate) is_replica: bool,
     /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
     pub(crate) stale: bool,
     /// Subscriptions whose last values will be queued at the listener's next read. The flag says whether to include removals.
@@ -196,7 +196,7 @@ impl Inbox {
                 queue.add(Entry::Message(Arc::clone(message), reliable, share.clone()), false);
                 self.bytes += ENTRY_BYTES;
             } else if reliable {
-                // The copy must move past it, or a log could supply it later, when the scopes are wider.
+                // The replica must move past it, or a log could supply it later, when the scopes are wider.
                 queue.arrivals += 1;
             }
         }
@@ -305,7 +305,7 @@ impl Queue {
         self.bytes += entry.weight();
         self.arrivals += 1;
         if in_front {
-            self.copied = 0;
+            self.replicated = 0;
             self.entries.push_front(entry);
         } else {
             self.entries.push_back(entry);
@@ -322,7 +322,7 @@ impl Queue {
 
     fn pop(&mut self, total_bytes: &mut usize) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
-        self.copied = 0;
+        self.replicated = 0;
         if self.entries.is_empty() {
             self.entries.shrink_to(SPARE_ENTRIES_MAX);
         }

@@ -33,7 +33,7 @@ pub use machine::{
 pub use message::{Draft, Message, MessageId, SKEW_US_MAX};
 pub use name::{Filter, Topic, is_plain_text};
 pub use scope::Scope;
-pub use values::SESSION_COPIES;
+pub use values::SESSION_REPLICAS;
 pub use will::{RecordState, Will, WillKind, claim_of};
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.

@@ -7,11 +7,11 @@ use std::{
 };
 
 use crate::{
-    Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND, SESSION_COPIES_BYTES_MAX, Topic,
+    Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND, SESSION_REPLICAS_BYTES_MAX, Topic,
 };
 
-/// The beginning of the topics of the records that are copies of MQTT sessions.
-pub const SESSION_COPIES: &str = "$banyan/sessions/";
+/// The beginning of the topics of the records that are replicas of MQTT sessions.
+pub const SESSION_REPLICAS: &str = "$banyan/sessions/";
 
 /// Last values, and the order in which they changed.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Values {
     pub(crate) durable: Usage,
     pub(crate) cached: Usage,
     records: Usage,
-    pub(crate) session_copies: Usage,
+    pub(crate) session_replicas: Usage,
     /// Whether the values of all topics are durable.
     keeps_all: bool,
     /// The topics whose values are stored on disk and have changed since the last save.
@@ -82,14 +82,14 @@ pub(crate) struct Usage {
 pub(crate) enum Class {
     Value,
     Record,
-    SessionCopy,
+    SessionReplica,
 }
 
 impl Class {
     pub(crate) fn of(topic: &Topic) -> Self {
         match topic.is_record() {
             false => Self::Value,
-            true if topic.as_str().starts_with(SESSION_COPIES) => Self::SessionCopy,
+            true if topic.as_str().starts_with(SESSION_REPLICAS) => Self::SessionReplica,
             true => Self::Record,
         }
     }
@@ -122,7 +122,7 @@ impl Values {
             _ if !durable => &mut self.cached,
             Class::Value => &mut self.durable,
             Class::Record => &mut self.records,
-            Class::SessionCopy => &mut self.session_copies,
+            Class::SessionReplica => &mut self.session_replicas,
         }
     }
 
@@ -160,7 +160,7 @@ impl Values {
             _ if !durable => (self.cached, config.cached_values, config.cached_values_bytes),
             Class::Value => (self.durable, config.values, config.values_bytes),
             Class::Record => (self.records, RECORDS_MAX, RECORDS_BYTES_MAX),
-            Class::SessionCopy => (self.session_copies, RECORDS_MAX, SESSION_COPIES_BYTES_MAX),
+            Class::SessionReplica => (self.session_replicas, RECORDS_MAX, SESSION_REPLICAS_BYTES_MAX),
         };
         let old =
             self.get(message.topic()).filter(|entry| entry.durable == durable).map(|entry| entry.message.weight());

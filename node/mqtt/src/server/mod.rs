@@ -21,7 +21,7 @@ pub(crate) use self::moving::Unpacked;
 use self::{
     clients::Waiting,
     failover::{Failover, Stall},
-    moving::{Copies, Handover, Moves},
+    moving::{Handover, Moves, Replicas},
     shared::Shared,
     status::Counters,
 };
@@ -65,7 +65,7 @@ pub struct Server {
     failover: Option<Failover>,
     moves: Moves,
     handover: Handover,
-    copies: Copies,
+    replicas: Replicas,
     /// Set while input is held after a stall.
     stall: Option<Stall>,
     counters: Counters,
@@ -98,7 +98,7 @@ impl Server {
             failover: None,
             moves: Moves::default(),
             handover: Handover::default(),
-            copies: Copies::default(),
+            replicas: Replicas::default(),
             stall: None,
             counters: Counters::default(),
             violations: BTreeSet::new(),
@@ -315,7 +315,7 @@ impl Server {
         self.timeout = Some(self.timeout.map_or(at, |set| set.min(at)));
     }
 
-    /// Publishes the wills that are due, removes expired sessions, and copies the lasting ones.
+    /// Publishes the wills that are due, removes expired sessions, and replicates the lasting ones.
     pub fn handle_timeout(&mut self, topics: &mut Topics, now: Now) {
         if self.timeout.take_if(|at| *at <= now.at).is_some() {
             self.handle_woken(topics, now);
@@ -324,7 +324,7 @@ impl Server {
                 self.expire(topics, now, &client);
             }
             self.close_orphans(topics, now);
-            self.review_copies(topics, now);
+            self.review_replicas(topics, now);
         }
     }
 

@@ -192,32 +192,32 @@ pub(crate) struct Session {
     /// Messages to the client that are not acknowledged yet, oldest first; the last ones may be unsent.
     pub(crate) in_flight: VecDeque<Delivery>,
     pub(crate) last_packet_id: u16,
-    /// Counts the client's packets, its deliveries and the ends of its connections, each of which outdates the session's copy.
+    /// Counts the client's packets, its deliveries and the ends of its connections, each of which outdates the session's replica.
     pub(crate) edits: u64,
-    pub(crate) copied: Option<Copied>,
-    /// Whether a subscription was added or changed since a SUBACK last had the copy written.
+    pub(crate) replicated: Option<Replicated>,
+    /// Whether a subscription was added or changed since a SUBACK last had the replica written.
     pub(crate) has_new_subscription: bool,
-    /// The mark at which that copy is on disk, and when the other servers were asked to confirm it.
+    /// The mark at which that replica is on disk, and when the other servers were asked to confirm it.
     pub(crate) subscribed: Option<(u64, Instant)>,
-    /// Whether the session goes on from a copy that is older than the client's last connection, until the client is back.
+    /// Whether the session goes on from a replica that is older than the client's last connection, until the client is back.
     pub(crate) is_outdated: bool,
     /// When the client came back to such a session: a time, and how long before it. It may have got older messages already.
     pub(crate) spent: Option<(Instant, Duration)>,
 }
 
-/// What was last written of a session's copy.
+/// What was last written of a session's replica.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Copied {
+pub(crate) struct Replicated {
     pub(crate) at: Instant,
-    /// The session's claim, its edits, whether the copy is partial, and the version of its queue.
+    /// The session's claim, its edits, whether the replica is partial, and the version of its queue.
     pub(crate) version: [u64; 4],
-    /// The [closed epochs](banyan_topics::Positions::closed_epochs) of the copy's positions.
+    /// The [closed epochs](banyan_topics::Positions::closed_epochs) of the replica's positions.
     pub(crate) epochs: u64,
-    /// How much of the queue the copy has, in bytes.
+    /// How much of the queue the replica has, in bytes.
     pub(crate) queue_bytes: usize,
-    /// When the whole copies so far are made up for.
+    /// When the whole replicas so far are made up for.
     pub(crate) paid: Instant,
-    /// The key of the last whole copy, and the number of increments that have followed it.
+    /// The key of the last whole replica, and the number of increments that have followed it.
     pub(crate) base: u64,
     pub(crate) increments: u64,
 }
@@ -275,7 +275,7 @@ impl Session {
             in_flight: VecDeque::new(),
             last_packet_id: 0,
             edits: 0,
-            copied: None,
+            replicated: None,
             has_new_subscription: false,
             subscribed: None,
             is_outdated: false,

@@ -29,7 +29,7 @@ const OWN_OFFER_GRACE: Micros = SECOND / 2;
 const GAP_WAIT_MAX: Micros = 30 * SECOND;
 /// A measured clock offset is used for this long.
 const OFFSET_LIFE: Micros = SECOND;
-/// Most closed epochs of one writer that a subscription remembers, unless the copy of a session may need their positions.
+/// Most closed epochs of one writer that a subscription remembers, unless the replica of a session may need their positions.
 pub(super) const EPOCHS_MAX: usize = 16;
 
 /// The position of one subscription in one epoch of one writer.
@@ -378,7 +378,7 @@ impl Topics {
             interest.close(source, self.wal.epochs_to_remember());
             return true;
         }
-        if over.is_some() && interest.asked.reliable && self.awaits_session_copies() {
+        if over.is_some() && interest.asked.reliable && self.awaits_session_replicas() {
             (review.timed, review.syncing) = (true, true);
             return false;
         }

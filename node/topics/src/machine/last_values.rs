@@ -194,7 +194,7 @@ impl Topics {
     }
 
     /// `twin` repeats the value here. It is news to a listener that has had another value in between, on another node.
-    /// A copy cannot tell whether its original has had the guess that a retraction takes back.
+    /// A replica cannot tell whether its original has had the guess that a retraction takes back.
     fn correct_listeners_ahead(&mut self, twin: &Message) {
         let is_retraction = twin.will.as_ref().is_some_and(|will| will.is_retraction());
         for listener in self.value_listeners(twin, None, Phase::Released) {
@@ -205,7 +205,7 @@ impl Topics {
                     queue.ahead.remove(twin.topic());
                 }
                 self.mark_owed(listener, twin.topic(), self.now);
-            } else if queue.is_copy && is_retraction {
+            } else if queue.is_replica && is_retraction {
                 self.mark_owed(listener, twin.topic(), self.now);
             }
         }
@@ -225,10 +225,11 @@ impl Topics {
             let ahead = self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()));
             value.will.as_ref().is_some_and(|will| will.is_presumed()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
         };
-        // The positions of a copy may be those of another side of a cut, where its client has not been.
+        // The positions of a replica may be those of another side of a cut, where its client has not been.
         let may_be_behind = |interest: &Interest| {
             let queue = self.inbox.queues.get(&interest.listener);
-            queue.is_some_and(|it| it.ahead.get(value.topic()) == Some(&FALLEN_BACK) || (it.is_copy && old.is_some()))
+            queue
+                .is_some_and(|it| it.ahead.get(value.topic()) == Some(&FALLEN_BACK) || (it.is_replica && old.is_some()))
         };
         interests
             .filter(|interest| interest.asked.values && interest.phase >= phase)

@@ -320,7 +320,7 @@ impl Topics {
             }
         }
         if !self.admit(message) {
-            // The copies of sessions must move past it, since another node may not know that it repeats a will.
+            // The replicas of sessions must move past it, since another node may not know that it repeats a will.
             self.inbox.queues.values_mut().for_each(|queue| queue.arrivals += 1);
             return;
         }

@@ -56,8 +56,8 @@ impl Server {
     /// Ends the session of `client` and its connection, as if it had expired. Returns whether there was one.
     pub fn remove_session(&mut self, topics: &mut Topics, now: Now, client: &str) -> bool {
         self.review_records(topics, now);
-        let is_spare = self.copies.spares().any(|spare| *spare.client == *client);
-        if is_spare && self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+        let is_spare = self.replicas.spares().any(|spare| *spare.client == *client);
+        if is_spare && self.adopt_replica(topics, now, &record::topic(client)).is_some() {
             self.claim_moved(topics, now, client, true);
         }
         let is_here = self.sessions.contains_key(client);

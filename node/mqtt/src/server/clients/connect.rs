@@ -150,7 +150,7 @@ impl Server {
         }
         if holder.is_none() && !is_unclaimed {
             // This node may have had the session before a crash.
-            if self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+            if self.adopt_replica(topics, now, &record::topic(client)).is_some() {
                 self.claim_moved(topics, now, client, true);
             }
             return false;
@@ -171,9 +171,9 @@ impl Server {
                 return true;
             }
         }
-        if self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+        if self.adopt_replica(topics, now, &record::topic(client)).is_some() {
             self.claim_moved(topics, now, client, true);
-        } else if !self.copies.has_expired(topics, &record::topic(client)) {
+        } else if !self.replicas.has_expired(topics, &record::topic(client)) {
             self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
             self.report(client, Violation::MaybeLost);
         }
@@ -246,15 +246,15 @@ impl Server {
             }
             session.learn_visits(topics);
         }
-        let has_copy = session.record.is_some() && session.expiry_s > 0;
+        let has_replica = session.record.is_some() && session.expiry_s > 0;
         let who = connection.describe(&client);
         let transport = connection.origin.transport;
         self.inform(format!(
             "{who} has connected by {transport}{}",
             if is_resumed { ", and resumes its session" } else { "" }
         ));
-        if has_copy {
-            self.schedule_copies(now);
+        if has_replica {
+            self.schedule_replicas(now);
         }
         if let Some(topic) = forbidden {
             self.warn(format!("{who} may not write {:?}, the topic of its will", topic.as_str()));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use banyan_topics::{Now, RecordState, Topics, Will, WillKind};
 use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
 
-use crate::{ConnectionId, Server, record, server::moving::copies, session::State};
+use crate::{ConnectionId, Server, record, server::moving::replicas, session::State};
 
 impl Server {
     /// Ends a connection, and tells a client of version 5 the reason.
@@ -117,7 +117,7 @@ impl Server {
             failover.remove_client(&topic);
             // A record that cannot be written was reported when it was claimed.
             let _ = record::write(topics, now, &topic, None, RecordState::Ended.stamp(session.claimed));
-            copies::remove(topics, now, &topic, true);
+            replicas::remove(topics, now, &topic, true);
         }
     }
 
@@ -142,8 +142,8 @@ impl Server {
         for client in &clients {
             self.close_with_will(topics, now, client);
         }
-        self.write_copies(topics, now, true);
-        self.write_last_group_copies(topics, now);
+        self.write_replicas(topics, now, true);
+        self.write_last_group_replicas(topics, now);
         while self.drop_spare(topics, now) {}
         let saved = self.save(topics, now, &clients);
         for client in &clients {

@@ -63,7 +63,7 @@ impl Server {
         }
         self.counters.received += 1;
         let mut request = self.request(topics, now, id, client)?;
-        // Only QoS 2 leaves state in the session. A sensor would otherwise have every server write its copy each second.
+        // Only QoS 2 leaves state in the session. A sensor would otherwise have every server write its replica each second.
         request.session.edits += u64::from(matches!(publish.qos_pid, QosPid::Level2(_)));
         let may_repeat = publish.dup
             && request.connection.is_unconfirmed

@@ -43,7 +43,7 @@ impl Server {
                 let _ = session.claim(topics, now, 0);
             }
         }
-        for spare in self.copies.spare_sessions() {
+        for spare in self.replicas.spare_sessions() {
             spare.set_user(topics, &self.access, spare.user.clone());
         }
         for id in refused {
@@ -91,7 +91,7 @@ impl Session {
     /// Gives the session the rights that `user` has under `access`.
     pub(crate) fn set_user(&mut self, topics: &mut Topics, access: &Access, user: User) {
         let former = std::mem::replace(&mut self.rights, access.rights(&self.client, &user));
-        // An older copy would read again, by the new rights, what the former ones have kept out.
+        // An older replica would read again, by the new rights, what the former ones have kept out.
         self.edits += u64::from(former.read_scope() != self.rights.read_scope());
         self.user = user;
         topics.set_scopes(self.listener, self.rights.read_scope().map(|scope| vec![scope]));

@@ -5,7 +5,7 @@
 //! | a later connection exists | drops its session, without a will if that connection has one on the same topic |
 //! | the connection is open, but its node is gone | [guesses](orphans) that the client is gone too |
 //! | another node has guessed so of a connection here | claims again, and takes the will back |
-//! | the session lasts, but its node is gone | takes it from its [copy](copies) when the client comes |
+//! | the session lasts, but its node is gone | takes it from its [replica](replicas) when the client comes |
 //!
 //! No server waits for another, so both sides of a partition go on. `docs/decisions/0021-mqtt-failover.md` has the reasons.
 
@@ -25,7 +25,7 @@ use crate::{
     Server,
     record::{self, Record},
     server::{
-        moving::{backups, copies},
+        moving::{backups, replicas},
         shared,
     },
     session::Session,
@@ -170,7 +170,7 @@ impl Server {
         backups::write(topics, now);
         self.offer_sessions(topics, now);
         self.accept_handovers(topics, now);
-        copies::note_all_filters(topics);
+        replicas::note_all_filters(topics);
         self.recover_groups(topics, now, listener);
         self.forget_shares(topics, now);
     }
@@ -195,8 +195,8 @@ impl Server {
             }
         }
         while let Some(topic) = topics.poll_changed() {
-            if let Some(record) = copies::record_of(&topic) {
-                copies::note_filters(topics, &topic);
+            if let Some(record) = replicas::record_of(&topic) {
+                replicas::note_filters(topics, &topic);
                 self.review_spare(topics, now, &record);
                 self.review_backups(topics, now, &record);
             } else {

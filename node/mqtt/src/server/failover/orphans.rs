@@ -14,7 +14,7 @@ use banyan_topics::{Draft, Now, RecordState, Topic, Topics, Will, WillKind, clai
 use crate::{
     Server,
     record::{self, Record},
-    server::moving::copies,
+    server::moving::replicas,
 };
 
 /// Time for the clients of a lost node to connect elsewhere, before their wills are published.
@@ -80,7 +80,7 @@ impl Server {
         self.set_timeout(due);
     }
 
-    /// Publishes the wills of the orphans that are due, and closes their records. This node's own sessions go on from their copies.
+    /// Publishes the wills of the orphans that are due, and closes their records. This node's own sessions go on from their replicas.
     pub(crate) fn close_orphans(&mut self, topics: &mut Topics, now: Now) {
         let Some(failover) = &mut self.failover else { return };
         let (due, later): (Orphans, _) =
@@ -108,15 +108,15 @@ impl Server {
                 self.guess_will(topics, now, &found, Will { record: topic.clone(), claim, kind: WillKind::Presumed });
             }
             let is_own = found.holder.0 == topics.me().0;
-            let adopted = if is_own { self.adopt_copy(topics, now, &topic) } else { None };
+            let adopted = if is_own { self.adopt_replica(topics, now, &topic) } else { None };
             // A record that cannot be written is closed by the next server.
             if is_own && adopted.is_none() {
-                if found.lasts && found.holder != topics.me() && !self.copies.has_expired(topics, &topic) {
+                if found.lasts && found.holder != topics.me() && !self.replicas.has_expired(topics, &topic) {
                     lost += 1;
                 }
                 let ended = RecordState::PresumedEnded.stamp(claim).max(stamp.saturating_add(1));
                 let _ = record::write(topics, now, &topic, None, ended);
-                copies::remove(topics, now, &topic, true);
+                replicas::remove(topics, now, &topic, true);
             } else if found.is_open {
                 let closed = Record { is_open: false, will: None, ..found };
                 let _ = record::write(

@@ -1,38 +1,38 @@
-//! At its start, a node backs up the [copies](super::copies) that it has written, as last values of their own.
+//! At its start, a node backs up the [replicas](super::replicas) that it has written, as last values of their own.
 //!
-//! Another node may have started earlier, and have resumed a session from an older copy. Its next copy then replaces this node's,
+//! Another node may have started earlier, and have resumed a session from an older replica. Its next replica then replaces this node's,
 //! which alone has the messages in between. So **a session takes from each backup the messages that it has not read.** Its node
 //! then removes the backups.
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_topics::{Message, Now, Packer, SESSION_COPIES, Topic, Topics, Unpacker};
+use banyan_topics::{Message, Now, Packer, SESSION_REPLICAS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
-use super::copies::{Stored, topic_of};
+use super::replicas::{Stored, topic_of};
 use crate::{Server, access::Access, session::Session};
 
-/// Backs up the copies that this node has written in earlier runs, if there are other servers.
+/// Backs up the replicas that this node has written in earlier runs, if there are other servers.
 pub(crate) fn write(topics: &mut Topics, now: Now) {
     if !topics.misses_keeper() {
         return;
     }
     let me = topics.me().0;
-    let is_own_copy = |value: &&Arc<Message>| {
-        let is_backup = value.topic().as_str()[SESSION_COPIES.len()..].contains('/');
+    let is_own_replica = |value: &&Arc<Message>| {
+        let is_backup = value.topic().as_str()[SESSION_REPLICAS.len()..].contains('/');
         value.id().writer == me && !value.payload().is_empty() && !is_backup
     };
-    for copy in topics.values_below(SESSION_COPIES).filter(is_own_copy).cloned().collect::<Vec<_>>() {
+    for replica in topics.values_below(SESSION_REPLICAS).filter(is_own_replica).cloned().collect::<Vec<_>>() {
         let mut out = Packer::default();
-        out.number(u64::try_from(topics.age(&copy).as_micros()).unwrap_or(u64::MAX)).bytes(copy.payload());
-        if let Ok(topic) = Topic::new(&format!("{}/{me}", copy.topic())) {
+        out.number(u64::try_from(topics.age(&replica).as_micros()).unwrap_or(u64::MAX)).bytes(replica.payload());
+        if let Ok(topic) = Topic::new(&format!("{}/{me}", replica.topic())) {
             // Without room for it, a session may lose its messages.
-            let _ = topics.put_copy(now, topic, out.finish().into(), true);
+            let _ = topics.put_replica(now, topic, out.finish().into(), true);
         }
     }
 }
 
-/// The backups of the client that has `record`, and the increments of its copies.
+/// The backups of the client that has `record`, and the increments of its replicas.
 pub(super) fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
     let Some(topic) = topic_of(record) else { return Vec::new() };
     topics.values_below(&format!("{topic}/")).filter(|value| !value.payload().is_empty()).cloned().collect()
@@ -53,7 +53,7 @@ pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<Stored> {
 pub(super) fn remove(topics: &mut Topics, now: Now, values: &[Arc<Message>]) {
     for backup in values {
         // Where records cannot be written there is no backup either.
-        let _ = topics.put_copy(now, backup.topic().clone(), Bytes::new(), false);
+        let _ = topics.put_replica(now, backup.topic().clone(), Bytes::new(), false);
     }
 }
 
@@ -62,7 +62,7 @@ impl Server {
     pub(crate) fn review_backups(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let session = match self.client_of(record) {
             Some(client) => self.sessions.get_mut(&client),
-            None => self.copies.spare_of(record),
+            None => self.replicas.spare_of(record),
         };
         if let Some(session) = session {
             session.take_from_backups(topics, now, &self.access, record);

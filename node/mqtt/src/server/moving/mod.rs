@@ -2,12 +2,12 @@
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the snapshot, piece by piece. The holder
 //! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client. So a piece can be
-//! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [copy](copies).
+//! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [replica](replicas).
 
 pub(super) mod backups;
-pub(super) mod copies;
-pub(super) mod copying;
 mod handover;
+pub(super) mod replicas;
+pub(super) mod replication;
 mod saved;
 mod snapshot;
 
@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 pub use self::saved::UnreadableSessions;
 pub(crate) use self::snapshot::Unpacked;
-pub(super) use self::{copies::Copies, handover::Handover};
+pub(super) use self::{handover::Handover, replicas::Replicas};
 use crate::{
     Server,
     record::{self, Record},
@@ -297,9 +297,9 @@ impl Server {
         }
         session.has_moved = true;
         session.claim_adopted(topics, now);
-        // At once: the former holder's copy is no longer used.
-        session.update_copy(topics, now, true);
-        self.write_group_copies_of(topics, now, client);
+        // At once: the former holder's replica is no longer used.
+        session.update_replica(topics, now, true);
+        self.write_group_replicas_of(topics, now, client);
         self.expire(topics, now, client);
     }
 
@@ -316,11 +316,11 @@ impl Server {
         session.set_user(topics, &self.access, session.user.clone());
         session.shared.clear();
         if session.is_outdated || session.spent.is_some() {
-            topics.set_copied(session.listener);
+            topics.set_replicated(session.listener);
         }
         self.insert_session(&client, session);
         if self.failover.is_some() {
-            self.schedule_copies(now);
+            self.schedule_replicas(now);
         }
         for (name, subscription) in shared {
             let succession = backlogs.get_mut(&name).and_then(|backlog| backlog.succession.take());

@@ -94,7 +94,7 @@ impl Server {
         for client in self.sessions.keys().cloned().collect::<Vec<_>>() {
             self.review_session(topics, now, &record::topic(&client));
             self.expire(topics, now, &client);
-            self.write_group_copies_of(topics, now, &client);
+            self.write_group_replicas_of(topics, now, &client);
         }
         if is_whole { Ok(()) } else { Err(UnreadableSessions { restored: self.sessions.len() }) }
     }

@@ -1,5 +1,5 @@
 //! A session as bytes: its *snapshot*. It is [moved](super) to another node, [saved](super::saved) across a restart, or
-//! [copied](super::copies) against a crash.
+//! [replicated](super::replicas) against a crash.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

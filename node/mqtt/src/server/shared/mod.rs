@@ -11,15 +11,15 @@
 //! | a member comes, goes, or has other rights | `review_groups_of`, `return_unsent`, `return_to_groups`, `leave_groups`, `review_all_members` |
 //! | a member has room, or the server is woken | `share_out`, `review_groups`, `review_leaving` |
 //! | a session moves, or is saved | `take_backlogs`, `add_backlogs` |
-//! | a round of copies is due, or the server starts or stops | `review_group_copies`, `write_group_copies_of`, `recover_groups`, `write_last_group_copies` |
+//! | a round of replicas is due, or the server starts or stops | `review_group_replicas`, `write_group_replicas_of`, `recover_groups`, `write_last_group_replicas` |
 //! | a pass arrives, or the other servers change | `take_pass`, [`review_losses`] |
 //! | filters run short | [`Shared::leaving_count`], `end_idlest_leaving` |
 //! | the server starts, stalls or stops | `forget_shares`, [`Shared::handle_stall`], `end_all_leaving` |
 
-mod copies;
 mod leaving;
 mod members;
 mod passing;
+mod replicas;
 mod seats;
 
 use std::{
@@ -32,9 +32,9 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_topics::{Filter, Handle, Item, Message, Now, TopicError, Topics};
 
-use self::{copies::Copied, leaving::Leaving, seats::Seats};
+use self::{leaving::Leaving, replicas::Replicated, seats::Seats};
 pub(super) use self::{
-    copies::is_partial_copy,
+    replicas::is_partial_replica,
     seats::{losses::review as review_losses, succession::Succession},
 };
 use crate::{record, server::Violation, session::Session};
@@ -53,8 +53,8 @@ pub(crate) struct Shared {
     groups: BTreeMap<Arc<str>, Group>,
     /// The groups that listen on without members, oldest first.
     leaving: Vec<Leaving>,
-    /// The groups that have a [copy](copies), by their whole names.
-    copied: BTreeMap<Arc<str>, Copied>,
+    /// The groups that have a [replica](replicas), by their whole names.
+    replicated: BTreeMap<Arc<str>, Replicated>,
 }
 
 /// The members on this node of one group with one filter.
@@ -79,7 +79,7 @@ struct Group {
     next_pass: Instant,
     /// Whether the session of the member that has left last was replaced. Its client is about to subscribe again.
     expects_member: bool,
-    /// Whether the group goes on from its [copy](copies) after a crash, and no member has joined it yet.
+    /// Whether the group goes on from its [replica](replicas) after a crash, and no member has joined it yet.
     is_recovered: bool,
 }
 

@@ -13,7 +13,7 @@ use banyan_tree::Right;
 use bytes::Bytes;
 
 use crate::{
-    Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, Message, MessageId, Micros, RECORDS, SECOND, SESSION_COPIES_BYTES_MAX,
+    Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, Message, MessageId, Micros, RECORDS, SECOND, SESSION_REPLICAS_BYTES_MAX,
     Topic, TopicError,
     advert::{Advert, Levels},
     machine::{Handle, Now, Subscription, Topics, peers::Peer},
@@ -22,8 +22,8 @@ use crate::{
 
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
 const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
-/// The least step between the stamps of a session's copies that are facts. It leaves room for the others, whatever the clocks say.
-const COPY_STEP: u64 = 1 << 16;
+/// The least step between the stamps of a session's replicas that are facts. It leaves room for the others, whatever the clocks say.
+const REPLICA_STEP: u64 = 1 << 16;
 /// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
 pub(crate) const END_MARK: u64 = 0;
 
@@ -134,15 +134,15 @@ impl Topics {
 
     /// Does what has waited for the tick: the comparison with the unread notes.
     pub(crate) fn tick_keeper(&mut self) {
-        if self.mqtt.are_notes_due && self.awaits_session_copies() {
+        if self.mqtt.are_notes_due && self.awaits_session_replicas() {
             self.schedule_tick();
         } else if std::mem::take(&mut self.mqtt.are_notes_due) {
             self.review_notes();
         }
     }
 
-    /// Whether a keeper is back whose copies of sessions have yet to come. They may have what no log has any more.
-    pub(crate) fn awaits_session_copies(&self) -> bool {
+    /// Whether a keeper is back whose replicas of sessions have yet to come. They may have what no log has any more.
+    pub(crate) fn awaits_session_replicas(&self) -> bool {
         self.mqtt.keeper.is_some() && self.is_reopening()
     }
 
@@ -195,29 +195,29 @@ impl Topics {
         self.allows(Right::Publish, topic, &node)
     }
 
-    /// Writes the copy of a session. It is a last value but no message, since it would push those out of the log. Unless it
-    /// `is_fact`, it ranks just above the copy that it replaces, and so loses to any that this node has not seen.
+    /// Writes the replica of a session. It is a last value but no message, since it would push those out of the log. Unless it
+    /// `is_fact`, it ranks just above the replica that it replaces, and so loses to any that this node has not seen.
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.
-    pub fn put_copy(&mut self, now: Now, topic: Topic, payload: Bytes, is_fact: bool) -> Result<(), TopicError> {
+    pub fn put_replica(&mut self, now: Now, topic: Topic, payload: Bytes, is_fact: bool) -> Result<(), TopicError> {
         self.advance(now);
         self.check(Right::Publish, "write", &topic)?;
         if payload.len() > LARGE_PAYLOAD_BYTES_MAX {
             return Err(TopicError::TooLarge);
         }
-        let last = self.value(&topic).map_or(0, |copy| copy.stamp);
-        let stamp = if is_fact { last.saturating_add(COPY_STEP).max(now.unix_us) } else { last.saturating_add(1) };
+        let last = self.value(&topic).map_or(0, |replica| replica.stamp);
+        let stamp = if is_fact { last.saturating_add(REPLICA_STEP).max(now.unix_us) } else { last.saturating_add(1) };
         // No log has this epoch, so no stream waits for one to deliver the value.
         let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
         let draft = Draft { retain: true, qos: 0, ..Draft::new(topic, payload) };
         self.store_own(&Arc::new(Message { id, draft, stamp, born: self.now, lag: 0, will: None }))
     }
 
-    /// The bytes that long queues may still add to the copies of sessions. A quarter of the limit is left to the short ones.
+    /// The bytes that long queues may still add to the replicas of sessions. A quarter of the limit is left to the short ones.
     #[must_use]
-    pub const fn room_for_long_copies(&self) -> usize {
-        (SESSION_COPIES_BYTES_MAX / 4 * 3).saturating_sub(self.values.session_copies.bytes)
+    pub const fn room_for_long_replicas(&self) -> usize {
+        (SESSION_REPLICAS_BYTES_MAX / 4 * 3).saturating_sub(self.values.session_replicas.bytes)
     }
 
     /// The next record that another node has changed.

@@ -66,9 +66,9 @@ impl Topics {
         self.woken.insert(listener);
     }
 
-    /// Notes that `listener` has gone on from a copy on another node.
-    pub fn set_copied(&mut self, listener: Handle) {
-        self.inbox.queues.entry(listener).and_modify(|queue| queue.is_copy = true);
+    /// Notes that `listener` has gone on from a replica on another node.
+    pub fn set_replicated(&mut self, listener: Handle) {
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.is_replica = true);
     }
 
     /// The number of items that wait for a listener.

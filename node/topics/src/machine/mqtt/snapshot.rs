@@ -49,9 +49,9 @@ pub struct Packer {
     written: BTreeMap<MessageId, u64>,
     /// If set, a snapshot has only the indexes of its messages, and the messages are collected here.
     apart: Option<Vec<(u64, Vec<u8>)>>,
-    /// Set for the copy of a listener that goes on: the most bytes of its queue.
-    copied_bytes_max: Option<usize>,
-    /// Whether the copy leaves out the part of the queue that the last one has.
+    /// Set for the replica of a listener that goes on: the most bytes of its queue.
+    replicated_bytes_max: Option<usize>,
+    /// Whether the replica leaves out the part of the queue that the last one has.
     is_increment: bool,
 }
 
@@ -66,11 +66,11 @@ impl Packer {
         Self { apart: Some(Vec::new()), ..Self::default() }
     }
 
-    /// A packer of the copy of a listener. Its positions lie before the messages beyond `queue_bytes_max`, which logs must supply.
-    /// If the queue has only grown since the last copy, and it `may_be_increment`, it has only the new part.
+    /// A packer of the replica of a listener. Its positions lie before the messages beyond `queue_bytes_max`, which logs must supply.
+    /// If the queue has only grown since the last replica, and it `may_be_increment`, it has only the new part.
     #[must_use]
-    pub fn for_copy(queue_bytes_max: usize, may_be_increment: bool) -> Self {
-        Self { copied_bytes_max: Some(queue_bytes_max), is_increment: may_be_increment, ..Self::default() }
+    pub fn for_replica(queue_bytes_max: usize, may_be_increment: bool) -> Self {
+        Self { replicated_bytes_max: Some(queue_bytes_max), is_increment: may_be_increment, ..Self::default() }
     }
 
     /// Whether the listener that was packed has only the new part of its queue.
@@ -111,7 +111,7 @@ pub struct Unpacker<'a> {
     read: SharedMessages,
     /// Whether the snapshot has only the indexes of its messages.
     has_messages_apart: bool,
-    is_copy: bool,
+    is_replica: bool,
     /// The scopes of the listener in the snapshot.
     scopes: Option<Vec<Arc<Scope>>>,
     /// For an increment: the listener that has the earlier parts of the queue.
@@ -130,17 +130,17 @@ impl<'a> Unpacker<'a> {
             age: micros(age),
             read,
             has_messages_apart: false,
-            is_copy: false,
+            is_replica: false,
             scopes: None,
             earlier: None,
             uninformed: 0,
         }
     }
 
-    /// Reads a snapshot of [`Packer::for_copy`]. An increment continues the listener of [`Topics::unpack_earlier`].
+    /// Reads a snapshot of [`Packer::for_replica`]. An increment continues the listener of [`Topics::unpack_earlier`].
     #[must_use]
-    pub fn of_copy(input: &'a [u8], age: Duration, earlier: Option<Handle>) -> Self {
-        Self { is_copy: true, earlier, ..Self::new(input, age) }
+    pub fn of_replica(input: &'a [u8], age: Duration, earlier: Option<Handle>) -> Self {
+        Self { is_replica: true, earlier, ..Self::new(input, age) }
     }
 
     /// Gives the listener in the snapshot its [scopes](Topics::set_scopes) before it catches up.
@@ -260,15 +260,15 @@ impl Topics {
         unlisted.into_iter().flatten().for_each(|(id, with_removals)| self.queue_values(id, with_removals));
         let empty = Default::default();
         let queue = self.inbox.queues.get(&listener).unwrap_or(&empty);
-        let is_copy = packer.copied_bytes_max.is_some();
+        let is_replica = packer.replicated_bytes_max.is_some();
         let (mut fitting, mut bytes, mut is_broken) = (0, 0, queue.broken);
-        // For each writer, the first message for which the copy has no room.
+        // For each writer, the first message for which the replica has no room.
         let mut left_out: BTreeMap<Source, &Message> = BTreeMap::new();
         for entry in &queue.entries {
             bytes += entry.weight();
-            let fits = packer.copied_bytes_max.is_none_or(|max| bytes <= max);
+            let fits = packer.replicated_bytes_max.is_none_or(|max| bytes <= max);
             fitting += usize::from(fits);
-            if is_copy && let Entry::Message(message, true, _) = entry {
+            if is_replica && let Entry::Message(message, true, _) = entry {
                 is_broken |= !self.may_read(to, message.topic());
                 if !fits {
                     left_out.entry(message.id.source()).or_insert(message);
@@ -281,7 +281,7 @@ impl Topics {
         // For how long this node may have lacked the values of another.
         (if self.misses_keeper() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
         (0..RESERVED_FIELDS).for_each(|_| Micros::put(&0, &mut packer.out, 0));
-        let skipped = if packer.is_increment { queue.copied } else { 0 };
+        let skipped = if packer.is_increment { queue.replicated } else { 0 };
         packer.is_increment = skipped > 0;
         for entry in queue.entries.iter().take(fitting).skip(skipped) {
             match entry {
@@ -297,7 +297,7 @@ impl Topics {
             }
         }
         // The positions are past a guess that this node has yet to decide on.
-        let owed: Vec<&Topic> = queue.owed.keys().chain(self.undecided_for(listener).filter(|_| is_copy)).collect();
+        let owed: Vec<&Topic> = queue.owed.keys().chain(self.undecided_for(listener).filter(|_| is_replica)).collect();
         packer.number(END).number(owed.len() as u64);
         owed.iter().for_each(|topic| topic.put(&mut packer.out, 0));
         packer.number(queue.subscriptions.len() as u64);
@@ -320,14 +320,15 @@ impl Topics {
             }
         }
         // After a restart the node has the same values again, and another node may have newer ones.
-        let known = if is_copy || to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener, false) };
+        let known =
+            if is_replica || to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener, false) };
         packer.number(known.len() as u64);
         for (hash, value) in &known {
             let ahead = queue.ahead.get(value.topic()).copied().unwrap_or(0);
             packer.number(*hash).number(value.stamp.max(ahead));
         }
-        if is_copy {
-            self.inbox.queues.entry(listener).and_modify(|queue| queue.copied = fitting.max(skipped));
+        if is_replica {
+            self.inbox.queues.entry(listener).and_modify(|queue| queue.replicated = fitting.max(skipped));
         }
     }
 
@@ -366,10 +367,10 @@ impl Topics {
     fn unpack_values(&mut self, listener: Handle, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<()> {
         let known = (0..snapshot.number::<usize>()?).map(|_| snapshot.number().zip(snapshot.number()));
         let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;
-        if snapshot.is_copy {
+        if snapshot.is_replica {
             // The message of a later value may be lost with the log of its writer.
             for value in self.listed_values(listener, true).into_values() {
-                // An earlier will may not have reached the node of the copy before that lost the writer.
+                // An earlier will may not have reached the node of the replica before that lost the writer.
                 let is_missed = value.is_will()
                     && value.born > self.now - snapshot.age - snapshot.uninformed - NOTICE_MAX
                     && self.lacks(listener, &value);
@@ -416,7 +417,7 @@ impl Topics {
         Some((listener, handles?))
     }
 
-    /// Reads only the queue of a copy that an increment follows, and returns a listener with it. Removes that on failure.
+    /// Reads only the queue of a replica that an increment follows, and returns a listener with it. Removes that on failure.
     pub fn unpack_earlier(&mut self, now: Now, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<Handle> {
         self.advance(now);
         let listener = snapshot.earlier.unwrap_or_else(|| self.add_listener());
@@ -458,10 +459,10 @@ impl Topics {
                 _ => return None,
             };
             match &entry {
-                Entry::Message(message, ..) if snapshot.is_copy => self.learn_from_copy(message),
-                // The node of the copy had an older value. This entry will be skipped, but may have been meant as a correction.
+                Entry::Message(message, ..) if snapshot.is_replica => self.learn_from_replica(message),
+                // The node of the replica had an older value. This entry will be skipped, but may have been meant as a correction.
                 Entry::Value { topic, version: (stamp, _), is_first: false }
-                    if snapshot.is_copy
+                    if snapshot.is_replica
                         && self.value(topic).is_some_and(|value| Entry::version_of(value).0 > *stamp) =>
                 {
                     self.mark_owed(listener, topic, self.now);
@@ -476,13 +477,13 @@ impl Topics {
         let queue = self.inbox.queues.get_mut(&listener)?;
         (queue.broken, queue.stale, queue.away) = (broken, stale, true);
         queue.scopes = snapshot.scopes.take();
-        queue.is_copy = snapshot.is_copy;
+        queue.is_replica = snapshot.is_replica;
         Some(())
     }
 
-    /// Takes note of a recent message in the queue of a copy, which this node may not have read. It would otherwise deliver a
+    /// Takes note of a recent message in the queue of a replica, which this node may not have read. It would otherwise deliver a
     /// second guess of the same will, or "correct" a value to the older one that it has.
-    fn learn_from_copy(&mut self, message: &Arc<Message>) {
+    fn learn_from_replica(&mut self, message: &Arc<Message>) {
         if self.age(message) > self.config.log_age {
             return;
         }

@@ -1,7 +1,7 @@
 //! The write-ahead log: the messages of this node that a *durable filter* matches, on their way to the disk.
 //!
-//! The copy of a persistent session has positions in the writers' logs, and names the filters that it reads with QoS 1 or 2.
-//! All keepers have all copies, so a writer knows which of its messages a session needs, even one whose node is off. It saves
+//! The replica of a persistent session has positions in the writers' logs, and names the filters that it reads with QoS 1 or 2.
+//! All keepers have all replicas, so a writer knows which of its messages a session needs, even one whose node is off. It saves
 //! those in the [file of last values](crate::journal). After a crash it offers them as the log of its earlier epoch, to the
 //! subscriptions whose filters are durable, and the sessions read on from their positions.
 
@@ -28,10 +28,10 @@ const EPOCHS_MAX: usize = 256;
 /// The durable filters, and the messages that they have matched.
 #[derive(Debug, Default)]
 pub(in crate::machine) struct Wal {
-    /// By the topic of a session's copy: its id in `trie`, and its filters.
+    /// By the topic of a session's replica: its id in `trie`, and its filters.
     filters: BTreeMap<Topic, (Handle, Vec<Filter>)>,
     trie: Trie,
-    /// The copies whose positions may be of any age.
+    /// The replicas whose positions may be of any age.
     partial: BTreeSet<Topic>,
     /// When a keeper was last found out of reach, until it has had time to catch up.
     missed_keeper: Option<Micros>,
@@ -44,7 +44,7 @@ pub(in crate::machine) struct Wal {
     unsaved: usize,
     /// The number of messages that this epoch has appended.
     appended: u64,
-    /// The bytes appended since the copies of this node's sessions were last renewed for their sake.
+    /// The bytes appended since the replicas of this node's sessions were last renewed for their sake.
     turnover: usize,
 }
 
@@ -67,7 +67,7 @@ impl Wal {
         !self.partial.is_empty() || self.missed_keeper.is_some()
     }
 
-    /// How many closed epochs of a writer a subscription must remember. A partial copy goes back to any epoch of the log.
+    /// How many closed epochs of a writer a subscription must remember. A partial replica goes back to any epoch of the log.
     pub(in crate::machine) fn epochs_to_remember(&self) -> usize {
         if self.partial.is_empty() { follow::EPOCHS_MAX } else { EPOCHS_MAX }
     }
@@ -91,20 +91,20 @@ impl Wal {
 }
 
 impl Topics {
-    /// Sets the durable filters of the session whose copy has the topic `copy`. If the copy `is_partial`, its positions may
+    /// Sets the durable filters of the session whose replica has the topic `replica`. If the replica `is_partial`, its positions may
     /// be of any age, and the logs keep their messages for as long as they have room.
-    pub fn set_durable_filters(&mut self, copy: &Topic, filters: Vec<Filter>, is_partial: bool) {
+    pub fn set_durable_filters(&mut self, replica: &Topic, filters: Vec<Filter>, is_partial: bool) {
         let id = self.handle();
         let wal = &mut self.wal;
         if is_partial {
-            wal.partial.insert(copy.clone());
+            wal.partial.insert(replica.clone());
         } else {
-            wal.partial.remove(copy);
+            wal.partial.remove(replica);
         }
-        if wal.filters.get(copy).is_some_and(|(_, known)| *known == filters) {
+        if wal.filters.get(replica).is_some_and(|(_, known)| *known == filters) {
             return;
         }
-        if let Some((old_id, old)) = wal.filters.remove(copy) {
+        if let Some((old_id, old)) = wal.filters.remove(replica) {
             for filter in &old {
                 wal.trie.remove(filter, old_id);
             }
@@ -113,7 +113,7 @@ impl Topics {
             wal.trie.insert(filter, id);
         }
         if !filters.is_empty() {
-            wal.filters.insert(copy.clone(), (id, filters));
+            wal.filters.insert(replica.clone(), (id, filters));
         }
     }
 
@@ -136,7 +136,7 @@ impl Topics {
         self.wal.appended += 1;
         self.wal.turnover += message.weight();
         if self.wal.turnover > self.config.copies_bytes / 4 {
-            // The copy of an idle session must move past what will be evicted, or the session would seem to have lost it.
+            // The replica of an idle session must move past what will be evicted, or the session would seem to have lost it.
             self.wal.turnover = 0;
             for queue in self.inbox.queues.values_mut() {
                 queue.arrivals += 1;
@@ -154,9 +154,9 @@ impl Topics {
         self.trim_wal();
     }
 
-    /// Evicts what does not fit among the copies after a restart, and what every session's copy has passed.
+    /// Evicts what does not fit among the copies after a restart, and what every session's replica has passed.
     fn trim_wal(&mut self) {
-        // The copy of an idle session is renewed after one `log_age`. The time for which this node was off does not count.
+        // The replica of an idle session is renewed after one `log_age`. The time for which this node was off does not count.
         let age_max = if self.wal.keeps_old_messages() { Micros::MAX } else { 2 * micros(self.config.log_age) };
         while let Some(oldest) = self.wal.messages.front()
             && (self.wal.bytes > self.config.copies_bytes || self.now - oldest.born.max(0) > age_max)

@@ -102,7 +102,7 @@ impl Rival {
             notes.read(topics, now, read);
             let mut end = now.unix_us.min(notes.latest(topics.me().0, self.written));
             if self.loss.as_ref().map_or(self.seat.last(), |loss| loss.weight) > 0 {
-                // A group that goes on from its copy ends its former seat where its standby begins.
+                // A group that goes on from its replica ends its former seat where its standby begins.
                 let mut next = Seat::default();
                 next.read(record.payload(), Clock::of(topics, now, record));
                 end = end.min(next.first_standby().unwrap_or(u64::MAX));

@@ -1,12 +1,12 @@
-//! The *copy* of a lasting session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
+//! The *replica* of a lasting session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
 //!
-//! **When a session's node has lost it, or cannot be asked for it, the session goes on from its copy.** The copy has positions in
+//! **When a session's node has lost it, or cannot be asked for it, the session goes on from its replica.** The replica has positions in
 //! the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each such session: it
-//! collects the messages and renews the copy. A spare claims nothing, since the session's node may only be cut off.
-//! Any server removes a copy whose session it knows to be over.
+//! collects the messages and renews the replica. A spare claims nothing, since the session's node may only be cut off.
+//! Any server removes a replica whose session it knows to be over.
 //!
-//! A copy also names the session's *durable filters*. Every server keeps the messages that it writes for them in its write-ahead
-//! log, so they outlive a crash however old the copy is. A SUBACK therefore waits until the copy is on disk.
+//! A replica also names the session's *durable filters*. Every server keeps the messages that it writes for them in its write-ahead
+//! log, so they outlive a crash however old the replica is. A SUBACK therefore waits until the replica is on disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,13 +16,13 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_topics::{
-    Filter, Handle, Message, Now, RecordState, SESSION_COPIES, STAMP_STEP, Topic, Topics, Unpacker, claim_of,
+    Filter, Handle, Message, Now, RecordState, SESSION_REPLICAS, STAMP_STEP, Topic, Topics, Unpacker, claim_of,
 };
 use bytes::Bytes;
 
 use super::{
     backups,
-    copying::{self, PAUSE_MAX, RENEWAL, VERSION},
+    replication::{self, PAUSE_MAX, RENEWAL, VERSION},
     snapshot::Unpacked,
 };
 use crate::{
@@ -34,16 +34,16 @@ use crate::{
     session::{Session, State},
 };
 
-/// The time between two rounds of copies, which leaves a change time to reach the other servers within a second.
+/// The time between two rounds of replicas, which leaves a change time to reach the other servers within a second.
 const ROUND: Duration = Duration::from_millis(800);
 /// Longest wait of a SUBACK for other servers, as for the last values of a subscription.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
-/// The packet ids that a session skips when it goes on from a copy: 65,536 by the golden ratio, so that repeated leaps stay apart.
+/// The packet ids that a session skips when it goes on from a replica: 65,536 by the golden ratio, so that repeated leaps stay apart.
 const PACKET_ID_LEAP: u16 = 40_503;
 
-/// The state of a server's copies.
+/// The state of a server's replicas.
 #[derive(Debug, Default)]
-pub(crate) struct Copies {
+pub(crate) struct Replicas {
     /// When the next round is due.
     due: Option<Instant>,
     /// The spares, by the topics of their records.
@@ -52,7 +52,7 @@ pub(crate) struct Copies {
     expired: BTreeSet<Topic>,
 }
 
-impl Copies {
+impl Replicas {
     pub(crate) fn spares(&self) -> impl Iterator<Item = &Session> {
         self.spares.values().map(|spare| &spare.unpacked.session)
     }
@@ -65,15 +65,15 @@ impl Copies {
         Some(&mut self.spares.get_mut(record)?.unpacked.session)
     }
 
-    /// Whether the session that has `record` has no copy because it has expired, and so is not lost. Other nodes than its own
-    /// remove the copy of a lasting session for no other reason.
+    /// Whether the session that has `record` has no replica because it has expired, and so is not lost. Other nodes than its own
+    /// remove the replica of a lasting session for no other reason.
     pub(crate) fn has_expired(&self, topics: &Topics, record: &Topic) -> bool {
         let Some(topic) = topic_of(record) else { return false };
-        let (Some(value), Some(copy)) = (topics.value(record), topics.value(&topic)) else { return false };
+        let (Some(value), Some(replica)) = (topics.value(record), topics.value(&topic)) else { return false };
         let Some(found) = Record::decode(value) else { return false };
         // An older removal is that of an earlier session.
-        let is_removed = copy.payload().is_empty() && copy.unix_us() >= claim_of(value.unix_us());
-        is_removed && (copy.id().writer != found.holder.0 || self.expired.contains(record))
+        let is_removed = replica.payload().is_empty() && replica.unix_us() >= claim_of(value.unix_us());
+        is_removed && (replica.id().writer != found.holder.0 || self.expired.contains(record))
     }
 }
 
@@ -82,39 +82,39 @@ struct Spare {
     unpacked: Unpacked,
     /// The node that has had the session.
     holder: PeerId,
-    /// The stamp of the copy that the spare was read from, or has written.
+    /// The stamp of the replica that the spare was read from, or has written.
     stamp: u64,
 }
 
 pub(super) fn topic_of(record: &Topic) -> Option<Topic> {
-    Topic::new(&format!("{SESSION_COPIES}{}", record.as_str().strip_prefix(&record::prefix())?)).ok()
+    Topic::new(&format!("{SESSION_REPLICAS}{}", record.as_str().strip_prefix(&record::prefix())?)).ok()
 }
 
-/// The topic of the client's record, if `topic` is that of a copy or a backup.
+/// The topic of the client's record, if `topic` is that of a replica or a backup.
 pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
-    Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_COPIES)?.split('/').next()?)).ok()
+    Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_REPLICAS)?.split('/').next()?)).ok()
 }
 
-/// Removes the copy and the backups of the session that has `record`. Unless that `is_fact`, any later copy of the
+/// Removes the replica and the backups of the session that has `record`. Unless that `is_fact`, any later replica of the
 /// session's own node wins.
 pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: bool) {
     if let Some(topic) = topic_of(record)
-        && topics.value(&topic).is_some_and(|copy| !copy.payload().is_empty())
+        && topics.value(&topic).is_some_and(|replica| !replica.payload().is_empty())
     {
-        // Where records cannot be written there is no copy either.
-        let _ = topics.put_copy(now, topic, Bytes::new(), is_fact);
+        // Where records cannot be written there is no replica either.
+        let _ = topics.put_replica(now, topic, Bytes::new(), is_fact);
     }
     backups::remove(topics, now, &backups::values(topics, record));
 }
 
-/// Tells the topics of the durable filters in the copy `topic`, which has changed.
+/// Tells the topics of the durable filters in the replica `topic`, which has changed.
 pub(crate) fn note_filters(topics: &mut Topics, topic: &Topic) {
-    let Some(copy) = topics.value(topic) else { return };
+    let Some(replica) = topics.value(topic) else { return };
     let mut filters = Vec::new();
-    let mut is_partial = shared::is_partial_copy(copy);
-    // Backups, increments and the copies of groups have further levels.
-    if !topic.as_str()[SESSION_COPIES.len()..].contains('/')
-        && let Some(head) = Head::read(&mut Unpacker::new(copy.payload(), Duration::ZERO))
+    let mut is_partial = shared::is_partial_replica(replica);
+    // Backups, increments and the replicas of groups have further levels.
+    if !topic.as_str()[SESSION_REPLICAS.len()..].contains('/')
+        && let Some(head) = Head::read(&mut Unpacker::new(replica.payload(), Duration::ZERO))
     {
         let mut names = Unpacker::new(head.filters, Duration::ZERO);
         while let Some(name) = names.text() {
@@ -125,52 +125,53 @@ pub(crate) fn note_filters(topics: &mut Topics, topic: &Topic) {
     topics.set_durable_filters(topic, filters, is_partial);
 }
 
-/// Tells the topics of the durable filters in all copies.
+/// Tells the topics of the durable filters in all replicas.
 pub(crate) fn note_all_filters(topics: &mut Topics) {
-    for topic in topics.values_below(SESSION_COPIES).map(|copy| copy.topic().clone()).collect::<Vec<_>>() {
+    for topic in topics.values_below(SESSION_REPLICAS).map(|replica| replica.topic().clone()).collect::<Vec<_>>() {
         note_filters(topics, &topic);
     }
 }
 
-/// Whether the copy `topic` is removed, or `record` says that its session no longer lasts. A new session's copy may be ahead of its record.
+/// Whether the replica `topic` is removed, or `record` says that its session no longer lasts. A new session's replica may be ahead of its record.
 fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
-    let (Some(value), Some(copy)) = (topics.value(record), topics.value(topic)) else { return false };
-    let claimed = Stored::of(topics, copy).map_or(0, |copy| copy.claimed);
-    copy.payload().is_empty() || (claimed <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.lasts))
+    let (Some(value), Some(replica)) = (topics.value(record), topics.value(topic)) else { return false };
+    let claimed = Stored::of(topics, replica).map_or(0, |replica| replica.claimed);
+    replica.payload().is_empty()
+        || (claimed <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.lasts))
 }
 
 impl Server {
-    /// Sees to it that a round of copies is due.
-    pub(crate) fn schedule_copies(&mut self, now: Now) {
-        let due = *self.copies.due.get_or_insert(now.at + ROUND);
+    /// Sees to it that a round of replicas is due.
+    pub(crate) fn schedule_replicas(&mut self, now: Now) {
+        let due = *self.replicas.due.get_or_insert(now.at + ROUND);
         self.set_timeout(due);
     }
 
-    /// Writes the copy for the SUBACKs that wait on a connection. Returns whether they need wait for it no longer.
+    /// Writes the replica for the SUBACKs that wait on a connection. Returns whether they need wait for it no longer.
     pub(crate) fn store_subscriptions(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
         let waiting = self.connections.get(&id).filter(|connection| !connection.subacks.is_empty());
         let Some(State::Connected(client)) = waiting.map(|connection| connection.state.clone()) else { return true };
-        // The subscriptions that come while one copy is on its way share the next.
-        if self.awaits_copy(topics, now, id, &client) {
+        // The subscriptions that come while one replica is on its way share the next.
+        if self.awaits_replica(topics, now, id, &client) {
             return false;
         }
         let Some(session) = self.sessions.get_mut(&client) else { return true };
         if !std::mem::take(&mut session.has_new_subscription) || session.expiry_s == 0 || session.record.is_none() {
             return true;
         }
-        session.update_copy(topics, now, true);
-        self.write_group_copies_of(topics, now, &client);
-        // The writers must know the filters before the client counts on them. A roll call follows the copy.
+        session.update_replica(topics, now, true);
+        self.write_group_replicas_of(topics, now, &client);
+        // The writers must know the filters before the client counts on them. A roll call follows the replica.
         topics.push_values();
         let subscribed = (topics.value_mark(), topics.call_roll(now));
         self.sessions.entry(Arc::clone(&client)).and_modify(|session| session.subscribed = Some(subscribed));
         self.awaited = self.awaited.max(subscribed.0);
-        !self.awaits_copy(topics, now, id, &client)
+        !self.awaits_replica(topics, now, id, &client)
     }
 
-    /// Whether the copy with the last subscription of `client` has yet to reach the disk or the other servers. If so, the
+    /// Whether the replica with the last subscription of `client` has yet to reach the disk or the other servers. If so, the
     /// connection `id` is woken when that may have changed.
-    fn awaits_copy(&mut self, topics: &Topics, now: Now, id: ConnectionId, client: &str) -> bool {
+    fn awaits_replica(&mut self, topics: &Topics, now: Now, id: ConnectionId, client: &str) -> bool {
         let Some((mark, called)) = self.sessions.get(client).and_then(|session| session.subscribed) else {
             return false;
         };
@@ -188,30 +189,30 @@ impl Server {
         false
     }
 
-    /// Writes the copies that are out of date, if a round is due.
-    pub(crate) fn review_copies(&mut self, topics: &mut Topics, now: Now) {
-        if self.copies.due.take_if(|due| *due <= now.at).is_some() {
-            for record in self.copies.spares.keys().cloned().collect::<Vec<_>>() {
+    /// Writes the replicas that are out of date, if a round is due.
+    pub(crate) fn review_replicas(&mut self, topics: &mut Topics, now: Now) {
+        if self.replicas.due.take_if(|due| *due <= now.at).is_some() {
+            for record in self.replicas.spares.keys().cloned().collect::<Vec<_>>() {
                 self.review_spare(topics, now, &record);
             }
             let lasting = self.sessions.values().filter(|session| session.expiry_s > 0);
             for client in lasting.map(|session| Arc::clone(&session.client)).collect::<Vec<_>>() {
                 self.review_violations(topics, &client);
             }
-            self.write_copies(topics, now, false);
-            self.review_group_copies(topics, now);
-            let has_work = !self.copies.spares.is_empty()
-                || self.shared.has_copies()
+            self.write_replicas(topics, now, false);
+            self.review_group_replicas(topics, now);
+            let has_work = !self.replicas.spares.is_empty()
+                || self.shared.has_replicas()
                 || self.sessions.values().any(|session| session.expiry_s > 0);
-            self.copies.due = has_work.then(|| now.at + ROUND);
+            self.replicas.due = has_work.then(|| now.at + ROUND);
         }
-        if let Some(due) = self.copies.due {
+        if let Some(due) = self.replicas.due {
             self.set_timeout(due);
         }
     }
 
-    /// Writes the copies that are out of date. Unless that `is_urgent`, those of long queues may wait.
-    pub(crate) fn write_copies(&mut self, topics: &mut Topics, now: Now, is_urgent: bool) {
+    /// Writes the replicas that are out of date. Unless that `is_urgent`, those of long queues may wait.
+    pub(crate) fn write_replicas(&mut self, topics: &mut Topics, now: Now, is_urgent: bool) {
         for session in self.sessions.values_mut() {
             let Some(record) = session.record.clone() else { continue };
             // Until the peers are heard, the session may have to yield to another node's, which needs the backups.
@@ -221,18 +222,20 @@ impl Server {
                 // They may have come before the session did.
                 session.take_from_backups(topics, now, &self.access, &record);
             }
-            session.update_copy(topics, now, is_urgent || !others.is_empty());
+            session.update_replica(topics, now, is_urgent || !others.is_empty());
             others.retain(|value| topics.value(value.topic()) == Some(value));
             backups::remove(topics, now, &others);
         }
-        for (record, spare) in &mut self.copies.spares {
-            if let Some(stamp) = spare.unpacked.session.write_copy(topics, now, record, Some(spare.holder), is_urgent) {
+        for (record, spare) in &mut self.replicas.spares {
+            if let Some(stamp) =
+                spare.unpacked.session.write_replica(topics, now, record, Some(spare.holder), is_urgent)
+            {
                 spare.stamp = stamp;
             }
         }
     }
 
-    /// Makes or drops the spare of the session that has `record`, and removes its copy if the session is over.
+    /// Makes or drops the spare of the session that has `record`, and removes its replica if the session is over.
     pub(crate) fn review_spare(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(topic) = topic_of(record) else { return };
         if is_left_over(topics, record, &topic) {
@@ -240,8 +243,8 @@ impl Server {
         }
         let me = topics.me().0;
         let found = topics.value(record).and_then(|value| Record::decode(value));
-        // A newer copy may be on its way.
-        let is_wanted = (topics.is_informed() || self.copies.spares.contains_key(record))
+        // A newer replica may be on its way.
+        let is_wanted = (topics.is_informed() || self.replicas.spares.contains_key(record))
             && self.client_of(record).is_none()
             && found.is_some_and(|Record { holder: (holder, _), lasts, .. }| {
                 lasts && (holder == me || (!topics.has_keeper(holder) && topics.keepers().next() == Some(me)))
@@ -250,42 +253,42 @@ impl Server {
             spare.stamp == record::stamp(topics, &topic)
                 && spare.unpacked.session.claimed == claim_of(record::stamp(topics, record))
         };
-        let mut spare = self.copies.spares.remove(record);
+        let mut spare = self.replicas.spares.remove(record);
         if let Some(old) = spare.take_if(|spare| !is_wanted || !is_current(spare)) {
             topics.remove_listener(now, old.unpacked.session.listener);
         }
-        if is_wanted && spare.is_none() && self.copies.spares.len() < self.limits.sessions {
-            spare = self.read_copy(topics, now, record);
+        if is_wanted && spare.is_none() && self.replicas.spares.len() < self.limits.sessions {
+            spare = self.read_replica(topics, now, record);
         }
         let Some(spare) = spare else { return };
         let has_expired = spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at);
         if has_expired {
             remove(topics, now, record, false);
             if spare.holder == me {
-                self.copies.expired.insert(record.clone());
+                self.replicas.expired.insert(record.clone());
             }
         }
         let (free, limit) = topics.free_filters();
         if has_expired || free < limit / FREE_SHARE {
             return topics.remove_listener(now, spare.unpacked.session.listener);
         }
-        self.copies.spares.insert(record.clone(), spare);
-        self.schedule_copies(now);
+        self.replicas.spares.insert(record.clone(), spare);
+        self.schedule_replicas(now);
     }
 
-    /// Drops a spare, and returns whether there was one. Its copy stays.
+    /// Drops a spare, and returns whether there was one. Its replica stays.
     pub(crate) fn drop_spare(&mut self, topics: &mut Topics, now: Now) -> bool {
-        let Some((_, spare)) = self.copies.spares.pop_first() else { return false };
+        let Some((_, spare)) = self.replicas.spares.pop_first() else { return false };
         topics.remove_listener(now, spare.unpacked.session.listener);
         true
     }
 
-    /// Makes the copy of the session that has `record` a session of this server. Returns its client, if there is a usable copy.
-    pub(crate) fn adopt_copy(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
-        // Without failover no copy is kept current, or removed.
+    /// Makes the replica of the session that has `record` a session of this server. Returns its client, if there is a usable replica.
+    pub(crate) fn adopt_replica(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
+        // Without failover no replica is kept current, or removed.
         self.failover.as_ref()?;
         let Spare { unpacked, holder, .. } =
-            self.copies.spares.remove(record).or_else(|| self.read_copy(topics, now, record))?;
+            self.replicas.spares.remove(record).or_else(|| self.read_replica(topics, now, record))?;
         let client = Arc::clone(&unpacked.session.client);
         // The session's groups begin with what its node cannot have read. That node has the earlier messages when it returns.
         let since = topics.unserved_for(holder);
@@ -294,23 +297,23 @@ impl Server {
         Some(client)
     }
 
-    fn read_copy(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
+    fn read_replica(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
         let value = topics.value(record)?;
         let (holder, claim) = (Record::decode(value).filter(|found| found.lasts)?.holder.0, claim_of(value.unix_us()));
         let is_adopted = RecordState::of(value.unix_us()) == RecordState::Adopted;
         let value = topics.value(&topic_of(record)?)?;
-        let (stamp, mut copy) = (value.unix_us(), Stored::of(topics, value)?);
+        let (stamp, mut replica) = (value.unix_us(), Stored::of(topics, value)?);
         // An adoption makes the least claim, so the client has not connected in between.
-        let is_handed_over = is_adopted && claim.saturating_sub(copy.claimed) <= 2 * STAMP_STEP;
-        // Otherwise it may have gone on: at a node whose copy has lost against an older one, or that writes none.
-        if copy.holder != holder && !is_handed_over {
+        let is_handed_over = is_adopted && claim.saturating_sub(replica.claimed) <= 2 * STAMP_STEP;
+        // Otherwise it may have gone on: at a node whose replica has lost against an older one, or that writes none.
+        if replica.holder != holder && !is_handed_over {
             let own = backups::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim));
-            copy = own.unwrap_or(copy);
+            replica = own.unwrap_or(replica);
         }
-        let mut unpacked = copy.unpack(topics, now, &self.access, record)?;
+        let mut unpacked = replica.unpack(topics, now, &self.access, record)?;
         let session = &mut unpacked.session;
-        if copy.was_connected || copy.claimed < claim {
-            session.note_later_use(copy.age);
+        if replica.was_connected || replica.claimed < claim {
+            session.note_later_use(replica.age);
         }
         session.claimed = claim;
         session.take_from_backups(topics, now, &self.access, record);
@@ -318,12 +321,12 @@ impl Server {
     }
 }
 
-/// The beginning of a copy.
+/// The beginning of a replica.
 struct Head<'a> {
     claimed: u64,
     holder: PeerId,
     was_connected: bool,
-    /// Whether the queue is longer than the copy, and the writers' logs must supply its end.
+    /// Whether the queue is longer than the replica, and the writers' logs must supply its end.
     is_partial: bool,
     /// The durable filters, as a sequence of byte strings.
     filters: &'a [u8],
@@ -331,7 +334,7 @@ struct Head<'a> {
 
 impl<'a> Head<'a> {
     fn read(input: &mut Unpacker<'a>) -> Option<Self> {
-        let version: u64 = input.number().filter(|version| [VERSION, legacy::COPY_VERSION].contains(version))?;
+        let version: u64 = input.number().filter(|version| [VERSION, legacy::REPLICA_VERSION].contains(version))?;
         let claimed = input.number()?;
         let holder = PeerId::from_key_bytes(input.bytes()?.try_into().ok()?);
         let mut head = Self { claimed, holder, was_connected: input.flag()?, is_partial: false, filters: &[] };
@@ -343,7 +346,7 @@ impl<'a> Head<'a> {
     }
 }
 
-/// A copy of which only the beginning has been read.
+/// A replica of which only the beginning has been read.
 #[derive(Debug)]
 pub(super) struct Stored {
     writer: PeerId,
@@ -362,25 +365,25 @@ impl Stored {
 
     /// Reads what the node `writer` has packed `age` ago.
     pub(super) fn read(writer: PeerId, age: Duration, bytes: Bytes) -> Option<Self> {
-        let Head { claimed, holder, was_connected, .. } = Head::read(&mut Unpacker::of_copy(&bytes, age, None))?;
+        let Head { claimed, holder, was_connected, .. } = Head::read(&mut Unpacker::of_replica(&bytes, age, None))?;
         Some(Self { writer, age, bytes, claimed, holder, was_connected })
     }
 
-    /// The increments that follow this copy without a hole.
+    /// The increments that follow this replica without a hole.
     fn increments(&self, topics: &Topics, record: &Topic) -> Vec<Self> {
-        let keyed = backups::values(topics, record).into_iter().filter_map(|it| Some((copying::key_of(&it)?, it)));
+        let keyed = backups::values(topics, record).into_iter().filter_map(|it| Some((replication::key_of(&it)?, it)));
         let mut by_key: BTreeMap<_, _> = keyed.collect();
-        let base = if by_key.is_empty() { 0 } else { copying::key_of_whole(&self.bytes) };
+        let base = if by_key.is_empty() { 0 } else { replication::key_of_whole(&self.bytes) };
         let next = |number| {
             let value = by_key.remove(&base.wrapping_add(number))?;
-            Self::read(value.id().writer, topics.age(&value), value.payload().slice(copying::PREFIX_BYTES..))
+            Self::read(value.id().writer, topics.age(&value), value.payload().slice(replication::PREFIX_BYTES..))
         };
         (1..).map_while(next).collect()
     }
 
     /// Reads up to the snapshot. Returns that, whether deliveries are left out, the client and its user.
     fn open(&self, earlier: Option<Handle>) -> Option<(Unpacker<'_>, bool, Arc<str>, User)> {
-        let mut input = Unpacker::of_copy(&self.bytes, self.age, earlier);
+        let mut input = Unpacker::of_replica(&self.bytes, self.age, earlier);
         Head::read(&mut input)?;
         let (lacks_deliveries, client, user) = (input.flag()?, input.text()?.into(), User::unpack(&mut input)?);
         Some((input, lacks_deliveries, client, user))
@@ -399,7 +402,7 @@ impl Stored {
             earlier = Some(topics.unpack_earlier(now, part.writer, &mut part.open(earlier)?.0)?);
         }
         let (mut input, lacks_deliveries, client, user) = last.open(earlier)?;
-        // The copy's positions lie before the messages that the client's rights have kept out of its queue since.
+        // The replica's positions lie before the messages that the client's rights have kept out of its queue since.
         let rights = access.rights(&client, &user);
         input.set_scopes(rights.read_scope().map(|scope| vec![scope]));
         let mut unpacked = Unpacked::read(topics, now, (&client, last.writer), last.age, &mut input)?;
@@ -409,7 +412,7 @@ impl Stored {
             return None;
         }
         session.set_user(topics, access, session.user.clone());
-        // A spare joins no group, but its copies must name them.
+        // A spare joins no group, but its replicas must name them.
         session.shared.extend(unpacked.shared.iter().cloned());
         if lacks_deliveries {
             topics.set_broken(session.listener);
@@ -419,13 +422,13 @@ impl Stored {
 }
 
 impl Session {
-    /// Notes that the client has used the session after this copy of it was made, `age` ago.
+    /// Notes that the client has used the session after this replica of it was made, `age` ago.
     fn note_later_use(&mut self, age: Duration) {
         self.is_outdated = true;
         // Either side may since have given these packet ids to other messages, which would pass for repeats.
         self.unreleased.clear();
         self.last_packet_id = self.last_packet_id.wrapping_add(PACKET_ID_LEAP);
-        // The copy would have been renewed if the node had run for longer.
+        // The replica would have been renewed if the node had run for longer.
         self.earlier_absence = age.saturating_sub(RENEWAL + PAUSE_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! The *copy* of a group: what waits for it on this node and its positions in the writers' logs, as a last value.
+//! The *replica* of a group: what waits for it on this node and its positions in the writers' logs, as a last value.
 //!
 //! A group with a persistent member has one. Only its own node reads it, after a crash, and then goes on as its own
 //! [successor](super::seats::succession). It does not know when it has crashed, so its former seat counts until the start, except
@@ -9,13 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_topics::{Handle, Message, Now, Packer, Positions, SESSION_COPIES, Topic, Topics, Unpacker};
+use banyan_topics::{Handle, Message, Now, Packer, Positions, SESSION_REPLICAS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
 use super::{Group, Shared, Succession, passing, seats};
 use crate::{
     Server, record,
-    server::moving::copying::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
+    server::moving::replication::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
 };
 
 /// The version of the format, and its first number.
@@ -24,47 +24,47 @@ const VERSION: u64 = 1;
 /// The name, which no group has, under which a removal marks an orderly stop.
 const STOP: &str = "stop";
 
-/// What was last written of a group's copy.
+/// What was last written of a group's replica.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Copied {
+pub(super) struct Replicated {
     at: Instant,
     /// The arrivals in the group's queues, the number of its waiting messages, and the weight of its seat.
     version: [u64; 3],
-    /// The [closed epochs](Positions::closed_epochs) of the copy's positions.
+    /// The [closed epochs](Positions::closed_epochs) of the replica's positions.
     epochs: u64,
     bytes: usize,
 }
 
-/// What follows [`SESSION_COPIES`] in the topics of all copies of groups. They share the limit of the copies of sessions.
+/// What follows [`SESSION_REPLICAS`] in the topics of all replicas of groups. They share the limit of the replicas of sessions.
 const GROUPS: &str = "groups/";
 
-/// The beginning of the topics of this node's copies.
+/// The beginning of the topics of this node's replicas.
 fn prefix(topics: &Topics) -> String {
-    format!("{SESSION_COPIES}{GROUPS}{}/", topics.me().0)
+    format!("{SESSION_REPLICAS}{GROUPS}{}/", topics.me().0)
 }
 
-/// Reads the beginning of a copy, and returns whether the copy lacks waiting messages.
+/// Reads the beginning of a replica, and returns whether the replica lacks waiting messages.
 fn read_head(input: &mut Unpacker<'_>) -> Option<bool> {
     input.number().filter(|version: &u64| *version == VERSION)?;
     input.flag()
 }
 
-/// Whether the last value `copy` is that of a group which lacks waiting messages.
-pub(crate) fn is_partial_copy(copy: &Message) -> bool {
-    copy.topic().as_str().strip_prefix(SESSION_COPIES).is_some_and(|rest| rest.starts_with(GROUPS))
-        && read_head(&mut Unpacker::new(copy.payload(), Duration::ZERO)) == Some(true)
+/// Whether the last value `replica` is that of a group which lacks waiting messages.
+pub(crate) fn is_partial_replica(replica: &Message) -> bool {
+    replica.topic().as_str().strip_prefix(SESSION_REPLICAS).is_some_and(|rest| rest.starts_with(GROUPS))
+        && read_head(&mut Unpacker::new(replica.payload(), Duration::ZERO)) == Some(true)
 }
 
-/// Writes the copy of the group `name`; no bytes remove it. Returns whether it is written.
+/// Writes the replica of the group `name`; no bytes remove it. Returns whether it is written.
 fn put(topics: &mut Topics, now: Now, name: &str, bytes: Bytes) -> bool {
     let topic = Topic::new(&(prefix(topics) + &record::level(name)));
-    topic.and_then(|topic| topics.put_copy(now, topic, bytes, true)).is_ok()
+    topic.and_then(|topic| topics.put_replica(now, topic, bytes, true)).is_ok()
 }
 
 impl Shared {
-    /// Whether a group has a copy, which must be renewed or removed in time.
-    pub(crate) fn has_copies(&self) -> bool {
-        !self.copied.is_empty()
+    /// Whether a group has a replica, which must be renewed or removed in time.
+    pub(crate) fn has_replicas(&self) -> bool {
+        !self.replicated.is_empty()
     }
 }
 
@@ -78,7 +78,7 @@ impl Group {
         positions
     }
 
-    /// The copy of this group, with as many of the `waiting` messages as fit into `bytes_max`. The `positions` are moved
+    /// The replica of this group, with as many of the `waiting` messages as fit into `bytes_max`. The `positions` are moved
     /// back before the others.
     fn pack(
         &self,
@@ -107,10 +107,10 @@ impl Group {
         out.finish().into()
     }
 
-    /// Continues the group in `copy`, without members. Returns `None` if the copy is malformed, or a limit forbids the group.
-    fn recover(topics: &mut Topics, now: Now, copy: &Message) -> Option<(Arc<str>, Self)> {
-        let age = topics.age(copy);
-        let mut input = Unpacker::new(copy.payload(), age);
+    /// Continues the group in `replica`, without members. Returns `None` if the replica is malformed, or a limit forbids the group.
+    fn recover(topics: &mut Topics, now: Now, replica: &Message) -> Option<(Arc<str>, Self)> {
+        let age = topics.age(replica);
+        let mut input = Unpacker::new(replica.payload(), age);
         read_head(&mut input)?;
         let name = input.text()?;
         let mut waiting = Vec::new();
@@ -136,60 +136,62 @@ impl Server {
     /// Continues the groups that this node has had when it crashed. `listener` is that to all records.
     pub(crate) fn recover_groups(&mut self, topics: &mut Topics, now: Now, listener: Handle) {
         let prefix = prefix(topics);
-        let own = topics.values_below(&prefix).filter(|copy| copy.id().writer == topics.me().0).cloned();
-        let (removals, copies): (Vec<_>, Vec<_>) = own.partition(|copy| copy.payload().is_empty());
+        let own = topics.values_below(&prefix).filter(|replica| replica.id().writer == topics.me().0).cloned();
+        let (removals, replicas): (Vec<_>, Vec<_>) = own.partition(|replica| replica.payload().is_empty());
         // Other nodes pass messages to this one until they notice the crash, also for a group that has just ended.
         let stop = prefix + &record::level(STOP);
         let last_removal =
             removals.iter().min_by_key(|removal| (topics.age(removal), removal.topic().as_str() != stop));
         let last_ended = last_removal.filter(|removal| removal.topic().as_str() != stop);
-        if let Some(since) = copies.iter().map(|copy| topics.age(copy)).max().or(last_ended.map(|it| topics.age(it))) {
+        if let Some(since) =
+            replicas.iter().map(|replica| topics.age(replica)).max().or(last_ended.map(|it| topics.age(it)))
+        {
             passing::replay(topics, now, listener, since);
         }
-        for copy in copies {
-            let Some((name, group)) = Group::recover(topics, now, &copy) else {
+        for replica in replicas {
+            let Some((name, group)) = Group::recover(topics, now, &replica) else {
                 self.warn("the messages that waited for a shared subscription are lost: a limit forbids it now".into());
                 // A later start would deliver them out of their time.
-                let _ = topics.put_copy(now, copy.topic().clone(), Bytes::new(), true);
+                let _ = topics.put_replica(now, replica.topic().clone(), Bytes::new(), true);
                 continue;
             };
             self.watched.push_back((group.listener, true));
             let epochs = group.divided_until(topics).closed_epochs();
-            let copied = Copied { at: now.at, version: [0; 3], epochs, bytes: copy.payload().len() };
-            self.shared.copied.insert(Arc::clone(&name), copied);
+            let replicated = Replicated { at: now.at, version: [0; 3], epochs, bytes: replica.payload().len() };
+            self.shared.replicated.insert(Arc::clone(&name), replicated);
             self.shared.groups.insert(name, group);
-            self.schedule_copies(now);
+            self.schedule_replicas(now);
         }
     }
 
-    /// Ends the recovered groups whose members are elsewhere or gone, and writes or removes the copies that are out of date.
-    pub(crate) fn review_group_copies(&mut self, topics: &mut Topics, now: Now) {
-        for name in self.shared.groups.keys().chain(self.shared.copied.keys()).cloned().collect::<Vec<_>>() {
+    /// Ends the recovered groups whose members are elsewhere or gone, and writes or removes the replicas that are out of date.
+    pub(crate) fn review_group_replicas(&mut self, topics: &mut Topics, now: Now) {
+        for name in self.shared.groups.keys().chain(self.shared.replicated.keys()).cloned().collect::<Vec<_>>() {
             if let Some(group) = self.shared.groups.get_mut(&name)
                 && group.is_recovered
                 && group.seats.may_divide(topics, now)
-                && !self.copies.spares().any(|spare| spare.shared.contains_key(&name))
+                && !self.replicas.spares().any(|spare| spare.shared.contains_key(&name))
             {
                 group.is_recovered = false;
                 self.count_members(topics, now, &name);
             }
-            self.update_group_copy(topics, now, &name, false);
+            self.update_group_replica(topics, now, &name, false);
         }
     }
 
-    /// Writes the copies of the groups of `client` at once.
-    pub(crate) fn write_group_copies_of(&mut self, topics: &mut Topics, now: Now, client: &str) {
+    /// Writes the replicas of the groups of `client` at once.
+    pub(crate) fn write_group_replicas_of(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get(client).filter(|session| session.record.is_some()) else { return };
         for name in session.shared.keys().cloned().collect::<Vec<_>>() {
-            self.update_group_copy(topics, now, &name, true);
+            self.update_group_replica(topics, now, &name, true);
         }
     }
 
-    /// Handles an orderly stop. A group with members is saved with their sessions, so its copy would repeat its messages.
-    pub(crate) fn write_last_group_copies(&mut self, topics: &mut Topics, now: Now) {
-        for name in std::mem::take(&mut self.shared.copied).into_keys() {
+    /// Handles an orderly stop. A group with members is saved with their sessions, so its replica would repeat its messages.
+    pub(crate) fn write_last_group_replicas(&mut self, topics: &mut Topics, now: Now) {
+        for name in std::mem::take(&mut self.shared.replicated).into_keys() {
             if self.shared.groups.get(&name).is_some_and(|group| group.is_recovered) {
-                self.update_group_copy(topics, now, &name, true);
+                self.update_group_replica(topics, now, &name, true);
             } else {
                 put(topics, now, &name, Bytes::new());
             }
@@ -199,19 +201,19 @@ impl Server {
         }
     }
 
-    /// Writes or removes the copy of the group `name`. Unless that `is_urgent`, a long one waits as that of a session does.
-    fn update_group_copy(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>, is_urgent: bool) {
+    /// Writes or removes the replica of the group `name`. Unless that `is_urgent`, a long one waits as that of a session does.
+    fn update_group_replica(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>, is_urgent: bool) {
         let members = |group: &Group| group.members.iter().filter_map(|client| self.sessions.get(client)).collect();
         let group = self.shared.groups.get(name);
         let members: Vec<_> = group.map(members).unwrap_or_default();
         let Some(group) = group.filter(|group| group.is_recovered || members.iter().any(|member| member.expiry_s > 0))
         else {
-            if self.shared.copied.remove(name).is_some() {
+            if self.shared.replicated.remove(name).is_some() {
                 put(topics, now, name, Bytes::new());
             }
             return;
         };
-        // A member's own copy may be older than this one, or missing, so its unacknowledged messages are here too.
+        // A member's own replica may be older than this one, or missing, so its unacknowledged messages are here too.
         let in_flight = members.iter().flat_map(|member| &member.in_flight);
         let in_flight = in_flight.filter(|delivery| delivery.group.as_ref() == Some(name));
         let handed = in_flight.filter_map(|delivery| delivery.message.as_ref()).chain(&group.due);
@@ -219,7 +221,7 @@ impl Server {
         let (inherited, inherited_bytes) = topics.queue_version(group.inherited);
         let count = handed.clone().count() + topics.queued(group.inherited) + topics.queued(group.listener);
         let version = [arrivals + inherited, count as u64, group.seats.weight().into()];
-        let last = self.shared.copied.get(name).copied();
+        let last = self.shared.replicated.get(name).copied();
         if last.is_some_and(|last| last.version == version && now.at < last.at + RENEWAL) {
             return;
         }
@@ -233,10 +235,12 @@ impl Server {
         }
         let waiting = handed.chain(topics.queued_messages(group.inherited));
         let waiting: Vec<_> = waiting.filter(|message| message.draft().qos > 0).cloned().collect();
-        for bytes_max in [copying::room(topics, last.map_or(0, |last| last.bytes)), 0] {
-            let copy = group.pack(topics, now, name, &waiting, bytes_max, positions.clone());
-            self.shared.copied.insert(Arc::clone(name), Copied { at: now.at, version, epochs, bytes: copy.len() });
-            if put(topics, now, name, copy) {
+        for bytes_max in [replication::room(topics, last.map_or(0, |last| last.bytes)), 0] {
+            let replica = group.pack(topics, now, name, &waiting, bytes_max, positions.clone());
+            self.shared
+                .replicated
+                .insert(Arc::clone(name), Replicated { at: now.at, version, epochs, bytes: replica.len() });
+            if put(topics, now, name, replica) {
                 break;
             }
         }

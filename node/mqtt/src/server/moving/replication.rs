@@ -1,39 +1,39 @@
-//! When the [copy](super::copies) of a session is written, and how much of it.
+//! When the [replica](super::replicas) of a session is written, and how much of it.
 //!
-//! Every copy goes to the disk of every server, and long queues would wear out an SD card. So **each session is paced by its own
-//! size**, and the queue of a client that is away is written whole only now and then. In between come *increments*: copies that
-//! have only what the queue has gained. An increment's *key* is the hash of its whole copy plus its own number, so a reader
+//! Every replica goes to the disk of every server, and long queues would wear out an SD card. So **each session is paced by its own
+//! size**, and the queue of a client that is away is written whole only now and then. In between come *increments*: replicas that
+//! have only what the queue has gained. An increment's *key* is the hash of its whole replica plus its own number, so a reader
 //! applies only those that belong together, up to the first that it lacks.
 //!
-//! The writers' logs supply what a copy lacks. A copy does not wait once a writer has restarted, so that it needs few of them.
+//! The writers' logs supply what a replica lacks. A replica does not wait once a writer has restarted, so that it needs few of them.
 
 use std::time::Duration;
 
 use banyan_gossip::PeerId;
 use banyan_topics::{Message, Now, Packer, Topic, Topics};
 
-use super::{backups, copies};
+use super::{backups, replicas};
 use crate::{
     server::shared::{self, Backlogs},
-    session::{Copied, Delivery, Session},
+    session::{Delivery, Replicated, Session},
 };
 
 /// The version of the format, and its first number.
 pub(super) const VERSION: u64 = 3;
-/// The age at which an unchanged copy is renewed, so that the writers still know what has followed its positions.
+/// The age at which an unchanged replica is renewed, so that the writers still know what has followed its positions.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(600);
-/// A session may write whole copies at 500 bytes a second, after a burst of 2 MB.
+/// A session may write whole replicas at 500 bytes a second, after a burst of 2 MB.
 const WHOLE_COST_PER_BYTE: Duration = Duration::from_millis(2);
 const WHOLE_CREDIT: Duration = Duration::from_secs(4000);
-/// Beyond that, the pause for each byte of the queue: before an increment, and before a whole copy where none is possible.
+/// Beyond that, the pause for each byte of the queue: before an increment, and before a whole replica where none is possible.
 const INCREMENT_PAUSE_PER_BYTE: Duration = Duration::from_micros(5);
 pub(crate) const WHOLE_PAUSE_PER_BYTE: Duration = Duration::from_micros(50);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// The reader of a copy. Every server gets it, so it has only what the rules let a node without tags or rights read.
+/// The reader of a replica. Every server gets it, so it has only what the rules let a node without tags or rights read.
 pub(crate) const NOBODY: PeerId = PeerId::from_key_bytes([0; 32]);
-/// Most increments of one whole copy.
+/// Most increments of one whole replica.
 const INCREMENTS_MAX: u64 = 512;
-/// The most bytes of a queue that a copy has: always, and if there is room. The writers' logs must supply the rest.
+/// The most bytes of a queue that a replica has: always, and if there is room. The writers' logs must supply the rest.
 const SHORT_QUEUE_BYTES: usize = 64 << 10;
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// An increment begins with these bytes, with which no backup begins, and then its key.
@@ -45,34 +45,34 @@ pub(super) fn key_of(value: &Message) -> Option<u64> {
     Some(u64::from_le_bytes(*value.payload().strip_prefix(&MARK)?.first_chunk()?))
 }
 
-pub(super) fn key_of_whole(copy: &[u8]) -> u64 {
-    blake3::hash(copy).as_bytes().first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
+pub(super) fn key_of_whole(replica: &[u8]) -> u64 {
+    blake3::hash(replica).as_bytes().first_chunk().map_or(0, |key| u64::from_le_bytes(*key))
 }
 
-/// The most bytes of a queue that a copy may have, in place of one with `former_bytes`.
+/// The most bytes of a queue that a replica may have, in place of one with `former_bytes`.
 pub(crate) fn room(topics: &Topics, former_bytes: usize) -> usize {
-    (former_bytes + topics.room_for_long_copies()).clamp(SHORT_QUEUE_BYTES, QUEUE_BYTES_MAX)
+    (former_bytes + topics.room_for_long_replicas()).clamp(SHORT_QUEUE_BYTES, QUEUE_BYTES_MAX)
 }
 
 impl Session {
-    /// Whether `value` is an increment of the copy that this session has written last.
+    /// Whether `value` is an increment of the replica that this session has written last.
     pub(super) fn has_increment(&self, value: &Message) -> bool {
-        self.copied.zip(key_of(value)).is_some_and(|(last, key)| key.wrapping_sub(last.base) <= last.increments)
+        self.replicated.zip(key_of(value)).is_some_and(|(last, key)| key.wrapping_sub(last.base) <= last.increments)
     }
 
-    /// Writes or removes the copy of a session of this server, if that is out of date.
-    pub(super) fn update_copy(&mut self, topics: &mut Topics, now: Now, is_urgent: bool) {
+    /// Writes or removes the replica of a session of this server, if that is out of date.
+    pub(super) fn update_replica(&mut self, topics: &mut Topics, now: Now, is_urgent: bool) {
         let Some(record) = self.record.clone() else { return };
         if self.expiry_s > 0 {
-            self.write_copy(topics, now, &record, None, is_urgent);
+            self.write_replica(topics, now, &record, None, is_urgent);
         } else {
-            self.copied = None;
-            copies::remove(topics, now, &record, true);
+            self.replicated = None;
+            replicas::remove(topics, now, &record, true);
         }
     }
 
-    /// Writes the copy or an increment if one is due, and returns the stamp of a new whole copy. A spare names the session's `holder`.
-    pub(super) fn write_copy(
+    /// Writes the replica or an increment if one is due, and returns the stamp of a new whole replica. A spare names the session's `holder`.
+    pub(super) fn write_replica(
         &mut self,
         topics: &mut Topics,
         now: Now,
@@ -80,12 +80,12 @@ impl Session {
         holder: Option<PeerId>,
         is_urgent: bool,
     ) -> Option<u64> {
-        let (topic, (me, epoch)) = (copies::topic_of(record)?, topics.me());
+        let (topic, (me, epoch)) = (replicas::topic_of(record)?, topics.me());
         let (arrivals, queued_bytes) = topics.queue_version(self.listener);
-        let bytes_max = room(topics, self.copied.map_or(0, |last| last.queue_bytes));
+        let bytes_max = room(topics, self.replicated.map_or(0, |last| last.queue_bytes));
         let version = [self.claimed, self.edits, (queued_bytes > bytes_max).into(), arrivals];
-        let is_replaced = holder.is_none() && topics.value(&topic).is_some_and(|copy| copy.id().writer != me);
-        let last = self.copied.filter(|_| !is_replaced);
+        let is_replaced = holder.is_none() && topics.value(&topic).is_some_and(|replica| replica.id().writer != me);
+        let last = self.replicated.filter(|_| !is_replaced);
         if last.is_some_and(|last| last.version == version && now.at < last.at + RENEWAL) {
             return None;
         }
@@ -107,15 +107,15 @@ impl Session {
         }
         let paid = paid.clamp(now.at, now.at + WHOLE_CREDIT);
         for (bytes_max, may_be_increment) in [(bytes_max, may_be_increment), (SHORT_QUEUE_BYTES, false), (0, false)] {
-            let out = Packer::for_copy(bytes_max, may_be_increment);
-            let out = self.pack_copy(topics, now, holder.unwrap_or(me), queued_bytes > bytes_max, out);
+            let out = Packer::for_replica(bytes_max, may_be_increment);
+            let out = self.pack_replica(topics, now, holder.unwrap_or(me), queued_bytes > bytes_max, out);
             let queue_bytes = queue_bytes.min(bytes_max);
             if let Some(last) = last.filter(|_| out.is_increment()) {
                 let increments = last.increments + 1;
                 let bytes = [&MARK[..], &last.base.wrapping_add(increments).to_le_bytes(), &out.finish()].concat();
                 let topic = Topic::new(&format!("{topic}/{me}/{epoch}/{increments}")).ok()?;
-                if topics.put_copy(now, topic, bytes.into(), true).is_ok() {
-                    self.copied = Some(Copied { at: now.at, version, epochs, queue_bytes, increments, ..last });
+                if topics.put_replica(now, topic, bytes.into(), true).is_ok() {
+                    self.replicated = Some(Replicated { at: now.at, version, epochs, queue_bytes, increments, ..last });
                     return None;
                 }
                 continue;
@@ -124,18 +124,18 @@ impl Session {
             let base = key_of_whole(&bytes);
             let mut outdated = backups::values(topics, record);
             outdated.retain(|value| self.has_increment(value));
-            self.copied = Some(Copied { at: now.at, version, epochs, queue_bytes, paid, base, increments: 0 });
-            let is_written = topics.put_copy(now, topic.clone(), bytes.into(), holder.is_none()).is_ok();
+            self.replicated = Some(Replicated { at: now.at, version, epochs, queue_bytes, paid, base, increments: 0 });
+            let is_written = topics.put_replica(now, topic.clone(), bytes.into(), holder.is_none()).is_ok();
             backups::remove(topics, now, &outdated);
             if is_written {
-                return topics.value(&topic).map(|copy| copy.unix_us());
+                return topics.value(&topic).map(|replica| replica.unix_us());
             }
         }
-        copies::remove(topics, now, record, true);
+        replicas::remove(topics, now, record, true);
         None
     }
 
-    fn pack_copy(&self, topics: &mut Topics, now: Now, holder: PeerId, is_partial: bool, mut out: Packer) -> Packer {
+    fn pack_replica(&self, topics: &mut Topics, now: Now, holder: PeerId, is_partial: bool, mut out: Packer) -> Packer {
         let lacks_deliveries = self.in_flight.iter().any(|sent| sent.qos > 0 && !sent.travels(topics, NOBODY));
         out.number(VERSION).number(self.claimed).bytes(holder.key_bytes());
         let mut filters = Packer::default();
