@@ -1,6 +1,6 @@
-//! A group that has lost its last member on this node. Its seat ends behind the newest message that it has divided. But an older
-//! one of another writer may still be in transit, a skipped one may fall to it when another seat shrinks, and another node may
-//! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](super::seats::succession).
+//! A group that has lost its last member on this node. Its share ends behind the newest message that it has divided. But an older
+//! one of another writer may still be in transit, a skipped one may fall to it when another share shrinks, and another node may
+//! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](super::assignment::succession).
 
 use std::{
     collections::VecDeque,
@@ -11,8 +11,8 @@ use std::{
 use banyan_topics::{Handle, Item, Message, Now, Topics};
 
 use super::{
+    assignment::{Assignment, GROWTH_DELAY, rivals::Rivals},
     passing,
-    seats::{GROWTH_DELAY, Seats, rivals::Rivals},
 };
 use crate::{Server, record};
 
@@ -30,30 +30,30 @@ pub(super) struct Leaving {
     /// The topic level that stands for the group.
     pub(super) level: String,
     listener: Handle,
-    seats: Seats,
+    assignment: Assignment,
     /// Messages for which no heir is known yet.
     pub(super) due: Vec<Arc<Message>>,
     since: Instant,
-    /// Whether the group keeps this node's record up to date. A later seat of this node takes that over.
+    /// Whether the group keeps this node's record up to date. A later share of this node takes that over.
     has_record: bool,
 }
 
 impl Server {
-    /// Takes over the `listener` and the `seats` of the group `name`, which has no member here any more. The messages
+    /// Takes over the `listener` and the `assignment` of the group `name`, which has no member here any more. The messages
     /// `due` wait for a new member.
     pub(super) fn begin_leaving(
         &mut self,
         topics: &mut Topics,
         now: Now,
         name: &str,
-        (listener, mut seats): (Handle, Seats),
+        (listener, mut assignment): (Handle, Assignment),
         due: Vec<Arc<Message>>,
     ) {
-        seats.close();
+        assignment.close();
         let level = record::level(name);
         let has_record = self.failover.is_some();
-        let group = Leaving { name: name.into(), level, listener, seats, due, since: now.at, has_record };
-        let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.seats.awaits_reunion();
+        let group = Leaving { name: name.into(), level, listener, assignment, due, since: now.at, has_record };
+        let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.assignment.awaits_reunion();
         if is_done && topics.keepers().count() <= 1 {
             return self.end_leaving(topics, now, &group);
         }
@@ -72,24 +72,24 @@ impl Server {
         let skipped_max = self.shared.skipped_max();
         let mut all = VecDeque::from(std::mem::take(&mut self.shared.leaving));
         while let Some(mut group) = all.pop_front() {
-            group.due.extend(group.seats.review(topics, now));
-            let may_divide = self.handover.is_stopping() || group.seats.may_divide(topics, now);
+            group.due.extend(group.assignment.review(topics, now));
+            let may_divide = self.handover.is_stopping() || group.assignment.may_divide(topics, now);
             while may_divide && let Some(item) = topics.poll_item(now, group.listener) {
                 if let Item::Message(message) = item
-                    && group.seats.takes(topics, now, &message, skipped_max)
+                    && group.assignment.takes(topics, now, &message, skipped_max)
                 {
                     group.due.push(message);
                 }
             }
-            // The record is that of the group's latest seat on this node.
-            let later = all.iter_mut().find(|later| later.name == group.name).map(|later| &mut later.seats);
-            match later.or(self.shared.groups.get_mut(&group.name).map(|rejoined| &mut rejoined.seats)) {
+            // The record is that of the group's latest share on this node.
+            let later = all.iter_mut().find(|later| later.name == group.name).map(|later| &mut later.assignment);
+            match later.or(self.shared.groups.get_mut(&group.name).map(|rejoined| &mut rejoined.assignment)) {
                 Some(later) => {
-                    later.list_takeovers_of(&group.seats);
+                    later.list_takeovers_of(&group.assignment);
                     group.has_record = false;
                 }
                 None if group.has_record => {
-                    group.seats.write_record(topics, now, &group.level, true);
+                    group.assignment.write_record(topics, now, &group.level, true);
                 }
                 None => {}
             }
@@ -99,13 +99,13 @@ impl Server {
                 }
             }
             group.due.retain(|message| {
-                !passing::pass_to_heir(topics, now, (&group.level, &group.seats.rivals), message, true)
+                !passing::pass_to_heir(topics, now, (&group.level, &group.assignment.rivals), message, true)
             });
             if self.stall.is_none() {
-                group.seats.forget_skipped(now);
+                group.assignment.forget_skipped(now);
             }
             // A cut is noticed late, and what it has kept from this node comes after its end.
-            if !may_divide || (group.seats.awaits_reunion() && !self.handover.is_stopping()) {
+            if !may_divide || (group.assignment.awaits_reunion() && !self.handover.is_stopping()) {
                 group.since = now.at;
             }
             if !may_divide {
@@ -122,7 +122,7 @@ impl Server {
 
     /// Ends the leaving group that has been without messages longest. Returns whether there was one.
     pub(crate) fn end_idlest_leaving(&mut self, topics: &mut Topics, now: Now) -> bool {
-        let Some(idlest) = (0..self.shared.leaving.len()).min_by_key(|at| self.shared.leaving[*at].seats.newest())
+        let Some(idlest) = (0..self.shared.leaving.len()).min_by_key(|at| self.shared.leaving[*at].assignment.newest())
         else {
             return false;
         };
@@ -139,10 +139,10 @@ impl Server {
     }
 
     fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
-        group.seats.waive(topics, now, &group.level, group.listener);
+        group.assignment.waive(topics, now, &group.level, group.listener);
         topics.remove_listener(now, group.listener);
         self.watched.push_back((group.listener, false));
-        self.abandon_messages(topics, now, (&group.name, &group.seats.rivals), &group.due);
+        self.abandon_messages(topics, now, (&group.name, &group.assignment.rivals), &group.due);
     }
 
     /// Passes `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.

@@ -6,8 +6,9 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Now, TopicError, Topics};
 
 use super::{
-    Backlogs, Choice, Group, STALL, Succession, has_room,
-    seats::{GROWTH_DELAY, SHRINK_MAX, seat},
+    Backlogs, Choice, Group, STALL, Succession,
+    assignment::{GROWTH_DELAY, SHRINK_MAX, share},
+    has_room,
 };
 use crate::{
     Server, record,
@@ -50,7 +51,7 @@ impl Server {
                 if succession.has_lost {
                     topics.set_broken(group.listener);
                 }
-                group.due.extend(group.seats.succeed(topics, now, succession));
+                group.due.extend(group.assignment.succeed(topics, now, succession));
             }
         }
         self.count_members(topics, now, name);
@@ -133,19 +134,19 @@ impl Server {
         topics.set_away(group.listener, is_away);
         if !group.members.is_empty() {
             group
-                .seats
+                .assignment
                 .set_qos_1(members.clone().all(|member| member.shared.get(name).is_some_and(|own| own.qos == 1)));
         }
         if members.clone().any(has_room) {
             group.stuck = None;
         }
-        group.due.extend(group.seats.review(topics, now));
-        let may_drain = group.members.is_empty() && group.seats.may_divide(topics, now);
-        if may_drain && group.seats.rivals.is_vacant() {
-            // No node in reach takes what the seat would give up. One behind a cut must find these messages within the seat.
+        group.due.extend(group.assignment.review(topics, now));
+        let may_drain = group.members.is_empty() && group.assignment.may_divide(topics, now);
+        if may_drain && group.assignment.rivals.is_vacant() {
+            // No node in reach takes what the share would give up. One behind a cut must find these messages within the share.
             group.divide(topics, now, Duration::ZERO, skipped_max);
         }
-        group.update_seat(topics, now, &self.sessions, self.failover.is_some());
+        group.update_share(topics, now, &self.sessions, self.failover.is_some());
         if group.members.is_empty()
             && let Some(mut group) = self.shared.groups.remove(name)
         {
@@ -159,10 +160,10 @@ impl Server {
                 }
             }
             if may_drain && !group.expects_member {
-                self.abandon_messages(topics, now, (name, &group.seats.rivals), &std::mem::take(&mut unpassed));
+                self.abandon_messages(topics, now, (name, &group.assignment.rivals), &std::mem::take(&mut unpassed));
             }
             topics.remove_listener(now, group.inherited);
-            self.begin_leaving(topics, now, name, (group.listener, group.seats), unpassed);
+            self.begin_leaving(topics, now, name, (group.listener, group.assignment), unpassed);
         }
         self.set_timeout(now.at);
     }
@@ -196,10 +197,10 @@ impl Server {
 
     /// Removes the records of groups that this node had before it was restarted.
     pub(crate) fn forget_shares(&mut self, topics: &mut Topics, now: Now) {
-        let prefix = seat::prefix();
+        let prefix = share::prefix();
         // A final record expires by itself.
         let own =
-            topics.values_below(&prefix).filter(|value| value.id().writer == topics.me().0 && seat::is_open(value));
+            topics.values_below(&prefix).filter(|value| value.id().writer == topics.me().0 && share::is_open(value));
         for topic in own.map(|value| value.topic().clone()).collect::<Vec<_>>() {
             let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Default::default()) });
         }
@@ -215,10 +216,10 @@ impl Server {
             group.members.clone().iter().for_each(|member| self.report(member, loss));
         }
         let Some(group) = self.shared.groups.get_mut(name) else { return };
-        group.due.extend(group.seats.review(topics, now));
+        group.due.extend(group.assignment.review(topics, now));
         let mut passed = 0;
-        let mut again = group.seats.pause(topics, now).map(|left| now.at + left);
-        let may_divide = group.seats.may_divide(topics, now);
+        let mut again = group.assignment.pause(topics, now).map(|left| now.at + left);
+        let may_divide = group.assignment.may_divide(topics, now);
         while may_divide && let Some(message) = group.next(topics, now, skipped_max) {
             match group.choose(&self.sessions, &message) {
                 Choice::Connected(client) => {
@@ -257,7 +258,7 @@ impl Server {
             // An older message can go to no other node any more.
             group.divide(topics, now, SHRINK_MAX, skipped_max);
             if self.stall.is_none() {
-                group.seats.forget_skipped(now);
+                group.assignment.forget_skipped(now);
             }
             if topics.queued(group.listener) > 0 {
                 again.get_or_insert(now.at + SHRINK_MAX / 5);
@@ -269,8 +270,8 @@ impl Server {
         {
             group.stuck = None;
         }
-        group.update_seat(topics, now, &self.sessions, self.failover.is_some());
-        let missed: Vec<_> = std::iter::from_fn(|| group.seats.rivals.poll_missed()).collect();
+        group.update_share(topics, now, &self.sessions, self.failover.is_some());
+        let missed: Vec<_> = std::iter::from_fn(|| group.assignment.rivals.poll_missed()).collect();
         for node in missed {
             self.warn(format!(
                 "{name:?} has members on the lost node {node}; if that has crashed, messages may be lost"
@@ -286,7 +287,7 @@ impl Server {
         for name in self.shared.groups.keys().cloned().collect::<Vec<_>>() {
             self.share_out(topics, now, &name);
         }
-        if self.shared.groups.values().any(|group| group.seats.is_growing(now)) {
+        if self.shared.groups.values().any(|group| group.assignment.is_growing(now)) {
             self.set_timeout(now.at + GROWTH_DELAY / 3);
         }
         self.woken.append(&mut self.awaiting_peers);

@@ -1,9 +1,9 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
-//! The [seats] say to which node a message falls. That node hands it to its members in turn, or
+//! The [assignment] says to which node a message falls. That node hands it to its members in turn, or
 //! [passes](passing) it on if they do not take it.
 //!
-//! The state is [`Shared`]. The rest of the server sees no group and no seat, and calls:
+//! The state is [`Shared`]. The rest of the server sees no group and no share, and calls:
 //!
 //! | when | what |
 //! |---|---|
@@ -16,11 +16,11 @@
 //! | filters run short | [`Shared::leaving_count`], `end_idlest_leaving` |
 //! | the server starts, stalls or stops | `forget_shares`, [`Shared::handle_stall`], `end_all_leaving` |
 
+mod assignment;
 mod leaving;
 mod members;
 mod passing;
 mod replicas;
-mod seats;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -32,10 +32,10 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_topics::{Filter, Handle, Item, Message, Now, TopicError, Topics};
 
-use self::{leaving::Leaving, replicas::Replicated, seats::Seats};
+use self::{assignment::Assignment, leaving::Leaving, replicas::Replicated};
 pub(super) use self::{
+    assignment::{losses::review as review_losses, succession::Succession},
     replicas::is_partial_replica,
-    seats::{losses::review as review_losses, succession::Succession},
 };
 use crate::{record, server::Violation, session::Session};
 
@@ -65,7 +65,7 @@ struct Group {
     level: String,
     filter: Box<str>,
     members: BTreeSet<Arc<str>>,
-    seats: Seats,
+    assignment: Assignment,
     /// The member that got the last message.
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
@@ -115,7 +115,7 @@ impl Shared {
     /// Whether a group of `session` has yet to reach its writers, or its other nodes.
     pub(crate) fn is_joining(&self, topics: &Topics, now: Now, session: &Session) -> bool {
         let mut own = session.shared.keys().filter_map(|name| self.groups.get(name));
-        own.any(|group| topics.is_holding(group.listener) || group.seats.is_growing(now))
+        own.any(|group| topics.is_holding(group.listener) || group.assignment.is_growing(now))
     }
 
     /// The skipped messages that one group may remember.
@@ -160,12 +160,12 @@ impl Group {
         succession: Option<&Succession>,
     ) -> Result<Self, TopicError> {
         let level = record::level(name);
-        // What is older than this node's last seat in the group has been served.
-        let last = seats::last_record(topics, &level);
+        // What is older than this node's last share in the group has been served.
+        let last = assignment::last_record(topics, &level);
         let claimed = last.map_or(asked.since, |record| asked.since.min(topics.age(record)));
         // The claim goes by stamps and the subscription by ages, which differ a little. So the subscription should begin earlier,
         // and it can if a final record tells which of the older messages this node has taken.
-        if !last.is_some_and(|record| seats::seat::is_final(record)) {
+        if !last.is_some_and(|record| assignment::share::is_final(record)) {
             asked.since = claimed;
         }
         let listener = topics.add_listener();
@@ -179,7 +179,7 @@ impl Group {
         subscribed.inspect_err(|_| topics.remove_listener(now, listener))?;
         Ok(Self {
             listener,
-            seats: Seats::new(topics, now, &level, listens_from),
+            assignment: Assignment::new(topics, now, &level, listens_from),
             level,
             filter: split(name).unwrap_or_default().into(),
             members: BTreeSet::new(),
@@ -197,8 +197,8 @@ impl Group {
         self.members.iter().filter_map(|client| sessions.get(client)?.connection).count()
     }
 
-    /// Sets this node's seat to its members that take messages, and writes the record if the server `has_failover`.
-    fn update_seat(
+    /// Sets this node's share to its members that take messages, and writes the record if the server `has_failover`.
+    fn update_share(
         &mut self,
         topics: &mut Topics,
         now: Now,
@@ -209,17 +209,17 @@ impl Group {
         let taking = if is_stalled { 0 } else { self.connected(sessions) };
         // Members without any right, such as those of a removed user, must not draw the messages of another node's members.
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
-        let has_seat = self.is_recovered
-            || members.any(|member| self.seats.rivals.is_vacant() || member.rights.may_read_some(&self.filter));
-        self.seats.set_own(topics, now, has_seat.then_some(taking));
+        let has_share = self.is_recovered
+            || members.any(|member| self.assignment.rivals.is_vacant() || member.rights.may_read_some(&self.filter));
+        self.assignment.set_own(topics, now, has_share.then_some(taking));
         if has_failover {
-            self.seats.write_record(topics, now, &self.level, self.members.is_empty() && !self.is_recovered);
+            self.assignment.write_record(topics, now, &self.level, self.members.is_empty() && !self.is_recovered);
         }
     }
 
-    /// Passes `message` to another node; see [`Rivals::heir`](seats::rivals::Rivals::heir). Returns whether it is passed.
+    /// Passes `message` to another node; see [`Rivals::heir`](assignment::rivals::Rivals::heir). Returns whether it is passed.
     fn pass(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
-        passing::pass_to_heir(topics, now, (&self.level, &self.seats.rivals), message, must_leave)
+        passing::pass_to_heir(topics, now, (&self.level, &self.assignment.rivals), message, must_leave)
     }
 
     /// Takes a message that had fallen to another node, or to this one before a restart.
@@ -230,7 +230,7 @@ impl Group {
     /// Handles the end of a [stall](super::Stall) of this node, which was no fault of the members.
     const fn handle_stall(&mut self, now: Now) {
         self.stuck = None;
-        self.seats.note_reunion(now);
+        self.assignment.note_reunion(now);
     }
 
     /// What the group has lost since the last call.
@@ -243,9 +243,9 @@ impl Group {
     fn take_backlog(&mut self, topics: &mut Topics, now: Now, to: PeerId, skipped_max: usize) -> Backlog {
         let me = topics.me().0;
         topics.release_listener(self.listener);
-        self.due.extend(self.seats.review(topics, now));
+        self.due.extend(self.assignment.review(topics, now));
         let messages = std::iter::from_fn(|| self.next(topics, now, skipped_max)).collect();
-        let mut succession = self.seats.cede(me, now, topics.positions(self.listener, to));
+        let mut succession = self.assignment.cede(me, now, topics.positions(self.listener, to));
         succession.has_lost = self.take_loss(topics) == Some(Violation::Lost);
         Backlog { messages, succession: Some(succession) }
     }
@@ -278,7 +278,7 @@ impl Group {
     /// Divides the messages that are at least `age` old, although no member has room for them.
     fn divide(&mut self, topics: &mut Topics, now: Now, age: Duration, skipped_max: usize) {
         topics.sift_queued(now, (self.listener, self.inherited), age, |topics, message| {
-            self.seats.takes(topics, now, message, skipped_max)
+            self.assignment.takes(topics, now, message, skipped_max)
         });
     }
 
@@ -302,7 +302,7 @@ impl Group {
         }
         loop {
             if let Item::Message(message) = topics.poll_item(now, self.listener)?
-                && self.seats.takes(topics, now, &message, skipped_max)
+                && self.assignment.takes(topics, now, &message, skipped_max)
             {
                 return Some(message);
             }

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Filter, Handle, Message, Now, Packer, RECORDS, Subscription, Topic, Topics, Unpacker};
 
-use super::seats::rivals::Rivals;
+use super::assignment::rivals::Rivals;
 use crate::Server;
 
 /// The beginning of the topics of the passes to `node`. The level of the group follows.
@@ -72,7 +72,7 @@ impl Server {
 
     /// Passes on `message` of the group with this `level`, whose members here have left.
     pub(super) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, level: &str, message: &Arc<Message>) {
-        // The last member may be on its way to a node whose seat is not known yet.
+        // The last member may be on its way to a node whose share is not known yet.
         if let Some(group) = self.shared.leaving.iter_mut().rfind(|group| group.level == level) {
             group.due.push(Arc::clone(message));
             return self.set_timeout(now.at);

@@ -1,7 +1,7 @@
 //! The *replica* of a group: what waits for it on this node and its positions in the writers' logs, as a last value.
 //!
 //! A group with a persistent member has one. Only its own node reads it, after a crash, and then goes on as its own
-//! [successor](super::seats::succession). It does not know when it has crashed, so its former seat counts until the start, except
+//! [successor](super::assignment::succession). It does not know when it has crashed, so its former share counts until the start, except
 //! for the messages that other nodes list as taken over.
 
 use std::{
@@ -12,7 +12,7 @@ use std::{
 use banyan_topics::{Handle, Message, Now, Packer, Positions, SESSION_REPLICAS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
-use super::{Group, Shared, Succession, passing, seats};
+use super::{Group, Shared, Succession, assignment, passing};
 use crate::{
     Server, record,
     server::moving::replication::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
@@ -28,7 +28,7 @@ const STOP: &str = "stop";
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Replicated {
     at: Instant,
-    /// The arrivals in the group's queues, the number of its waiting messages, and the weight of its seat.
+    /// The arrivals in the group's queues, the number of its waiting messages, and the weight of its share.
     version: [u64; 3],
     /// The [closed epochs](Positions::closed_epochs) of the replica's positions.
     epochs: u64,
@@ -103,7 +103,7 @@ impl Group {
             }
         }
         out.number(false);
-        self.seats.snapshot(topics.me().0, positions).pack(topics, now, &mut out);
+        self.assignment.snapshot(topics.me().0, positions).pack(topics, now, &mut out);
         out.finish().into()
     }
 
@@ -118,12 +118,12 @@ impl Group {
             waiting.push(topics.unpack_message(&mut input)?);
         }
         let mut succession = Succession::unpack(topics, now, age, &mut input)?;
-        let record = seats::last_record(topics, &record::level(name));
+        let record = assignment::last_record(topics, &record::level(name));
         succession.end_after_crash(topics, now, record.map(Arc::as_ref));
         let asked = super::subscription(name, Duration::ZERO).ok()?;
         let mut group = Self::new(topics, now, name, asked, Some(&succession)).ok()?;
         group.is_recovered = true;
-        group.due.extend(group.seats.succeed(topics, now, succession));
+        group.due.extend(group.assignment.succeed(topics, now, succession));
         topics.set_away(group.listener, true);
         for message in &waiting {
             group.inherit(topics, message);
@@ -169,7 +169,7 @@ impl Server {
         for name in self.shared.groups.keys().chain(self.shared.replicated.keys()).cloned().collect::<Vec<_>>() {
             if let Some(group) = self.shared.groups.get_mut(&name)
                 && group.is_recovered
-                && group.seats.may_divide(topics, now)
+                && group.assignment.may_divide(topics, now)
                 && !self.replicas.spares().any(|spare| spare.shared.contains_key(&name))
             {
                 group.is_recovered = false;
@@ -220,7 +220,7 @@ impl Server {
         let (arrivals, _) = topics.queue_version(group.listener);
         let (inherited, inherited_bytes) = topics.queue_version(group.inherited);
         let count = handed.clone().count() + topics.queued(group.inherited) + topics.queued(group.listener);
-        let version = [arrivals + inherited, count as u64, group.seats.weight().into()];
+        let version = [arrivals + inherited, count as u64, group.assignment.weight().into()];
         let last = self.shared.replicated.get(name).copied();
         if last.is_some_and(|last| last.version == version && now.at < last.at + RENEWAL) {
             return;

@@ -1,7 +1,7 @@
 //! A group that ends on a node forgets what it has [skipped](super::skipped), and gets no late message any more. Some of these
-//! messages may still fall to its seat: one that was kept behind a cut, or one whose winner shrinks its seat or ends a takeover.
+//! messages may still fall to its share: one that was kept behind a cut, or one whose winner shrinks its share or ends a takeover.
 //!
-//! So the node writes a *waiver*, which names them. Its seat has no bid for these messages, and the next node takes them.
+//! So the node writes a *waiver*, which names them. Its share has no bid for these messages, and the next node takes them.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -16,10 +16,10 @@ const WAIVERS_MAX: usize = 16;
 /// No older waiver is added to a record of this size. A skipped message takes about a byte.
 const RECORD_BYTES: usize = 16 << 10;
 
-/// The messages that an ended seat will not take. Times are those of day, in microseconds.
+/// The messages that an ended share will not take. Times are those of day, in microseconds.
 #[derive(Debug, Clone)]
 pub(crate) struct Waiver {
-    /// The time of the seat. An earlier or later seat of the node may take such a message.
+    /// The time of the share. An earlier or later share of the node may take such a message.
     times: Range<u64>,
     /// The sorted numbers of the skipped messages, by the [`word`] and the epoch of their writer.
     skipped: BTreeMap<(u64, u64), Vec<u64>>,

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topics, Unpacker};
 
-use super::{clock::Clock, seat, times::MEMORY_US};
+use super::{clock::Clock, share, times::MEMORY_US};
 
 /// What the servers in reach have noted on one node. Each note has its id, and its time of day in microseconds.
 #[derive(Debug, Default)]
@@ -28,8 +28,8 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
     let me = topics.me().0;
     // For each node: its latest record, and whether one of that epoch says that it has members.
     let mut nodes: BTreeMap<PeerId, (MessageId, bool)> = BTreeMap::new();
-    for record in topics.values_below(&seat::prefix()).filter(|record| record.id().writer != me) {
-        let found = (record.id(), seat::is_open(record));
+    for record in topics.values_below(&share::prefix()).filter(|record| record.id().writer != me) {
+        let found = (record.id(), share::is_open(record));
         let known = nodes.entry(record.id().writer).or_insert(found);
         if (found.0.epoch, found.1) > (known.0.epoch, known.1) {
             *known = found;
@@ -40,7 +40,7 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
         let is_noted =
             topics.value(&topic).and_then(|note| decode(note)).is_some_and(|(epoch, _)| epoch == record.epoch);
         let mut note = Packer::default();
-        match (seat::is_current(topics, record), is_noted) {
+        match (share::is_current(topics, record), is_noted) {
             (false, false) if has_members => {
                 note.number(record.epoch).number(topics.unserved_for(node).as_micros() as u64);
             }

@@ -1,7 +1,7 @@
 //! A group goes on where it has stopped reading, when its last member on a node moves or the node restarts.
 //!
 //! The member's snapshot has the group's positions in the writers' logs. The next node reads on from there, and takes the unread
-//! messages that fall to the former node's [seat], or to the seat of a node that the former one has succeeded.
+//! messages that fall to the former node's [share], or to the share of a node that the former one has succeeded.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use banyan_topics::{Message, MessageId, Now, Packer, Positions, Topics, Unpacker
 
 use super::{
     clock::Clock,
-    seat::{self, Bid, Seat},
+    share::{self, Bid, Share},
 };
 
-/// Most former seats that a group remembers; the oldest is forgotten first.
+/// Most former shares that a group remembers; the oldest is forgotten first.
 const PREDECESSORS_MAX: usize = 16;
 
-/// A node that has given its seat up before it had read all messages of that time.
+/// A node that has given its share up before it had read all messages of that time.
 #[derive(Debug, Clone)]
 pub(crate) struct Predecessor {
     node: PeerId,
-    seat: Seat,
+    share: Share,
     positions: Positions,
     /// The number of nodes between that node and this one.
     hops: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Predecessors(Vec<Predecessor>);
 pub(crate) struct Succession {
     /// The node that the group leaves.
     last: Predecessor,
-    /// The end of that node's seat, as a time of day in microseconds.
+    /// The end of that node's share, as a time of day in microseconds.
     pub(crate) until: u64,
     /// The predecessors of that node.
     earlier: Predecessors,
@@ -56,12 +56,12 @@ impl Predecessors {
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
         for former in &mut self.0 {
-            former.seat.shift(clock);
+            former.share.shift(clock);
         }
     }
 
-    /// The nodes that have left the message `id` to this node, with their seats.
-    fn leaving(&self, id: MessageId) -> impl Iterator<Item = (&PeerId, &Seat)> {
+    /// The nodes that have left the message `id` to this node, with their shares.
+    fn leaving(&self, id: MessageId) -> impl Iterator<Item = (&PeerId, &Share)> {
         let mut hops_max = usize::MAX;
         let left = self.0.iter().rev().filter(move |former| {
             if former.hops > hops_max {
@@ -72,30 +72,30 @@ impl Predecessors {
             hops_max = if is_unread { usize::MAX } else { former.hops };
             is_unread
         });
-        left.map(|former| (&former.node, &former.seat))
+        left.map(|former| (&former.node, &former.share))
     }
 
     /// The bids of the nodes that have left `message`, which was written at `time`, to this node.
     pub(crate) fn bids(&self, message: &Message, time: u64) -> impl Iterator<Item = (Bid, PeerId)> {
-        self.leaving(message.id()).filter_map(move |(node, seat)| Some((seat.bid(node, message, time)?, *node)))
+        self.leaving(message.id()).filter_map(move |(node, share)| Some((share.bid(node, message, time)?, *node)))
     }
 }
 
 impl Predecessor {
-    pub(crate) const fn new(node: PeerId, seat: Seat, positions: Positions) -> Self {
-        Self { node, seat, positions, hops: 0 }
+    pub(crate) const fn new(node: PeerId, share: Share, positions: Positions) -> Self {
+        Self { node, share, positions, hops: 0 }
     }
 
     fn pack(&self, topics: &Topics, out: &mut Packer) {
-        out.bytes(self.node.key_bytes()).bytes(self.seat.pack()).number(self.hops as u64);
+        out.bytes(self.node.key_bytes()).bytes(self.share.pack()).number(self.hops as u64);
         topics.pack_positions(&self.positions, out);
     }
 
     fn unpack(topics: &Topics, clock: Clock, age: Duration, input: &mut Unpacker<'_>) -> Option<Self> {
         let node = PeerId::from_key_bytes(input.bytes()?.try_into().ok()?);
-        let mut seat = Seat::default();
-        seat.read(input.bytes()?, clock);
-        Some(Self { node, seat, hops: input.number()?, positions: topics.unpack_positions(age, input)? })
+        let mut share = Share::default();
+        share.read(input.bytes()?, clock);
+        Some(Self { node, share, hops: input.number()?, positions: topics.unpack_positions(age, input)? })
     }
 }
 
@@ -104,12 +104,12 @@ impl Succession {
         Self { last, until, earlier, has_lost: false }
     }
 
-    /// Ends the seat of this node, which has crashed, now. The others have gone by its last `record`, which may be newer.
+    /// Ends the share of this node, which has crashed, now. The others have gone by its last `record`, which may be newer.
     pub(crate) fn end_after_crash(&mut self, topics: &Topics, now: Now, record: Option<&Message>) {
-        if let Some(record) = record.filter(|record| seat::is_open(record)) {
-            self.last.seat.read(record.payload(), Clock::of(topics, now, record));
+        if let Some(record) = record.filter(|record| share::is_open(record)) {
+            self.last.share.read(record.payload(), Clock::of(topics, now, record));
         }
-        self.last.seat.shrink(now.unix_us, 0);
+        self.last.share.shrink(now.unix_us, 0);
         self.until = now.unix_us;
     }
 

@@ -1,7 +1,7 @@
-//! What a node knows of the other [seats](super::seat) of a group: their records, and which of their nodes are out of reach.
+//! What a node knows of the other [assignment](super::share) of a group: their records, and which of their nodes are out of reach.
 //!
-//! The seat of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
-//! later one, with what the node has taken behind a cut. The [notes](super::losses) of the writers may end the seat earlier.
+//! The share of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
+//! later one, with what the node has taken behind a cut. The [notes](super::losses) of the writers may end the share earlier.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,13 +11,13 @@ use banyan_topics::{Message, MessageId, Now, Topics};
 use super::{
     clock::Clock,
     losses::Notes,
-    seat::{self, AWAY, Bid, Seat},
+    share::{self, AWAY, Bid, Share},
     takeovers::Absence,
     times::{MEMORY_US, NOTICE_US},
     waivers::{self, Waiver},
 };
 
-/// The other seats of one group. A former seat of this node is among them. Times are those of day, in microseconds.
+/// The other shares of one group. A former share of this node is among them. Times are those of day, in microseconds.
 #[derive(Debug)]
 pub(crate) struct Rivals {
     me: PeerId,
@@ -31,7 +31,7 @@ pub(crate) struct Rivals {
 
 #[derive(Debug, Default)]
 struct Rival {
-    seat: Seat,
+    share: Share,
     /// The record that was read last.
     record: Option<MessageId>,
     /// When that record was written.
@@ -63,7 +63,7 @@ fn is_passed_on(topics: &Topics, record: &Message) -> bool {
 }
 
 impl Rival {
-    /// When the loss of the node has ended its seat for the messages of `writer`. This node is `me`.
+    /// When the loss of the node has ended its share for the messages of `writer`. This node is `me`.
     fn end_for(&self, me: PeerId, writer: PeerId) -> u64 {
         let Some(loss) = &self.loss else { return u64::MAX };
         match loss.notes.of(writer) {
@@ -81,37 +81,37 @@ impl Rival {
     fn lose(&mut self, now: Now, is_hearsay: bool) {
         self.loss = Some(Loss {
             noticed: now.unix_us,
-            weight: self.seat.weight_at(now.unix_us.saturating_sub(1)),
+            weight: self.share.weight_at(now.unix_us.saturating_sub(1)),
             is_told: is_hearsay,
             is_hearsay,
             has_restarted: false,
             notes: Notes::default(),
         });
-        self.seat.shrink(now.unix_us, 0);
+        self.share.shrink(now.unix_us, 0);
     }
 
     /// Takes `record` of the node. Returns whether that is a change.
     fn read(&mut self, topics: &Topics, now: Now, record: &Message) -> bool {
         let id = record.id();
-        let is_running = seat::is_current(topics, id);
+        let is_running = share::is_current(topics, id);
         if let Some(read) = self.record
             && read.epoch != id.epoch
         {
-            // The record of a node that has crashed says nothing about its former seat.
+            // The record of a node that has crashed says nothing about its former share.
             let mut notes = Notes::default();
             notes.read(topics, now, read);
             let mut end = now.unix_us.min(notes.latest(topics.me().0, self.written));
-            if self.loss.as_ref().map_or(self.seat.last(), |loss| loss.weight) > 0 {
-                // A group that goes on from its replica ends its former seat where its standby begins.
-                let mut next = Seat::default();
+            if self.loss.as_ref().map_or(self.share.last(), |loss| loss.weight) > 0 {
+                // A group that goes on from its replica ends its former share where its standby begins.
+                let mut next = Share::default();
                 next.read(record.payload(), Clock::of(topics, now, record));
                 end = end.min(next.first_standby().unwrap_or(u64::MAX));
-                if self.seat.has_qos_1 {
+                if self.share.has_qos_1 {
                     // As in `bids`, its last messages may not have been delivered. Its write-ahead log may bring them only now.
                     end = end.saturating_sub(NOTICE_US);
                 }
             }
-            self.seat.shrink(end, 0);
+            self.share.shrink(end, 0);
         }
         // A node that was cut off is back when its present record has come.
         let is_back = self.loss.is_some() && is_running && topics.has_values_of(id.writer);
@@ -119,7 +119,7 @@ impl Rival {
             return false;
         }
         let clock = Clock::of(topics, now, record);
-        self.seat.read(record.payload(), clock);
+        self.share.read(record.payload(), clock);
         self.written = clock.time;
         self.loss = None;
         if !is_running {
@@ -131,7 +131,7 @@ impl Rival {
     /// Notices the loss of the `node`, and reads the notes on it. Returns whether that is a change.
     fn review_loss(&mut self, topics: &Topics, now: Now, node: PeerId) -> bool {
         let Some(record) = self.record else { return false };
-        if seat::is_current(topics, record) {
+        if share::is_current(topics, record) {
             return false;
         }
         let mut has_changed = self.loss.is_none();
@@ -153,24 +153,24 @@ impl Rivals {
     pub(crate) fn new(me: PeerId, level: &str) -> Self {
         Self {
             me,
-            prefix: format!("{}{level}/", seat::prefix()),
+            prefix: format!("{}{level}/", share::prefix()),
             waivers_prefix: waivers::prefix(level),
             all: BTreeMap::new(),
             absent: BTreeMap::new(),
         }
     }
 
-    /// Adds the former `seat` of this node.
-    pub(crate) fn add_former(&mut self, seat: Seat) {
-        self.all.insert(self.me, Rival { seat, ..Rival::default() });
+    /// Adds the former `share` of this node.
+    pub(crate) fn add_former(&mut self, share: Share) {
+        self.all.insert(self.me, Rival { share, ..Rival::default() });
     }
 
-    /// Reads the records, and notices lost nodes. Returns whether a seat has changed.
+    /// Reads the records, and notices lost nodes. Returns whether a share has changed.
     pub(crate) fn review(&mut self, topics: &Topics, now: Now) -> bool {
         let mut has_changed = false;
         for record in topics.values_below(&self.prefix) {
             let id = record.id();
-            let counts = seat::is_current(topics, id) || seat::is_final(record) || is_passed_on(topics, record);
+            let counts = share::is_current(topics, id) || share::is_final(record) || is_passed_on(topics, record);
             if counts && id.writer != self.me && !record.payload().is_empty() {
                 has_changed |= self.all.entry(id.writer).or_default().read(topics, now, record);
             }
@@ -189,7 +189,7 @@ impl Rivals {
         has_changed
     }
 
-    /// Forgets the nodes that have long been lost. Returns when the last of their seats has ended.
+    /// Forgets the nodes that have long been lost. Returns when the last of their shares has ended.
     pub(crate) fn forget_lost(&mut self, now: Now) -> Option<u64> {
         let mut end = None;
         self.all.retain(|_, rival| match &rival.loss {
@@ -208,8 +208,10 @@ impl Rivals {
         for node in topics.absent_keepers() {
             let absence = match self.all.get(&node) {
                 Some(rival) if rival.loss.is_none() => continue,
-                Some(_) => Absence::Unseated,
-                None if topics.values_below(&self.prefix).any(|record| record.id().writer == node) => Absence::Unseated,
+                Some(_) => Absence::FormerMember,
+                None if topics.values_below(&self.prefix).any(|record| record.id().writer == node) => {
+                    Absence::FormerMember
+                }
                 None => Absence::Unknown,
             };
             self.absent.insert(node, absence);
@@ -223,7 +225,7 @@ impl Rivals {
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
         for rival in self.all.values_mut() {
-            rival.seat.shift(clock);
+            rival.share.shift(clock);
             rival.written = clock.local(rival.written);
             if let Some(loss) = &mut rival.loss {
                 loss.noticed = clock.local(loss.noticed);
@@ -235,12 +237,12 @@ impl Rivals {
         }
     }
 
-    pub(crate) fn seat(&self, node: &PeerId) -> Option<&Seat> {
-        Some(&self.all.get(node)?.seat)
+    pub(crate) fn share(&self, node: &PeerId) -> Option<&Share> {
+        Some(&self.all.get(node)?.share)
     }
 
-    pub(crate) fn seats(&self) -> impl Iterator<Item = (&PeerId, &Seat)> {
-        self.all.iter().map(|(node, rival)| (node, &rival.seat))
+    pub(crate) fn shares(&self) -> impl Iterator<Item = (&PeerId, &Share)> {
+        self.all.iter().map(|(node, rival)| (node, &rival.share))
     }
 
     /// The nodes without which this one divides the messages.
@@ -248,14 +250,14 @@ impl Rivals {
         &self.absent
     }
 
-    /// Whether no other node has a seat.
+    /// Whether no other node has a share.
     pub(crate) fn is_vacant(&self) -> bool {
-        self.seats().all(|(_, seat)| seat.last() == 0)
+        self.shares().all(|(_, share)| share.last() == 0)
     }
 
-    /// Whether the seat of `node` has lasted beyond `time`, for the messages of `writer`.
+    /// Whether the share of `node` has lasted beyond `time`, for the messages of `writer`.
     pub(crate) fn has_lasted(&self, node: &PeerId, writer: PeerId, time: u64) -> bool {
-        self.all.get(node).is_some_and(|rival| !rival.seat.has_ended_by(time) && time < rival.end_for(self.me, writer))
+        self.all.get(node).is_some_and(|rival| !rival.share.has_ended_by(time) && time < rival.end_for(self.me, writer))
     }
 
     /// The bids for `message`, which was written at `time`.
@@ -264,12 +266,12 @@ impl Rivals {
             if let Some(loss) = &rival.loss {
                 let end = rival.end_for(self.me, message.id().writer);
                 // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-                let doubt = if loss.weight > 0 && rival.seat.may_repeat(message) { NOTICE_US } else { 0 };
+                let doubt = if loss.weight > 0 && rival.share.may_repeat(message) { NOTICE_US } else { 0 };
                 if time.saturating_add(doubt) >= end {
                     return None;
                 }
             }
-            Some((rival.seat.bid(node, message, time)?, *node))
+            Some((rival.share.bid(node, message, time)?, *node))
         })
     }
 
@@ -296,10 +298,10 @@ impl Rivals {
     /// The node to which `message` is passed. Without `must_leave` that is one with connected members and an open stream.
     pub(crate) fn heir(&self, topics: &Topics, message: &Message, must_leave: bool) -> Option<PeerId> {
         let mut best = None;
-        for (node, seat) in self.seats().filter(|(_, seat)| seat.last() > 0) {
+        for (node, share) in self.shares().filter(|(_, share)| share.last() > 0) {
             let has_stream = topics.has_values_of(*node);
-            if must_leave || (has_stream && seat.last() > AWAY) {
-                best = best.max(Some((has_stream, Bid::of(seat.last(), node, message), *node)));
+            if must_leave || (has_stream && share.last() > AWAY) {
+                best = best.max(Some((has_stream, Bid::of(share.last(), node, message), *node)));
             }
         }
         best.map(|(.., node)| node)

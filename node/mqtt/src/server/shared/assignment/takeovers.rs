@@ -1,4 +1,4 @@
-//! The messages of a group that a node has divided without a node that was out of reach; see [`seats`](super).
+//! The messages of a group that a node has divided without a node that was out of reach; see [`assignment`](super).
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +10,13 @@ use crate::record::word;
 /// Most takeovers in a record. Beyond it the closed and the old ones are forgotten, and then a message may go to two members.
 const TAKEOVERS_MAX: usize = 128;
 
-/// What a node knows of the seat of a node that is out of reach.
+/// What a node knows of the share of a node that is out of reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Absence {
     /// The node had members when it was lost.
     Missed,
     /// The node has had members at some time, and may have some now.
-    Unseated,
+    FormerMember,
     /// The node has no record in the group, so no earlier message was left to it either.
     Unknown,
 }
@@ -76,7 +76,7 @@ impl Takeovers {
         true
     }
 
-    /// Adds what a former seat of this node has taken over since. Returns whether the record changes.
+    /// Adds what a former share of this node has taken over since. Returns whether the record changes.
     pub(crate) fn merge(&mut self, former: &Self) -> bool {
         let mut has_changed = false;
         for other in former.0.iter().filter(|other| other.used.is_some()) {

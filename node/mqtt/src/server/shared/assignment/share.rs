@@ -1,4 +1,4 @@
-//! The *seat* of one node in a group: how many members the node had at which time, and the record that tells the others.
+//! The *share* of one node in a group: how many members the node had at which time, and the record that tells the others.
 //!
 //! Times are those of day, in microseconds.
 
@@ -12,7 +12,7 @@ use crate::record::word;
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;
-/// The newest changes of a seat, with which its record begins.
+/// The newest changes of a share, with which its record begins.
 const FIRST_CHANGES: usize = 8;
 /// Changes that are listed and remembered.
 const CHANGES_MAX: usize = 256;
@@ -23,7 +23,7 @@ pub(crate) const AWAY: u32 = 1;
 pub(crate) const WEIGHT_MAX: u32 = 256;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seat {
+pub(crate) struct Share {
     /// The node's weight from each time on.
     weights: BTreeMap<u64, u32>,
     /// Oldest first.
@@ -90,7 +90,7 @@ impl Bid {
     }
 }
 
-impl Seat {
+impl Share {
     /// The weight after the last change.
     pub(crate) fn last(&self) -> u32 {
         self.weight_at(u64::MAX)
@@ -114,7 +114,7 @@ impl Seat {
                 standby.times.end = standby.times.end.min(from);
             }
         }
-        // A record replaces all from its first change on. An earlier change would erase the end of the node's former seat.
+        // A record replaces all from its first change on. An earlier change would erase the end of the node's former share.
         let from = from.max(self.weights.first_key_value().map_or(0, |(first, _)| *first));
         self.weights.insert(from, self.weight_at(from));
         for (_, weight) in self.weights.range_mut(from..) {
@@ -172,7 +172,7 @@ impl Seat {
         self.standbys.iter().map(|standby| standby.times.start).min()
     }
 
-    /// The time from the first weight to the end of the seat.
+    /// The time from the first weight to the end of the share.
     pub(crate) fn times(&self) -> Range<u64> {
         self.weights.first_key_value().map_or(u64::MAX, |(first, _)| *first)..self.last_end()
     }
@@ -216,7 +216,7 @@ impl Seat {
         qos == 1 || (qos == 2 && self.has_qos_1)
     }
 
-    /// This seat, with what it does not replace of the node's `former` one.
+    /// This share, with what it does not replace of the node's `former` one.
     pub(crate) fn after(&self, former: &Self) -> Self {
         let mut whole = Self { takeovers: self.takeovers.clone(), has_qos_1: self.has_qos_1, ..former.clone() };
         whole.replace_from(self.weights.clone());

@@ -1,23 +1,23 @@
 //! Which node hands a message to a group of a shared subscription.
 //!
-//! Every node with members gets every message. Its [seat] says how many members it had at which time. From the
-//! seats at the time of a message all nodes compute the same node, by rendezvous hashing. A change thus moves only messages to
+//! Every node with members gets every message. Its [share] says how many members it had at which time. From the
+//! shares at the time of a message all nodes compute the same node, by rendezvous hashing. A change thus moves only messages to
 //! or from the node that has changed:
 //!
-//! - A seat grows a little in the future, when the others know of it.
-//! - A seat shrinks in the past, behind the last message divided. The others remember what they have [skipped], and
+//! - A share grows a little in the future, when the others know of it.
+//! - A share shrinks in the past, behind the last message divided. The others remember what they have [skipped], and
 //!   take it then.
-//! - A node that joins has messages from before its seat. It announces a *standby* for that time, and waits until the others
-//!   know of it. A message at a time without seats goes to the standby that was announced first.
+//! - A node that joins has messages from before its share. It announces a *standby* for that time, and waits until the others
+//!   know of it. A message at a time without shares goes to the standby that was announced first.
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
-//!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list
+//!   those messages alone if it was only cut off. Any node behind a cut may have got a share meanwhile, so they list
 //!   those without one too.
 //! - A node that stops listening [waives](waivers) the messages that it can no longer take.
 
 mod clock;
 pub(super) mod losses;
 pub(super) mod rivals;
-pub(super) mod seat;
+pub(super) mod share;
 mod skipped;
 pub(super) mod succession;
 mod takeovers;
@@ -33,7 +33,7 @@ pub(super) use self::times::{GROWTH_DELAY, SHRINK_MAX};
 use self::{
     clock::Clock,
     rivals::Rivals,
-    seat::{AWAY, Bid, Seat, WEIGHT_MAX},
+    share::{AWAY, Bid, Share, WEIGHT_MAX},
     skipped::{Entry, Skipped},
     succession::{Predecessor, Predecessors, Succession},
     takeovers::{Absence, Takeovers},
@@ -49,12 +49,12 @@ const REUNION: Duration = Duration::from_secs(5);
 /// The record of a node that has no members any more counts as a removal after this many seconds.
 const LAST_RECORD_S: u32 = 60;
 
-/// The seats of one group. Times are those of day, in microseconds.
+/// The shares of one group. Times are those of day, in microseconds.
 #[derive(Debug)]
-pub(crate) struct Seats {
-    own: Seat,
+pub(crate) struct Assignment {
+    own: Share,
     pub(crate) rivals: Rivals,
-    /// When an absent node has last come back, or a stall of this node has ended. The seat shrinks no further back.
+    /// When an absent node has last come back, or a stall of this node has ended. The share shrinks no further back.
     reunited: u64,
     /// When the records were last read.
     reviewed: Option<Now>,
@@ -67,7 +67,7 @@ pub(crate) struct Seats {
     skipped: Skipped,
     /// Whether this node's record is out of date.
     has_changed: bool,
-    /// Whether this node takes only the messages within its seat, and none for which no node has one.
+    /// Whether this node takes only the messages within its share, and none for which no node has one.
     is_closed: bool,
     /// The nodes whose unread messages this one takes.
     predecessors: Predecessors,
@@ -75,17 +75,17 @@ pub(crate) struct Seats {
     ceded: Option<Positions>,
 }
 
-impl Seats {
-    /// The seats of the group with this `level`, whose messages this node gets from the time `listens_from` on.
+impl Assignment {
+    /// The shares of the group with this `level`, whose messages this node gets from the time `listens_from` on.
     pub(crate) fn new(topics: &Topics, now: Now, level: &str, listens_from: u64) -> Self {
         let mut rivals = Rivals::new(topics.me().0, level);
-        let mut own = Seat::default();
-        // A former seat of this node counts like that of another.
+        let mut own = Share::default();
+        // A former share of this node counts like that of another.
         if let Some(record) = last_record(topics, level)
             && record.id().writer == topics.me().0
-            && seat::is_final(record)
+            && share::is_final(record)
         {
-            let mut former = Seat::default();
+            let mut former = Share::default();
             former.read(record.payload(), Clock::of(topics, now, record));
             own.takeovers = former.takeovers.clone();
             rivals.add_former(former);
@@ -135,21 +135,21 @@ impl Seats {
         self.own.has_qos_1 = has_qos_1;
     }
 
-    /// From when on this node's seat can have the lower `weight`.
+    /// From when on this node's share can have the lower `weight`.
     fn shrinks_from(&self, now: Now, weight: u32) -> u64 {
         if weight > AWAY {
             // The members that stay take the messages that wait here.
             return now.unix_us.max(self.newest.saturating_add(1)).next_multiple_of(GRID_US);
         }
-        // A seat that has ended cannot take a message back that it has skipped.
-        let last_end = self.rivals.seats().map(|(_, seat)| seat.last_end()).max().unwrap_or(0).min(now.unix_us);
+        // A share that has ended cannot take a message back that it has skipped.
+        let last_end = self.rivals.shares().map(|(_, share)| share.last_end()).max().unwrap_or(0).min(now.unix_us);
         let earliest = now.unix_us.saturating_sub(SHRINK_MAX.as_micros() as u64);
         let from = earliest.max(last_end).max(self.reunited).max(self.listens_from).max(self.newest.saturating_add(1));
         if weight == AWAY || self.ceded.is_some() {
             return from;
         }
         // Without a successor, only a node that was listening has the messages.
-        let listened = self.rivals.seats().filter_map(|(_, seat)| seat.listens_from()).min().unwrap_or(u64::MAX);
+        let listened = self.rivals.shares().filter_map(|(_, share)| share.listens_from()).min().unwrap_or(u64::MAX);
         from.max(listened.min(now.unix_us))
     }
 
@@ -157,17 +157,17 @@ impl Seats {
     pub(crate) fn cede(&mut self, me: PeerId, now: Now, positions: Positions) -> Succession {
         self.ceded = Some(positions.clone());
         let until = self.shrinks_from(now, 0);
-        let mut seat = self.own.clone();
-        seat.shrink(until, 0);
-        Succession::new(Predecessor::new(me, seat, positions), until, self.predecessors.clone())
+        let mut share = self.own.clone();
+        share.shrink(until, 0);
+        Succession::new(Predecessor::new(me, share, positions), until, self.predecessors.clone())
     }
 
-    /// What this node needs to go on at `positions` after a crash. The seat has no end yet; see [`Succession::end_after_crash`].
+    /// What this node needs to go on at `positions` after a crash. The share has no end yet; see [`Succession::end_after_crash`].
     pub(crate) fn snapshot(&self, me: PeerId, positions: Positions) -> Succession {
         Succession::new(Predecessor::new(me, self.own.clone(), positions), 0, self.predecessors.clone())
     }
 
-    /// The weight of this node's seat after its last change.
+    /// The weight of this node's share after its last change.
     pub(crate) fn weight(&self) -> u32 {
         self.own.last()
     }
@@ -179,12 +179,12 @@ impl Seats {
         self.take_skipped(topics, now)
     }
 
-    /// Lists the takeovers of this node's `former` seat too, which is still taking messages.
+    /// Lists the takeovers of this node's `former` share too, which is still taking messages.
     pub(crate) fn list_takeovers_of(&mut self, former: &Self) {
         self.has_changed |= self.own.takeovers.merge(&former.own.takeovers);
     }
 
-    /// Notes that this node is in touch again with another. That one may have judged by this seat, and may have stopped since.
+    /// Notes that this node is in touch again with another. That one may have judged by this share, and may have stopped since.
     pub(crate) const fn note_reunion(&mut self, now: Now) {
         self.reunited = now.unix_us;
     }
@@ -204,23 +204,23 @@ impl Seats {
             return;
         }
         let Some(topic) = own_record(topics, level) else { return };
-        let mut seat = match self.rivals.seat(&topics.me().0) {
+        let mut share = match self.rivals.share(&topics.me().0) {
             Some(former) => self.own.after(former),
             None => self.own.clone(),
         };
         // A record is read by the clock of its stamp, which does not go back when this node's clock does.
         let stamped = Now { unix_us: record::stamp(topics, &topic).max(now.unix_us), ..now };
-        seat.shift(Clock::new(stamped, now.unix_us, Duration::ZERO..=Duration::ZERO));
+        share.shift(Clock::new(stamped, now.unix_us, Duration::ZERO..=Duration::ZERO));
         let expiry_s = is_final.then_some(LAST_RECORD_S);
         // A record that cannot be written was reported when the client connected.
-        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, seat.pack().into()) });
+        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, share.pack().into()) });
     }
 
     /// Waives what this node has skipped, and what it has not read with `listener`, unless no other node could take that.
     pub(crate) fn waive(&self, topics: &mut Topics, now: Now, level: &str, listener: Handle) {
         let me = topics.me().0;
         let times = self.own.times();
-        let has_heirs = !self.rivals.absent().is_empty() || self.rivals.seats().any(|(node, _)| *node != me);
+        let has_heirs = !self.rivals.absent().is_empty() || self.rivals.shares().any(|(node, _)| *node != me);
         let skipped = self.skipped.entries().filter(|entry| times.contains(&entry.time) && !self.is_ceded(entry.id));
         let skipped: Vec<_> = skipped.map(|entry| entry.id).collect();
         let unread = if self.ceded.is_some() { None } else { Some(topics.positions(listener, me)) };
@@ -229,7 +229,7 @@ impl Seats {
         }
     }
 
-    /// Whether this node's seat is still to grow.
+    /// Whether this node's share is still to grow.
     pub(crate) fn is_growing(&self, now: Now) -> bool {
         self.own.weight_at(now.unix_us) < self.own.last()
     }
@@ -243,7 +243,7 @@ impl Seats {
     pub(crate) fn pause(&self, topics: &Topics, now: Now) -> Option<Duration> {
         let left = |wait: Duration, since: Option<Duration>| wait.saturating_sub(since.unwrap_or(wait));
         let mut pause = Duration::from_micros(self.waits_until.saturating_sub(now.unix_us));
-        // The seat of a node whose stream was broken may have grown meanwhile.
+        // The share of a node whose stream was broken may have grown meanwhile.
         if topics.is_reopening() {
             pause = pause.max(GROWTH_DELAY);
         }
@@ -261,7 +261,7 @@ impl Seats {
         self.follow_clock(now);
         let has_changed = self.rivals.review(topics, now);
         if let Some(end) = self.rivals.forget_lost(now) {
-            // Without the seat they would seem to be nobody's.
+            // Without the share they would seem to be nobody's.
             self.skipped.retain(|entry| entry.time >= end);
         }
         if self.rivals.review_absent(topics) {
@@ -291,7 +291,7 @@ impl Seats {
         let mut skipped = std::mem::take(&mut self.skipped);
         skipped.retain(|entry| {
             let is_known =
-                self.own.remembers(entry.time) && self.rivals.seats().all(|(_, seat)| seat.remembers(entry.time));
+                self.own.remembers(entry.time) && self.rivals.shares().all(|(_, share)| share.remembers(entry.time));
             match topics.logged(entry.id) {
                 Some(message) if is_known && self.takes_at(topics.me().0, now, &message, entry.time) => {
                     taken.push(message);
@@ -338,17 +338,17 @@ impl Seats {
             return false;
         }
         // A waiver covers only the time of the weights, so they are extended to a message that a standby has won. Those of a
-        // ceded seat must stay as its successor has them.
+        // ceded share must stay as its successor has them.
         if matches!(own, Some((Bid::Standby { .. }, _)))
             && self.ceded.is_none()
-            && self.rivals.seats().all(|(_, seat)| seat.has_ended_by(time))
+            && self.rivals.shares().all(|(_, share)| share.has_ended_by(time))
         {
             self.has_changed |= self.own.begin_at(time);
         }
-        // The successor takes such a message with this seat's bid, so this seat's record must list it.
+        // The successor takes such a message with this share's bid, so this share's record must list it.
         let is_ceded = self.is_ceded(message.id());
         for (node, absence) in self.rivals.absent() {
-            // While a seat has lasted, it has counted, unless an open takeover covers the message.
+            // While a share has lasted, it has counted, unless an open takeover covers the message.
             let would_grow = self.own.takeovers.would_grow(word(node), message.id());
             if would_grow || !self.rivals.has_lasted(node, message.id().writer, time) {
                 self.has_changed |= is_ceded && would_grow;
@@ -395,14 +395,14 @@ impl Seats {
         })
     }
 
-    /// The takeovers in the latest record of `node`. They hold for its former seats too.
+    /// The takeovers in the latest record of `node`. They hold for its former shares too.
     fn takeovers_of(&self, me: PeerId, node: PeerId) -> Option<&Takeovers> {
-        if node == me { Some(&self.own.takeovers) } else { Some(&self.rivals.seat(&node)?.takeovers) }
+        if node == me { Some(&self.own.takeovers) } else { Some(&self.rivals.share(&node)?.takeovers) }
     }
 }
 
 fn own_record(topics: &Topics, level: &str) -> Option<Topic> {
-    Topic::new(&format!("{}{level}/{}", seat::prefix(), topics.me().0)).ok()
+    Topic::new(&format!("{}{level}/{}", share::prefix(), topics.me().0)).ok()
 }
 
 /// This node's last record in the group with this `level`.

@@ -1,7 +1,7 @@
-//! The messages of a group that have fallen to other nodes, and may still fall to this one when a [seat](super) shrinks.
+//! The messages of a group that have fallen to other nodes, and may still fall to this one when a [share](super) shrinks.
 //!
-//! The news of that comes within seconds, unless the seat's node is cut off. So the messages from before a cut are kept until it
-//! ends, or the seat is forgotten.
+//! The news of that comes within seconds, unless the share's node is cut off. So the messages from before a cut are kept until it
+//! ends, or the share is forgotten.
 
 use std::{
     collections::VecDeque,
@@ -15,7 +15,7 @@ use super::{
     times::{NOTICE_US, SHRINK_MAX},
 };
 
-/// How long a message is remembered. A node may shrink its seat just before its cut is noticed.
+/// How long a message is remembered. A node may shrink its share just before its cut is noticed.
 const MEMORY: Duration = SHRINK_MAX.saturating_add(Duration::from_micros(NOTICE_US));
 
 #[derive(Debug, Default)]
