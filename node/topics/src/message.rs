@@ -140,7 +140,7 @@ impl Message {
         self.will.as_deref()
     }
 
-    /// Whether the message is the will of an MQTT client, or takes one back.
+    /// Whether the message is the will of an MQTT client, or retracts one.
     #[must_use]
     pub const fn is_will(&self) -> bool {
         self.will.is_some()

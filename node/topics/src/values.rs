@@ -54,15 +54,15 @@ pub(crate) struct Entry {
 pub(crate) struct Past {
     /// The claim of the connection whose will was delivered last, and that message.
     pub(crate) delivered_will: Option<(u64, MessageId)>,
-    /// The claim of a connection whose guessed will may have been delivered before this node's start.
-    pub(crate) earlier_guess: Option<u64>,
-    /// The claim of the connection whose guessed will was last taken back here, and how.
+    /// The claim of a connection whose presumed will may have been delivered before this node's start.
+    pub(crate) earlier_presumed: Option<u64>,
+    /// The claim of the connection whose presumed will was last retracted here, and how.
     pub(crate) retracted: Option<(u64, RetractedBy)>,
     /// The claim of a connection whose will this node has repeated, and when it first published that will.
     pub(crate) outranked_will: Option<(u64, Micros)>,
 }
 
-/// The message that has taken a guessed will back. A client with a retained will and a birth that is not retained causes both.
+/// The message that has retracted a presumed will. A client with a retained will and a birth that is not retained causes both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetractedBy {
     /// The topic's former last value.

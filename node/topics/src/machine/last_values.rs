@@ -46,7 +46,7 @@ impl Topics {
             let entry =
                 self.values.insert(Arc::new(Message { born: -age, lag: 0, ..Arc::unwrap_or_clone(message) }), true);
             if entry.message.topic().is_record() && RecordState::of(entry.message.stamp).is_presumed() {
-                entry.past.get_or_insert_default().earlier_guess = Some(claim_of(entry.message.stamp));
+                entry.past.get_or_insert_default().earlier_presumed = Some(claim_of(entry.message.stamp));
             }
         }
         self.advertise(Advert { keeps, ..self.advert });
@@ -194,7 +194,7 @@ impl Topics {
     }
 
     /// `twin` repeats the value here. It is news to a listener that has had another value in between, on another node.
-    /// A replica cannot tell whether its original has had the guess that a retraction takes back.
+    /// A replica cannot tell whether its original has had the will that a retraction undoes.
     fn correct_listeners_ahead(&mut self, twin: &Message) {
         let is_retraction = twin.will.as_ref().is_some_and(|will| will.is_retraction());
         for listener in self.value_listeners(twin, None, Phase::Released) {
@@ -218,9 +218,9 @@ impl Topics {
         let is_new = |interest: &Interest, value: &Message| {
             interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
         };
-        // A node skips a retraction unless it has believed the guess. So a position behind it does not tell that it was got.
-        let takes_back = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
-        // Nor does it tell that of a guess, which the other node may still have doubted. Had it not, the listener would be ahead.
+        // A node skips a retraction unless it has believed the presumed will. So a position behind it does not tell that it was got.
+        let is_retraction = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
+        // Nor does it tell that of a presumed will, which the other node may still have doubted. Had it not, the listener would be ahead.
         let was_doubted = |interest: &Interest| {
             let ahead = self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()));
             value.will.as_ref().is_some_and(|will| will.is_presumed()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
@@ -235,7 +235,7 @@ impl Topics {
             .filter(|interest| interest.asked.values && interest.phase >= phase)
             .filter(|interest| {
                 let is_news = is_new(interest, value) || old.is_some_and(|old| is_new(interest, old));
-                is_news || takes_back || was_doubted(interest) || may_be_behind(interest)
+                is_news || is_retraction || was_doubted(interest) || may_be_behind(interest)
             })
             .map(|interest| interest.listener)
             .collect()

@@ -77,9 +77,9 @@ impl Server {
     pub(crate) fn refuse(&mut self, now: Now, id: ConnectionId, client: &str, (code, why): (Code, &str)) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.send(Connack::new(false, code));
-        let is_guess = code == Code::BadUserNameOrPassword;
-        connection.state = if is_guess { State::Refused } else { State::Closing };
-        connection.deadline = is_guess.then(|| now.at + WRONG_PASSWORD_DELAY);
+        let is_wrong_password = code == Code::BadUserNameOrPassword;
+        connection.state = if is_wrong_password { State::Refused } else { State::Closing };
+        connection.deadline = is_wrong_password.then(|| now.at + WRONG_PASSWORD_DELAY);
         let why = if why.is_empty() { format!("{code:?}") } else { why.to_owned() };
         let text = format!("{} is refused: {why}", connection.describe(client));
         self.strangers.insert(id);

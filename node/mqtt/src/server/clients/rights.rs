@@ -4,7 +4,7 @@
 //! |---|---|
 //! | when a message is queued | the scopes of the session's listener, or of its group's |
 //! | when a message is delivered | `Session::enqueue`, and [`Server::withhold`] for what has left the queue |
-//! | when a will is sent | `Server::publish_will`, and `Server::guess_will` for the clients of a lost node |
+//! | when a will is sent | `Server::publish_will`, and `Server::presume_will` for the clients of a lost node |
 
 use std::collections::VecDeque;
 

@@ -3,8 +3,8 @@
 //! | the record says | this server |
 //! |---|---|
 //! | a later connection exists | drops its session, without a will if that connection has one on the same topic |
-//! | the connection is open, but its node is gone | [guesses](orphans) that the client is gone too |
-//! | another node has guessed so of a connection here | claims again, and takes the will back |
+//! | the connection is open, but its node is gone | [presumes](orphans) that the client is gone too |
+//! | another node has presumed so of a connection here | claims again, and retracts the will |
 //! | the session lasts, but its node is gone | takes it from its [replica](replicas) when the client comes |
 //!
 //! No server waits for another, so both sides of a partition go on. `docs/decisions/0021-mqtt-failover.md` has the reasons.
@@ -209,7 +209,7 @@ impl Server {
             }
         }
         while may_retract && let Some(record) = topics.poll_contradicted() {
-            self.take_will_back(topics, now, &record);
+            self.retract_will(topics, now, &record);
         }
         // The listener makes the records come at once, but they are read as last values.
         while let Some(item) = topics.poll_item(now, listener) {
@@ -269,8 +269,8 @@ impl Server {
         }
     }
 
-    /// Answers another node's guess that the open connection of `record` is dead. The topics retract a retained will by themselves.
-    fn take_will_back(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
+    /// Refutes another node's presumption that the open connection of `record` is dead. The topics retract a retained will by themselves.
+    fn retract_will(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(session) = self.client_of(record).and_then(|client| self.sessions.get_mut(&client)) else { return };
         // The will of a later connection may be ahead of its record. A new claim would outrank that record, but not the will.
         let value = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));

@@ -1,6 +1,6 @@
 //! The wills of clients whose server is lost. An *orphan* is an open record for which no running node has a session.
 //!
-//! Such a will is a guess: the server may only be cut off, and the client may be back under another id. So **it is not published
+//! Such a will is only presumed: the server may only be cut off, and the client may be back under another id. So **it is not published
 //! while a live connection has a will on the same topic**, nor over a last value that was written since the server was last heard.
 //! `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
 
@@ -105,7 +105,7 @@ impl Server {
                 && !live.contains(&will.topic)
                 && !orphan.is_outdated(topics, now, &found, will)
             {
-                self.guess_will(topics, now, &found, Will { record: topic.clone(), claim, kind: WillKind::Presumed });
+                self.presume_will(topics, now, &found, Will { record: topic.clone(), claim, kind: WillKind::Presumed });
             }
             let is_own = found.holder.0 == topics.me().0;
             let adopted = if is_own { self.adopt_replica(topics, now, &topic) } else { None };
@@ -149,7 +149,7 @@ impl Server {
         live
     }
 
-    fn guess_will(&mut self, topics: &mut Topics, now: Now, found: &Record, mark: Will) {
+    fn presume_will(&mut self, topics: &mut Topics, now: Now, found: &Record, mark: Will) {
         let Some((will, _)) = &found.will else { return };
         if let Some((client, user)) = &found.author
             && !self.access.rights(client, user).may_write(&will.topic)

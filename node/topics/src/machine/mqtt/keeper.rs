@@ -42,7 +42,7 @@ pub(super) struct Keeper {
     /// The open records of this node whose connections another node has taken for dead.
     pub(super) contradicted: BTreeSet<Topic>,
     /// The retained wills that are not believed, and not retracted yet, by their topics.
-    pub(super) guesses: BTreeMap<Topic, Arc<Message>>,
+    pub(super) withheld_wills: BTreeMap<Topic, Arc<Message>>,
     /// The retained wills of this node's clients that an earlier write has [outranked](super::outranked), by their topics.
     pub(super) outranked: BTreeMap<Topic, Arc<Message>>,
 }
@@ -70,7 +70,7 @@ impl Topics {
             changed: BTreeSet::new(),
             present: BTreeSet::new(),
             contradicted: BTreeSet::new(),
-            guesses: BTreeMap::new(),
+            withheld_wills: BTreeMap::new(),
             outranked: BTreeMap::new(),
         });
         self.values.keep_all(&self.config);

@@ -154,12 +154,12 @@ impl Topics {
             .any(|span| span.next <= message.id.number)
     }
 
-    /// The topics of the guessed wills for `listener` that this node has withheld.
+    /// The topics of the presumed wills for `listener` that this node has withheld.
     pub(super) fn undecided_for(&self, listener: Handle) -> impl Iterator<Item = &Topic> {
-        let guesses = self.mqtt.keeper.iter().flat_map(|keeper| keeper.guesses.values());
-        guesses
-            .filter(move |guess| self.subscriptions_of(listener).any(|(_, own)| own.wants(guess)))
-            .map(|guess| guess.topic())
+        let withheld_wills = self.mqtt.keeper.iter().flat_map(|keeper| keeper.withheld_wills.values());
+        withheld_wills
+            .filter(move |presumed| self.subscriptions_of(listener).any(|(_, own)| own.wants(presumed)))
+            .map(|presumed| presumed.topic())
     }
 
     /// The positions of `listener`, for the node `to`. Its subscriptions must all have the same filters.

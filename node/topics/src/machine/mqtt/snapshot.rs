@@ -296,7 +296,7 @@ impl Topics {
                 _ => {}
             }
         }
-        // The positions are past a guess that this node has yet to decide on.
+        // The positions are past a presumed will that this node has yet to decide on.
         let owed: Vec<&Topic> = queue.owed.keys().chain(self.undecided_for(listener).filter(|_| is_replica)).collect();
         packer.number(END).number(owed.len() as u64);
         owed.iter().for_each(|topic| topic.put(&mut packer.out, 0));
@@ -482,7 +482,7 @@ impl Topics {
     }
 
     /// Takes note of a recent message in the queue of a replica, which this node may not have read. It would otherwise deliver a
-    /// second guess of the same will, or "correct" a value to the older one that it has.
+    /// second presumption of the same will, or "correct" a value to the older one that it has.
     fn learn_from_replica(&mut self, message: &Arc<Message>) {
         if self.age(message) > self.config.log_age {
             return;

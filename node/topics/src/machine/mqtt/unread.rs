@@ -52,7 +52,7 @@ fn prefix() -> String {
     format!("{RECORDS}unread/")
 }
 
-/// Whether a note is due if `message` may be unread. A will is published again by another node, or is a guess itself.
+/// Whether a note is due if `message` may be unread. A will is published again by another node, or is only presumed.
 fn needs_note(message: &Message) -> bool {
     message.draft.qos > 0 && message.will.is_none() && !message.topic().is_record()
 }

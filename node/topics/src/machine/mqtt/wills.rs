@@ -1,9 +1,11 @@
-//! Which wills of MQTT clients a keeper believes.
+//! Decides which wills of MQTT clients a keeper delivers.
 //!
-//! A will that a node publishes for the client of a lost server is a *guess*, and **a guess loses to every fact**. The facts are in
-//! the client's record: its server still runs, its server has ended the connection, or the client has connected again.
-//! A keeper that knows such a fact does not deliver the guess, and does not make it a last value. It writes the value that it has
-//! once more, just above the guess. This *retraction* reaches only the listeners that may have got the guess.
+//! When a server is lost, another node publishes the wills of its clients. Such a will is only *presumed*, because the server may
+//! just be cut off. The client's record can refute it: the server still runs, the server has ended the connection itself, or the
+//! client has connected again.
+//!
+//! A keeper neither delivers a refuted will nor makes it a last value. It writes the topic's present value once more, ranked just
+//! above the will. This *retraction* reaches only the listeners that may have got the will.
 
 use std::sync::Arc;
 
@@ -15,11 +17,11 @@ use crate::{
     values::{Past, RetractedBy},
 };
 
-/// What a node makes of a will.
+/// Whether this node takes a will for true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum Credibility {
     Believed,
-    /// The client's server seems to run. It will refute the guess, unless it has died a moment ago.
+    /// The client's server seems to run. It will refute the presumed will, unless it has died a moment ago.
     Doubted,
     Refuted,
 }
@@ -31,7 +33,7 @@ impl Topics {
     /// [`TopicError`]: nothing was written.
     pub fn put_will(&mut self, now: Now, draft: Draft, stamp: u64, will: Will) -> Result<MessageId, TopicError> {
         let id = self.write(now, draft, stamp, Some(Box::new(will.clone())))?;
-        // A session that resumes here later gets the guess from the log, and must not get another node's as well.
+        // A session that resumes here later gets the presumed will from the log, and must not get another node's as well.
         if let Some(record) = self.values.get_mut(&will.record).filter(|_| will.is_presumed()) {
             let delivered = &mut record.past.get_or_insert_default().delivered_will;
             *delivered = delivered.filter(|(claim, _)| *claim == will.claim).or(Some((will.claim, id)));
@@ -39,17 +41,17 @@ impl Topics {
         Ok(id)
     }
 
-    fn standing(&self, message: &Message, will: &Will) -> Standing {
+    fn credibility(&self, message: &Message, will: &Will) -> Credibility {
         let (Some(keeper), Some(record)) = (&self.mqtt.keeper, self.value(&will.record)) else {
-            return Standing::Believed;
+            return Credibility::Believed;
         };
         if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim {
-            return Standing::Believed;
+            return Credibility::Believed;
         }
         let server = record.id.source();
         // A connection here is no fact once another node has claimed its client: the server is about to drop it.
         if keeper.present.contains(&will.record) && server == self.me {
-            return Standing::Refuted;
+            return Credibility::Refuted;
         }
         let state = RecordState::of(record.stamp);
         // Two nodes may choose the same claim during a partition. Only the one whose record has won can confirm the will.
@@ -57,40 +59,40 @@ impl Topics {
         let is_presumed = will.is_presumed() || (is_same_connection && server.writer != message.id.writer);
         // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
         if !is_presumed || server == message.id.source() {
-            return Standing::Believed;
+            return Credibility::Believed;
         }
         match state {
             // An adopted session has no connection, and its record no longer says how the last one ended.
-            RecordState::Adopted => Standing::Believed,
-            _ if !is_same_connection => Standing::Refuted,
-            RecordState::Closed | RecordState::Ended => Standing::Refuted,
-            RecordState::Open if server == self.me => Standing::Refuted,
-            RecordState::Open if self.is_running(server.writer, server.epoch) => Standing::Doubted,
-            _ => Standing::Believed,
+            RecordState::Adopted => Credibility::Believed,
+            _ if !is_same_connection => Credibility::Refuted,
+            RecordState::Closed | RecordState::Ended => Credibility::Refuted,
+            RecordState::Open if server == self.me => Credibility::Refuted,
+            RecordState::Open if self.is_running(server.writer, server.epoch) => Credibility::Doubted,
+            _ => Credibility::Believed,
         }
     }
 
     /// Whether to deliver a message of a log. Only a will or a retraction may be left out.
     pub(crate) fn admit(&mut self, message: &Message) -> bool {
         let Some(will) = &message.will else { return true };
-        if self.standing(message, will) != Standing::Believed {
+        if self.credibility(message, will) != Credibility::Believed {
             self.note_contradiction(&will.record, will.claim);
             return false;
         }
         let is_own = message.id.source() == self.me;
         let is_late = !is_own && self.is_overtaken(message, will);
         let Some(record) = self.values.get_mut(&will.record) else { return true };
-        let Past { delivered_will: delivered, earlier_guess, retracted, .. } =
+        let Past { delivered_will: delivered, earlier_presumed, retracted, .. } =
             &mut **record.past.get_or_insert_default();
         let is_repeated = delivered.is_some_and(|(claim, id)| claim == will.claim && id != message.id);
         if will.is_retraction() {
             if is_repeated {
                 *delivered = None;
             }
-            let was_guessed_earlier = earlier_guess.take_if(|claim| *claim == will.claim).is_some();
+            let was_presumed_earlier = earlier_presumed.take_if(|claim| *claim == will.claim).is_some();
             let by = if message.is_retained() { RetractedBy::Value } else { RetractedBy::Birth };
             let follows_value = by == RetractedBy::Birth && *retracted == Some((will.claim, RetractedBy::Value));
-            let is_admitted = is_repeated || was_guessed_earlier || follows_value;
+            let is_admitted = is_repeated || was_presumed_earlier || follows_value;
             if is_admitted {
                 *retracted = Some((will.claim, by));
             }
@@ -103,7 +105,7 @@ impl Topics {
         true
     }
 
-    /// Whether `value` takes a guess back, and the listeners here have got something newer in its place: the client's last message.
+    /// Whether `value` is a retraction, and the listeners here have got something newer in its place: the client's last message.
     pub(crate) fn is_retracted_by_birth(&self, value: &Message) -> bool {
         let Some(will) = value.will.as_ref().filter(|will| will.is_retraction()) else { return false };
         let past = self.values.get(&will.record).and_then(|record| record.past.as_ref());
@@ -126,25 +128,25 @@ impl Topics {
             })
     }
 
-    /// Whether a message must not become a last value now, because it is a guess that this keeper does not believe.
+    /// Whether a message must not become a last value now, because it is a presumed will that this keeper does not believe.
     pub(crate) fn withholds(&mut self, message: &Arc<Message>) -> bool {
         let Some(will) = &message.will else { return self.withholds_closing(message) };
-        if !self.would_win(message) || self.standing(message, will) == Standing::Believed {
+        if !self.would_win(message) || self.credibility(message, will) == Credibility::Believed {
             return false;
         }
         let Some(keeper) = &mut self.mqtt.keeper else { return false };
-        if keeper.guesses.len() >= RECORDS_MAX {
+        if keeper.withheld_wills.len() >= RECORDS_MAX {
             return false;
         }
-        if keeper.guesses.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
-            keeper.guesses.insert(message.topic().clone(), Arc::clone(message));
+        if keeper.withheld_wills.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
+            keeper.withheld_wills.insert(message.topic().clone(), Arc::clone(message));
         }
         self.wake_keeper();
         self.note_contradiction(&will.record, will.claim);
         true
     }
 
-    /// Whether `message` closes the record of a connection in the stead of a server that runs.
+    /// Whether `message` is another node's attempt to close the record of a connection whose server still runs.
     fn withholds_closing(&mut self, message: &Message) -> bool {
         if self.mqtt.keeper.is_none() || !message.is_closing_record() {
             return false;
@@ -180,58 +182,58 @@ impl Topics {
         self.mqtt.keeper.as_mut()?.contradicted.pop_first()
     }
 
-    /// Decides on the retained guesses that were withheld, and repeats outranked wills. Call it when the keeper's listener is woken.
+    /// Decides on the retained wills that were withheld, and repeats outranked wills. Call it when the keeper's listener is woken.
     pub fn review_wills(&mut self, now: Now) {
         self.repeat_outranked(now);
         let Some(keeper) = &mut self.mqtt.keeper else { return };
         // A retraction repeats the value here, which must be the newest.
-        if keeper.guesses.is_empty() || !keeper.is_informed {
+        if keeper.withheld_wills.is_empty() || !keeper.is_informed {
             return;
         }
-        for (topic, guess) in std::mem::take(&mut keeper.guesses) {
-            let Some(will) = &guess.will else { continue };
-            if !self.would_win(&guess) {
+        for (topic, presumed) in std::mem::take(&mut keeper.withheld_wills) {
+            let Some(will) = &presumed.will else { continue };
+            if !self.would_win(&presumed) {
                 continue;
             }
-            match self.standing(&guess, will) {
-                Standing::Doubted => {
+            match self.credibility(&presumed, will) {
+                Credibility::Doubted => {
                     if let Some(keeper) = &mut self.mqtt.keeper {
-                        keeper.guesses.insert(topic, guess);
+                        keeper.withheld_wills.insert(topic, presumed);
                     }
                 }
-                Standing::Refuted => self.retract(now, &guess, will),
-                Standing::Believed => {
-                    // Listeners get it as a value, so this node's own guess would be a repetition.
-                    self.admit(&guess);
-                    self.merge_value(&guess, 0);
+                Credibility::Refuted => self.retract(now, &presumed, will),
+                Credibility::Believed => {
+                    // Listeners get it as a value, so this node's own presumed will would be a repetition.
+                    self.admit(&presumed);
+                    self.merge_value(&presumed, 0);
                 }
             }
         }
     }
 
-    /// Whether the last value on the topic of `guess` is a will with the same words, or another guess of the same `will`.
-    fn holds_same_will(&self, guess: &Message, will: &Will) -> bool {
-        let Some(value) = self.value(guess.topic()) else { return false };
+    /// Whether the last value on the topic of `presumed` is a will with the same payload, or another node's presumption of `will`.
+    fn holds_same_will(&self, presumed: &Message, will: &Will) -> bool {
+        let Some(value) = self.value(presumed.topic()) else { return false };
         let Some(held) = value.will.as_ref().filter(|held| !held.is_retraction()) else { return false };
-        let is_same_guess = held.is_presumed() && held.record == will.record && held.claim == will.claim;
-        is_same_guess || value.payload() == guess.payload()
+        let is_same_presumption = held.is_presumed() && held.record == will.record && held.claim == will.claim;
+        is_same_presumption || value.payload() == presumed.payload()
     }
 
-    fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
-        // Repeating that will corrects nobody. It would turn a guess into a fact, or outrank a birth that is still on its way here.
-        if self.holds_same_will(guess, will) {
+    fn retract(&mut self, now: Now, presumed: &Message, will: &Will) {
+        // Repeating that will corrects nobody. It would make a presumed will look confirmed, or outrank a birth that is still on its way here.
+        if self.holds_same_will(presumed, will) {
             return;
         }
-        let former = match self.value(guess.topic()) {
+        let former = match self.value(presumed.topic()) {
             Some(value) if !value.is_void(self.now) => Draft {
                 expiry_s: value.draft.expiry_s.map(|seconds| seconds.saturating_sub(self.age_s(value))),
                 ..value.draft.clone()
             },
-            _ => Draft::new(guess.topic().clone(), Bytes::new()),
+            _ => Draft::new(presumed.topic().clone(), Bytes::new()),
         };
         let draft = Draft { retain: true, receipt: false, qos: former.qos.min(1), client: None, ..former };
         let retraction = Will { kind: WillKind::Retraction, ..will.clone() };
         // Where the rules forbid this node the topic, they have forbidden the will of its client too.
-        let _ = self.put_will(now, draft, retraction.kind.stamp_above(guess.stamp), retraction);
+        let _ = self.put_will(now, draft, retraction.kind.stamp_above(presumed.stamp), retraction);
     }
 }
