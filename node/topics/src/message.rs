@@ -147,7 +147,7 @@ impl Message {
     }
 
     /// Whether `other` is this message, the same will as another node has published it, or its repetition by a retraction.
-    pub(crate) fn is_twin(&self, other: &Self) -> bool {
+    pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
         let repeats = match (&self.will, &other.will) {
             (Some(will), _) | (_, Some(will)) if will.is_retraction() => true,
             (Some(one), Some(other)) => one.record == other.record && one.claim == other.claim,

@@ -182,7 +182,7 @@ impl Topics {
         } else if writer == self.me.writer || orphan {
             self.due.push_values.get_or_insert(self.now.max(self.due.next_push));
         }
-        let is_repeated = old.as_ref().is_some_and(|old| old.is_twin(message));
+        let is_repeated = old.as_ref().is_some_and(|old| old.is_duplicate_of(message));
         if !is_repeated && (!message.is_void(self.now) || old.as_ref().is_some_and(|old| !old.is_void(self.now))) {
             self.value_listeners(message, old.as_deref(), Phase::Released)
                 .into_iter()
@@ -193,20 +193,20 @@ impl Topics {
         true
     }
 
-    /// `twin` repeats the value here. It is news to a listener that has had another value in between, on another node.
+    /// `duplicate` repeats the value here. It is news to a listener that has had another value in between, on another node.
     /// A replica cannot tell whether its original has had the will that a retraction undoes.
-    fn correct_listeners_ahead(&mut self, twin: &Message) {
-        let is_retraction = twin.will.as_ref().is_some_and(|will| will.is_retraction());
-        for listener in self.value_listeners(twin, None, Phase::Released) {
+    fn correct_listeners_ahead(&mut self, duplicate: &Message) {
+        let is_retraction = duplicate.will.as_ref().is_some_and(|will| will.is_retraction());
+        for listener in self.value_listeners(duplicate, None, Phase::Released) {
             let Some(queue) = self.inbox.queues.get_mut(&listener) else { continue };
-            if queue.ahead.get(twin.topic()).is_some_and(|stamp| *stamp < twin.stamp) {
-                // A listener that has fallen back still lacks the value that it has had, which may come after this twin.
-                if queue.ahead.get(twin.topic()) != Some(&FALLEN_BACK) {
-                    queue.ahead.remove(twin.topic());
+            if queue.ahead.get(duplicate.topic()).is_some_and(|stamp| *stamp < duplicate.stamp) {
+                // A listener that has fallen back still lacks the value that it has had, which may come after this duplicate.
+                if queue.ahead.get(duplicate.topic()) != Some(&FALLEN_BACK) {
+                    queue.ahead.remove(duplicate.topic());
                 }
-                self.mark_owed(listener, twin.topic(), self.now);
+                self.mark_owed(listener, duplicate.topic(), self.now);
             } else if queue.is_replica && is_retraction {
-                self.mark_owed(listener, twin.topic(), self.now);
+                self.mark_owed(listener, duplicate.topic(), self.now);
             }
         }
     }
@@ -259,7 +259,9 @@ impl Topics {
         {
             *stamp = FALLEN_BACK;
         }
-        if !self.leaving && self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_twin(message)) {
+        if !self.leaving
+            && self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_duplicate_of(message))
+        {
             self.mark_owed(listener, message.topic(), self.now + CORRECTION_DELAY);
         } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.owed.remove(message.topic());
