@@ -7,6 +7,7 @@
 //! This crate is an inner part of `banyan-node`, which re-exports what programs need. Its other items may change.
 
 mod advert;
+mod block_map;
 mod config;
 mod error;
 mod inbox;
@@ -17,7 +18,6 @@ mod machine;
 mod message;
 mod name;
 mod scope;
-mod shelf;
 mod trie;
 mod values;
 mod will;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     Filter, Handle, Message, MessageId, Micros, TIME_MAX, Topic,
     advert::Levels,
+    block_map::{BlockMap, Entry},
     message::Source,
-    shelf::{Entry, Shelf},
     wire::{self, Start},
 };
 
@@ -17,8 +17,8 @@ const RUN_BYTES: usize = 128;
 #[derive(Debug)]
 pub(crate) struct Log {
     /// The messages of QoS 1 and 2, and those of QoS 0, as [`wire::put_body`] writes them.
-    reliable: Shelf<Head>,
-    lossy: Shelf<Head>,
+    reliable: BlockMap<Head>,
+    lossy: BlockMap<Head>,
     index: Index,
     /// Memory of the held messages of QoS 0.
     lossy_bytes: usize,
@@ -45,7 +45,7 @@ pub(crate) struct Held<'a>(Entry<'a, Head>);
 #[derive(Debug)]
 struct Index {
     /// The runs with their topics, keyed by their first message number. Runs do not overlap.
-    runs: Shelf<Run>,
+    runs: BlockMap<Run>,
     bytes: usize,
     /// Messages before this number have been evicted, and have also been dropped from the index.
     forgotten: u64,
@@ -113,7 +113,7 @@ fn text(topic: &[u8]) -> &str {
 impl Default for Log {
     fn default() -> Self {
         let index = Index {
-            runs: Shelf::default(),
+            runs: BlockMap::default(),
             bytes: 0,
             forgotten: 0,
             forgotten_born: -TIME_MAX,
@@ -156,8 +156,8 @@ impl Log {
         }
         let weight = message.weight();
         let head = Head { stamp, born, client: draft.client, weight: weight as u32 };
-        let shelf = if draft.qos == 0 { &mut self.lossy } else { &mut self.reliable };
-        shelf.insert(number, head, wire::body_bytes_max(message), |out| {
+        let blocks = if draft.qos == 0 { &mut self.lossy } else { &mut self.reliable };
+        blocks.insert(number, head, wire::body_bytes_max(message), |out| {
             wire::put_body(draft, message.will.as_deref(), out);
         });
         self.bytes += weight;
@@ -226,13 +226,13 @@ impl Log {
     }
 
     fn evict_first(&mut self, is_lossy: bool) {
-        let shelf = if is_lossy { &mut self.lossy } else { &mut self.reliable };
-        let Some(Entry { key, head: Head { born, weight, .. }, bytes }) = shelf.first() else { return };
+        let blocks = if is_lossy { &mut self.lossy } else { &mut self.reliable };
+        let Some(Entry { key, head: Head { born, weight, .. }, bytes }) = blocks.first() else { return };
         self.bytes -= weight as usize;
         self.lossy_bytes -= if is_lossy { weight as usize } else { 0 };
         let run = Run { end: key + 1, is_lossy, first_born: born, last_born: born };
         self.index.insert(key, run, wire::topic_of_body(bytes));
-        shelf.remove_first();
+        blocks.remove_first();
     }
 
     /// Drops the first run of the index.
@@ -282,8 +282,9 @@ impl Log {
             Start::Number(number) => return (number.min(end), false),
             Start::Time(time) => time,
         };
-        let after =
-            |shelf: &Shelf<Head>| shelf.before(end).find(|held| held.head.born < time).map_or(0, |held| held.key + 1);
+        let after = |blocks: &BlockMap<Head>| {
+            blocks.before(end).find(|held| held.head.born < time).map_or(0, |held| held.key + 1)
+        };
         let (after_held, index) = (after(&self.reliable).max(after(&self.lossy)), &self.index);
         let mut runs = index.runs.before(end).take_while(|run| run.head.end > after_held);
         match runs.find(|run| run.head.first_born < time) {

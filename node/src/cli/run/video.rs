@@ -9,7 +9,7 @@ use std::{
 use banyan_system::text;
 use banyan_video::{
     live::{Audience, turnout},
-    record::{Pattern, Recorders, Shelf, TRACKS_MAX},
+    record::{Archive, Pattern, Recorders, TRACKS_MAX},
     rtmp::Rtmp,
     rtsp::server::Server,
 };
@@ -142,9 +142,9 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
     }
     #[cfg(feature = "video")]
     start_sharing(args, node, audience, services).await?;
-    if let Some(shelf) = open_shelf(args, &data_dir)? {
+    if let Some(archive) = open_archive(args, &data_dir)? {
         let length = video.record_length.unwrap_or(RECORD_LENGTH);
-        let recorders = Recorders::new(video.record.iter().cloned().collect(), length, video.record_age, shelf);
+        let recorders = Recorders::new(video.record.iter().cloned().collect(), length, video.record_age, archive);
         node.sender().set_recorder(Box::new(recorders.remover()));
         services.start(node, recorders);
     }
@@ -152,20 +152,20 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
 }
 
 /// The node's recordings, if it makes any or has made any. Earlier ones are played and aged without `--record` too.
-fn open_shelf(args: &Run, data_dir: &Path) -> Outcome<Option<Shelf>> {
+fn open_archive(args: &Run, data_dir: &Path) -> Outcome<Option<Archive>> {
     let folder = args.video.record_dir.clone().unwrap_or_else(|| data_dir.join("recordings"));
     if let (Some(quota), false) = (args.video.record_quota, args.video.record.is_empty()) {
-        return Shelf::open(&folder, data_dir, quota).map(Some).map_err(|error| {
+        return Archive::open(&folder, data_dir, quota).map(Some).map_err(|error| {
             Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
         });
     }
-    if !Shelf::exists(data_dir) {
+    if !Archive::exists(data_dir) {
         return Ok(None);
     }
     // Nothing is written into the folder. It only says where to look for recordings that have moved.
     let folder = if folder.is_dir() { &folder } else { data_dir };
-    let shelf = Shelf::open(folder, data_dir, u64::MAX);
-    Ok(shelf.inspect_err(|error| tracing::warn!("earlier recordings are neither played nor deleted: {error}")).ok())
+    let archive = Archive::open(folder, data_dir, u64::MAX);
+    Ok(archive.inspect_err(|error| tracing::warn!("earlier recordings are neither played nor deleted: {error}")).ok())
 }
 
 /// Starts the HTTPS port for sharing, if the settings name one.

@@ -155,12 +155,12 @@ impl Entry {
         }
     }
 
-    /// Follows the recording into `shelf`, whose disk is at `mount`, if it was moved or copied there. Returns whether it was.
-    pub(super) fn follow_into(&mut self, shelf: &Path, mount: &Path) -> bool {
-        if self.folder.parent() == Some(shelf) {
+    /// Follows the recording into `archive`, whose disk is at `mount`, if it was moved or copied there. Returns whether it was.
+    pub(super) fn follow_into(&mut self, archive: &Path, mount: &Path) -> bool {
+        if self.folder.parent() == Some(archive) {
             return false;
         }
-        let moved = shelf.join(self.name());
+        let moved = archive.join(self.name());
         let before = std::mem::replace(&mut self.folder, moved);
         let is_there = if self.modified.is_some() { self.is_intact() } else { self.file().is_file() };
         if is_there {

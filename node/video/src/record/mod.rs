@@ -1,20 +1,20 @@
 //! Recording: the node follows tracks, and writes them into files by time.
 //!
 //! ```text
-//! track ─► reader ─► backlog ─► writer ─► shelf
+//! track ─► reader ─► backlog ─► writer ─► archive
 //! ```
 //!
 //! The [reader] tells an end in order from a loss. The [backlog] bridges a slow or absent disk. The [writer] cuts a track into
-//! files, and accounts for what they lack. The [shelf] keeps the files within their quota and age, and knows how far each
+//! files, and accounts for what they lack. The [archive] keeps the files within their quota and age, and knows how far each
 //! track is recorded. So a recorder that starts again reads all that the mesh still has, and goes on where it has left off.
 
+mod archive;
 mod backlog;
 pub(crate) mod entry;
 pub mod index;
 mod outages;
 mod pattern;
 mod reader;
-mod shelf;
 mod writer;
 
 use std::{
@@ -41,15 +41,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+pub use self::{
+    archive::Archive,
+    entry::SENTINEL,
+    pattern::{InvalidPattern, Pattern},
+};
 use self::{
     backlog::{BUFFER_BYTES, Backlog},
     reader::Reader,
     writer::Writer,
-};
-pub use self::{
-    entry::SENTINEL,
-    pattern::{InvalidPattern, Pattern},
-    shelf::Shelf,
 };
 
 /// Maximum number of tracks that are recorded at a time.
@@ -65,7 +65,7 @@ pub struct Recorders {
     patterns: BTreeSet<Pattern>,
     length: Duration,
     age: Option<Duration>,
-    shelf: Arc<Mutex<Shelf>>,
+    archive: Arc<Mutex<Archive>>,
     /// The free part of the buffer that all backlogs share.
     room: Arc<Semaphore>,
     running: BTreeMap<TrackName, Running>,
@@ -91,34 +91,34 @@ impl Service for Recorders {
 impl Recorders {
     /// Recorders of the tracks of `patterns`. Their files have `length`, and are deleted at `age`.
     /// Without patterns they only look after earlier recordings.
-    pub fn new(patterns: BTreeSet<Pattern>, length: Duration, age: Option<Duration>, mut shelf: Shelf) -> Self {
-        shelf.plan(patterns.len(), length);
-        let (shelf, room) = (Arc::new(Mutex::new(shelf)), Arc::new(Semaphore::new(BUFFER_BYTES)));
-        Self { patterns, length, age, shelf, room, running: BTreeMap::new() }
+    pub fn new(patterns: BTreeSet<Pattern>, length: Duration, age: Option<Duration>, mut archive: Archive) -> Self {
+        archive.plan(patterns.len(), length);
+        let (archive, room) = (Arc::new(Mutex::new(archive)), Arc::new(Semaphore::new(BUFFER_BYTES)));
+        Self { patterns, length, age, archive, room, running: BTreeMap::new() }
     }
 
     /// A function that deletes the recording in a folder, and returns `false` if the folder holds none of this node. It blocks.
     pub fn remover(&self) -> impl Fn(&Path) -> io::Result<bool> + Send + Sync + use<> {
-        let shelf = Arc::clone(&self.shelf);
-        move |folder| lock(&shelf).remove(folder)
+        let archive = Arc::clone(&self.archive);
+        move |folder| lock(&archive).remove(folder)
     }
 
     /// Records until `stop` is cancelled, and then writes what is buffered.
     async fn record(mut self, node: Node, stop: CancellationToken) {
         let (mut named, mut prefixes) = (Vec::new(), Vec::new());
-        // No task holds the shelf yet, so its lock does not wait for a disk.
-        let unfinished = std::mem::take(&mut lock(&self.shelf).unfinished);
+        // No task holds the archive yet, so its lock does not wait for a disk.
+        let unfinished = std::mem::take(&mut lock(&self.archive).unfinished);
         for pattern in &self.patterns {
             match pattern {
                 Pattern::Track(track) => {
-                    let broke_off = lock(&self.shelf).left_off(track).is_some_and(|left_off| !left_off.is_meant);
+                    let broke_off = lock(&self.archive).left_off(track).is_some_and(|left_off| !left_off.is_meant);
                     named.push((track.clone(), if broke_off { Start::Oldest } else { Start::Latest }));
                 }
                 Pattern::Prefix(prefix) => prefixes.push((prefix.clone(), node.video().add_recorder(pattern))),
             }
         }
         let tracks: Vec<TrackName> = named.iter().map(|(track, _)| track.clone()).collect();
-        lock(&self.shelf).list_in(node.video().clone(), &tracks);
+        lock(&self.archive).list_in(node.video().clone(), &tracks);
         for (track, from) in named {
             self.start(&node, track, from, None, &stop);
         }
@@ -126,7 +126,7 @@ impl Recorders {
             self.doubt_end(&node, &track, format!("{name} may end early, because the node or the disk has failed"));
         }
         if let Some(age) = self.age {
-            banyan_system::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.shelf), age)));
+            banyan_system::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.archive), age)));
         }
         while !prefixes.is_empty() && !stop.is_cancelled() {
             self.search(&node, &prefixes, &stop).await;
@@ -191,7 +191,7 @@ impl Recorders {
         let (backlog, queue) = Backlog::new(Arc::clone(&self.room), BUFFER_BYTES);
         // Each file gets its greatest size when it begins.
         let reel = Reel::new(self.length, u64::MAX);
-        let writer = Writer::new(track.clone(), Arc::clone(&self.shelf), reel, status.clone(), stop.clone());
+        let writer = Writer::new(track.clone(), Arc::clone(&self.archive), reel, status.clone(), stop.clone());
         let release = stop.child_token();
         let reader = Reader { track: track.clone(), backlog, status: status.clone() };
         banyan_system::spawn(reader.run(node.clone(), from, release.clone()));
@@ -200,10 +200,10 @@ impl Recorders {
 }
 
 /// Deletes the recordings that are older than `age`, again and again.
-async fn expire(shelf: Arc<Mutex<Shelf>>, age: Duration) {
+async fn expire(archive: Arc<Mutex<Archive>>, age: Duration) {
     while let Some(time) = SystemTime::now().checked_sub(age) {
-        let shelf = Arc::clone(&shelf);
-        let _ = spawn_blocking(move || lock(&shelf).expire(time)).await;
+        let archive = Arc::clone(&archive);
+        let _ = spawn_blocking(move || lock(&archive).expire(time)).await;
         sleep(EXPIRY_INTERVAL.min(age / 2)).await;
     }
 }

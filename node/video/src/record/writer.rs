@@ -15,11 +15,11 @@ use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Shelf,
+    Archive,
+    archive::LeftOff,
     backlog::{Item, Notice, ObjectId, Timed},
     entry::utc,
     outages::Outages,
-    shelf::LeftOff,
 };
 
 /// The pause before a file that could not be created is tried again. The backlog holds the track meanwhile.
@@ -53,7 +53,7 @@ struct Gap {
 #[derive(Debug)]
 pub(super) struct Writer {
     track: TrackName,
-    shelf: Arc<Mutex<Shelf>>,
+    archive: Arc<Mutex<Archive>>,
     follower: Follower,
     reel: Reel,
     status: RecorderStatus,
@@ -83,7 +83,7 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(
         track: TrackName,
-        shelf: Arc<Mutex<Shelf>>,
+        archive: Arc<Mutex<Archive>>,
         reel: Reel,
         status: RecorderStatus,
         stop: CancellationToken,
@@ -91,7 +91,7 @@ impl Writer {
         let follower = Follower::default();
         Self {
             track,
-            shelf,
+            archive,
             follower,
             reel,
             status,
@@ -113,8 +113,8 @@ impl Writer {
 
     /// Writes until the queue is closed and empty.
     pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Timed>) {
-        // This also passes on what the shelf has found when it opened.
-        self.left_off = self.on_shelf(|shelf, track| Ok(shelf.left_off(track))).await.unwrap_or_default();
+        // This also passes on what the archive has found when it opened.
+        self.left_off = self.with_archive(|archive, track| Ok(archive.left_off(track))).await.unwrap_or_default();
         while let Some((item, at_ms)) = queue.recv().await {
             match item {
                 Item::Object(payload, object, _room) => {
@@ -178,7 +178,7 @@ impl Writer {
         }
         if self.reel.take_key() && self.has_file {
             self.key_id = Some(object.id);
-            self.note(move |shelf, track| shelf.note_key(track, object)).await;
+            self.note(move |archive, track| archive.note_key(track, object)).await;
         }
         if let Err(error) = pushed {
             self.fail(error.to_string());
@@ -250,7 +250,7 @@ impl Writer {
             left_off.next_id = Some(next.id);
             left_off.is_meant = true;
         }
-        self.note(move |shelf, track| shelf.note_meant_end(track, next)).await;
+        self.note(move |archive, track| archive.note_meant_end(track, next)).await;
     }
 
     async fn on_recorded(&mut self, at_ms: u64) {
@@ -348,8 +348,8 @@ impl Writer {
         let at_ms = self.begins_ms.take().unwrap_or(at_ms);
         loop {
             let title = self.title.clone();
-            let begun = self.on_shelf(move |shelf, track| {
-                Ok((shelf.begin(track, epoch, at_ms / 1000, number, title.as_deref())?, shelf.file_bytes_max()))
+            let begun = self.with_archive(move |archive, track| {
+                Ok((archive.begin(track, epoch, at_ms / 1000, number, title.as_deref())?, archive.file_bytes_max()))
             });
             match begun.await {
                 Ok((name, bytes_max)) => {
@@ -368,7 +368,7 @@ impl Writer {
 
     async fn write(&self, bytes: Vec<u8>) -> io::Result<()> {
         let length = bytes.len() as u64;
-        self.on_shelf(move |shelf, track| shelf.write(track, &bytes)).await?;
+        self.with_archive(move |archive, track| archive.write(track, &bytes)).await?;
         self.status.change(|recorder| recorder.written_bytes += length);
         Ok(())
     }
@@ -376,21 +376,21 @@ impl Writer {
     async fn end_file(&mut self) {
         self.has_file = false;
         self.status.change(|recorder| recorder.file = None);
-        if let Err(error) = self.on_shelf(Shelf::end).await {
+        if let Err(error) = self.with_archive(Archive::end).await {
             self.status.warn(format!("a recording becomes a package only later: {error}"));
         }
     }
 
-    /// Runs `work` on a thread that may block, and passes on what the shelf warns of.
-    async fn on_shelf<T: Send + 'static>(
+    /// Runs `work` on a thread that may block, and passes on what the archive warns of.
+    async fn with_archive<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut Shelf, &TrackName) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut Archive, &TrackName) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let shelf = Arc::clone(&self.shelf);
+        let archive = Arc::clone(&self.archive);
         let track = self.track.clone();
         let done = spawn_blocking(move || {
-            let mut shelf = lock(&shelf);
-            (work(&mut shelf, &track), shelf.take_warning())
+            let mut archive = lock(&archive);
+            (work(&mut archive, &track), archive.take_warning())
         });
         let (result, warning) = done.await.map_err(io::Error::other)?;
         if let Some(warning) = warning {
@@ -399,10 +399,10 @@ impl Writer {
         result
     }
 
-    /// Like [`Self::on_shelf`], for `work` that cannot fail.
-    async fn note(&self, work: impl FnOnce(&mut Shelf, &TrackName) + Send + 'static) {
-        let noted = self.on_shelf(move |shelf, track| {
-            work(shelf, track);
+    /// Like [`Self::with_archive`], for `work` that cannot fail.
+    async fn note(&self, work: impl FnOnce(&mut Archive, &TrackName) + Send + 'static) {
+        let noted = self.with_archive(move |archive, track| {
+            work(archive, track);
             Ok(())
         });
         // A panic has been logged.
@@ -457,7 +457,7 @@ impl Writer {
         let from = from_ms.map_or_else(|| "the beginning".to_owned(), |from_ms| utc(from_ms / 1000));
         let until = utc(until_ms.max(from_ms.unwrap_or(0)) / 1000);
         logging::info!(track = %self.track, "the recording lacks the time from {from} to {until}");
-        self.note(move |shelf, track| shelf.note_missing(track, missing_s)).await;
+        self.note(move |archive, track| archive.note_missing(track, missing_s)).await;
     }
 }
 
@@ -482,11 +482,11 @@ mod tests {
     /// A writer into `folder/library`, whose objects the test queues.
     fn start(folder: &Path, video: &VideoStatus) -> (Backlog, impl Future<Output = ()> + use<>) {
         let track = TrackName::new("t").expect("a name");
-        let shelf = Shelf::open(&folder.join("library"), folder, 1 << 30).expect("it opens");
+        let archive = Archive::open(&folder.join("library"), folder, 1 << 30).expect("it opens");
         let (backlog, queue) = Backlog::new(Arc::new(Semaphore::new(1 << 20)), 1 << 20);
         let reel = Reel::new(Duration::MAX, u64::MAX);
         let status = video.add_recorder(&track);
-        (backlog, Writer::new(track, Arc::new(Mutex::new(shelf)), reel, status, CancellationToken::new()).run(queue))
+        (backlog, Writer::new(track, Arc::new(Mutex::new(archive)), reel, status, CancellationToken::new()).run(queue))
     }
 
     /// A later object of the publication `epoch`.
@@ -563,9 +563,10 @@ mod tests {
                 if restarts {
                     drop(backlog);
                     writing.await.expect("it ends");
-                    let shelf = Shelf::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
+                    let archive =
+                        Archive::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
                     let track = TrackName::new("t").expect("a name");
-                    back_ms = shelf.left_off(&track).map_or(now_ms, |left_off| left_off.at_ms) + away_s * 1000;
+                    back_ms = archive.left_off(&track).map_or(now_ms, |left_off| left_off.at_ms) + away_s * 1000;
                     let restarted = start(folder.path(), &video);
                     backlog = restarted.0;
                     writing = tokio::spawn(restarted.1);
@@ -731,8 +732,9 @@ mod tests {
                 drop(backlog);
                 writing.await;
                 if !has_beginning {
-                    let shelf = Shelf::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
-                    let next_id = shelf.left_off(&track).and_then(|left_off| left_off.next_id).expect("it is noted");
+                    let archive =
+                        Archive::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
+                    let next_id = archive.left_off(&track).and_then(|left_off| left_off.next_id).expect("it is noted");
                     first = usize::try_from(next_id).expect("it is small");
                 }
             }

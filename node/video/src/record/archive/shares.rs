@@ -19,7 +19,7 @@ pub(super) enum Limit {
     Recordings(usize),
 }
 
-/// What one track has on the shelf.
+/// What one track has in the archive.
 #[derive(Debug, Default)]
 struct Usage {
     bytes: u64,

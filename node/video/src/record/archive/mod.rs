@@ -59,7 +59,7 @@ const LAST_DELETED: &str = "also the last one of a track, which was larger than 
 
 /// The recordings of a node.
 #[derive(Debug)]
-pub struct Shelf {
+pub struct Archive {
     folder: PathBuf,
     /// The mount point of the folder's disk.
     mount: PathBuf,
@@ -106,13 +106,13 @@ impl OpenFile {
     }
 }
 
-impl Shelf {
+impl Archive {
     /// Whether the node with `data_dir` has ever recorded.
     pub fn exists(data_dir: &Path) -> bool {
         data_dir.join(LEDGER).exists()
     }
 
-    /// Opens the shelf, and completes the recordings that a crash has left open. A damaged ledger is begun anew, so
+    /// Opens the archive, and completes the recordings that a crash has left open. A damaged ledger is begun anew, so
     /// its recordings stay for good.
     pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
         let was_missing = !folder.exists();
@@ -125,7 +125,7 @@ impl Shelf {
             }
             Err(loss) => return Err(io::Error::other(loss)),
         };
-        let mut shelf = Self {
+        let mut archive = Self {
             folder: std::path::absolute(folder)?,
             mount: mount_point(folder)?,
             ledger,
@@ -140,29 +140,29 @@ impl Shelf {
             warning,
             status: VideoStatus::default(),
         };
-        shelf.follow_moved();
-        for entry in shelf.entries.iter().filter(|entry| entry.modified.is_none() && entry.file().exists()) {
+        archive.follow_moved();
+        for entry in archive.entries.iter().filter(|entry| entry.modified.is_none() && entry.file().exists()) {
             let track = entry.source.as_ref().map_or(entry.stem(), |(track, _)| track.as_str());
-            shelf.unfinished.insert(track.to_owned(), entry.name());
+            archive.unfinished.insert(track.to_owned(), entry.name());
         }
-        shelf.review();
-        if was_missing && shelf.entries.back().is_some_and(|last| last.folder.starts_with(&shelf.folder)) {
-            let folder = shelf.folder.display();
-            shelf.warning = Some(format!(
+        archive.review();
+        if was_missing && archive.entries.back().is_some_and(|last| last.folder.starts_with(&archive.folder)) {
+            let folder = archive.folder.display();
+            archive.warning = Some(format!(
                 "{folder} was missing, so its recordings are no longer deleted by age or quota; if it has moved, name \
                  the new place with --record-dir"
             ));
         }
         // The disk may be gone for good, so this is no reason not to record.
-        if let Some(Entry { folder, mount: Some(mount), is_absent: true, .. }) = shelf.entries.back()
-            && folder.starts_with(&shelf.folder)
-            && is_below(mount, &shelf.mount)
+        if let Some(Entry { folder, mount: Some(mount), is_absent: true, .. }) = archive.entries.back()
+            && folder.starts_with(&archive.folder)
+            && is_below(mount, &archive.mount)
         {
-            let (mount, other) = (mount.display(), shelf.mount.display());
-            shelf.warning = Some(format!("nothing is mounted on {mount}, so recordings go to the disk of {other}"));
+            let (mount, other) = (mount.display(), archive.mount.display());
+            archive.warning = Some(format!("nothing is mounted on {mount}, so recordings go to the disk of {other}"));
         }
-        shelf.save();
-        Ok(shelf)
+        archive.save();
+        Ok(archive)
     }
 
     /// Sets the number of recorded tracks, and the greatest length of their files.
@@ -239,7 +239,7 @@ impl Shelf {
     /// Appends to the recording of `track`, after deleting what the quota or a full disk demands.
     pub(super) fn write(&mut self, track: &TrackName, bytes: &[u8]) -> io::Result<()> {
         self.make_room(track, bytes.len() as u64)?;
-        if let Err(error) = self.with_disk_space(track, |shelf| shelf.append(track, bytes)) {
+        if let Err(error) = self.with_disk_space(track, |archive| archive.append(track, bytes)) {
             // The file ends now. Deleting it would trade most of a lesson for its rest, so it stays as long as it would have been open.
             let length = self.length;
             if let Some((open, entry)) = self.open_recording(track) {

@@ -12,7 +12,7 @@ const BLOCK_ENTRIES: usize = 128;
 
 /// The map. Each entry also has a head of the type `T`.
 #[derive(Debug)]
-pub(crate) struct Shelf<T> {
+pub(crate) struct BlockMap<T> {
     /// In the order of their keys. No block is empty.
     blocks: VecDeque<Block<T>>,
     len: usize,
@@ -36,7 +36,7 @@ struct Slot<T> {
     head: T,
 }
 
-/// An entry of a [`Shelf`].
+/// An entry of a [`BlockMap`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Entry<'a, T> {
     pub(crate) key: u64,
@@ -44,13 +44,13 @@ pub(crate) struct Entry<'a, T> {
     pub(crate) bytes: &'a [u8],
 }
 
-impl<T> Default for Shelf<T> {
+impl<T> Default for BlockMap<T> {
     fn default() -> Self {
         Self { blocks: VecDeque::new(), len: 0, end: 0 }
     }
 }
 
-impl<T: Copy> Shelf<T> {
+impl<T: Copy> BlockMap<T> {
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
@@ -78,7 +78,7 @@ impl<T: Copy> Shelf<T> {
         })
     }
 
-    /// The block and the slot of [`Shelf::at_or_after`]; without such an entry, the first slot after all blocks.
+    /// The block and the slot of [`BlockMap::at_or_after`]; without such an entry, the first slot after all blocks.
     #[inline]
     fn seek(&self, key: u64) -> (usize, usize) {
         if key >= self.end { (self.blocks.len(), 0) } else { self.search(key) }
@@ -214,29 +214,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shelf_agrees_with_a_sorted_map() {
+    fn a_block_map_agrees_with_a_sorted_map() {
         for seed in banyan_testkit::seeds(0..30) {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let (mut shelf, mut map) = (Shelf::default(), BTreeMap::new());
+            let (mut blocks, mut map) = (BlockMap::default(), BTreeMap::new());
             let (longest, scattered) = ([2, 300, 2 * BLOCK_BYTES][rng.usize(..3)], rng.u8(..60));
             for step in 0..1000 {
                 let key = if rng.u8(..100) < scattered { rng.u64(..=step) } else { step };
                 match rng.u8(..10) {
-                    0 => _ = (shelf.remove_first(), map.pop_first()),
-                    1 => _ = (shelf.remove(key), map.remove(&key)),
+                    0 => _ = (blocks.remove_first(), map.pop_first()),
+                    1 => _ = (blocks.remove(key), map.remove(&key)),
                     _ if map.contains_key(&key) => {}
                     _ => {
                         let bytes = vec![step as u8; rng.usize(..longest)];
-                        shelf.insert(key, step, bytes.len(), |out| out.extend_from_slice(&bytes));
+                        blocks.insert(key, step, bytes.len(), |out| out.extend_from_slice(&bytes));
                         map.insert(key, (step, bytes));
                     }
                 }
                 let key = rng.u64(..step + 3);
-                let found = shelf.first().into_iter().chain(shelf.at_or_after(key)).chain(shelf.before(key).take(3));
+                let found = blocks.first().into_iter().chain(blocks.at_or_after(key)).chain(blocks.before(key).take(3));
                 let known = map.iter().take(1).chain(map.range(key..).take(1)).chain(map.range(..key).rev().take(3));
                 let known = known.map(|(key, (head, bytes))| (*key, *head, &bytes[..]));
                 assert!(found.map(|entry| (entry.key, entry.head, entry.bytes)).eq(known), "seed {seed}, step {step}");
-                assert_eq!(shelf.len(), map.len());
+                assert_eq!(blocks.len(), map.len());
             }
         }
     }
