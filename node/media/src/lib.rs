@@ -65,7 +65,7 @@ pub use remux::{
     muxer::{is_share, share_title},
     playback::{Playback, PlaybackError},
     push::Pushed,
-    reel::{Cut, Reel},
+    segmenter::{Cut, FileSegmenter},
 };
 pub use segments::Segments;
 pub use service::{Service, ServiceError};

@@ -26,7 +26,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::Reel;
+use banyan_media::FileSegmenter;
 use banyan_runtime::{
     Node, Start,
     service::Service,
@@ -190,8 +190,8 @@ impl Recorders {
         let status = node.video().add_recorder(&track);
         let (backlog, queue) = Backlog::new(Arc::clone(&self.room), BUFFER_BYTES);
         // Each file gets its greatest size when it begins.
-        let reel = Reel::new(self.length, u64::MAX);
-        let writer = Writer::new(track.clone(), Arc::clone(&self.archive), reel, status.clone(), stop.clone());
+        let segmenter = FileSegmenter::new(self.length, u64::MAX);
+        let writer = Writer::new(track.clone(), Arc::clone(&self.archive), segmenter, status.clone(), stop.clone());
         let release = stop.child_token();
         let reader = Reader { track: track.clone(), backlog, status: status.clone() };
         banyan_system::spawn(reader.run(node.clone(), from, release.clone()));

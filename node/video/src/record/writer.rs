@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::{Cut, Follower, Reel, is_share, share_title};
+use banyan_media::{Cut, FileSegmenter, Follower, is_share, share_title};
 use banyan_runtime::video::{RecorderStatus, SHORT_OUTAGE};
 use banyan_system::{lock, logging, spawn_blocking};
 use tokio::{sync::mpsc, time::sleep};
@@ -55,7 +55,7 @@ pub(super) struct Writer {
     track: TrackName,
     archive: Arc<Mutex<Archive>>,
     follower: Follower,
-    reel: Reel,
+    segmenter: FileSegmenter,
     status: RecorderStatus,
     stop: CancellationToken,
     has_file: bool,
@@ -84,7 +84,7 @@ impl Writer {
     pub(super) fn new(
         track: TrackName,
         archive: Arc<Mutex<Archive>>,
-        reel: Reel,
+        segmenter: FileSegmenter,
         status: RecorderStatus,
         stop: CancellationToken,
     ) -> Self {
@@ -93,7 +93,7 @@ impl Writer {
             track,
             archive,
             follower,
-            reel,
+            segmenter,
             status,
             stop,
             has_file: false,
@@ -169,20 +169,20 @@ impl Writer {
         }
         let recorded_ms = *self.recorded_ms.get_or_insert(at_ms);
         // A key frame that a pause has released belongs to no object.
-        self.reel.take_key();
+        self.segmenter.take_key();
         let pushed = self.follower.push(payload);
         self.cut(at_ms).await;
         // This object completes the key frame with which the file was to begin, unless the rest of that frame has not come again.
         if resumes && self.begins_ms.is_some() && !self.follower.holds_picture() {
             self.status.warn(LATE_KEY.to_owned());
         }
-        if self.reel.take_key() && self.has_file {
+        if self.segmenter.take_key() && self.has_file {
             self.key_id = Some(object.id);
             self.note(move |archive, track| archive.note_key(track, object)).await;
         }
         if let Err(error) = pushed {
             self.fail(error.to_string());
-        } else if self.reel.is_whole() {
+        } else if self.segmenter.is_whole() {
             self.on_recorded(at_ms).await;
         } else if !self.has_failed() && at_ms.saturating_sub(recorded_ms) > UNREADABLE_MS {
             self.fail(UNREADABLE.to_owned());
@@ -194,17 +194,17 @@ impl Writer {
         // What did not arrive before this object is recorded too.
         self.gap = None;
         let _ = self.follower.push(payload);
-        self.reel.take_from(&mut self.follower, &mut Vec::new());
+        self.segmenter.take_from(&mut self.follower, &mut Vec::new());
     }
 
     /// Goes on recording with the newest object. If that is not where recording has `left_off`, there may be a gap.
     fn go_on(&mut self, left_off: LeftOff, at_ms: u64) {
         self.left_off = None;
-        let is_first = self.reel.played().is_zero();
+        let is_first = self.segmenter.played().is_zero();
         // What was passed over goes into no file.
-        self.reel.take_from(&mut self.follower, &mut Vec::new());
-        self.reel.end(&mut Vec::new());
-        self.reel.take_dropped();
+        self.segmenter.take_from(&mut self.follower, &mut Vec::new());
+        self.segmenter.end(&mut Vec::new());
+        self.segmenter.take_dropped();
         let is_same = left_off.epoch == self.newest.epoch;
         let is_next_lesson = self.is_lesson && !is_same && at_ms.saturating_sub(left_off.at_ms) >= SHORT_OUTAGE_MS;
         if left_off.is_meant || is_next_lesson {
@@ -223,7 +223,7 @@ impl Writer {
     async fn on_gap(&mut self, reason: &str, at_ms: u64) {
         self.follower.lose();
         self.cut(at_ms).await;
-        self.reel.lose();
+        self.segmenter.lose();
         self.begin_gap(reason.to_owned());
         // Soon after a pause, the gap reaches back to the last recorded object.
         if let (Some(gap), Some(left_off)) = (&mut self.gap, self.left_off)
@@ -279,7 +279,7 @@ impl Writer {
             self.fail(error.to_string());
         }
         self.cut(at_ms).await;
-        if self.has_file && self.reel.is_whole() {
+        if self.has_file && self.segmenter.is_whole() {
             self.status.recover();
         } else if !self.has_failed() {
             self.fail(UNREADABLE.to_owned());
@@ -302,7 +302,7 @@ impl Writer {
         }
         self.end_gap(at_ms).await;
         let mut cuts = Vec::new();
-        self.reel.end(&mut cuts);
+        self.segmenter.end(&mut cuts);
         self.store(cuts, at_ms).await;
         self.recorded_ms = None;
     }
@@ -313,8 +313,8 @@ impl Writer {
             self.status.leave_out(self.follower.left_out());
         }
         let mut cuts = Vec::new();
-        self.reel.take_from(&mut self.follower, &mut cuts);
-        if self.reel.take_dropped() {
+        self.segmenter.take_from(&mut self.follower, &mut cuts);
+        if self.segmenter.take_dropped() {
             self.begin_gap("its codecs changed between two key frames".to_owned());
         }
         self.store(cuts, at_ms).await;
@@ -338,7 +338,7 @@ impl Writer {
             }
         }
         if !self.has_file {
-            self.reel.end(&mut Vec::new());
+            self.segmenter.end(&mut Vec::new());
         }
     }
 
@@ -353,7 +353,7 @@ impl Writer {
             });
             match begun.await {
                 Ok((name, bytes_max)) => {
-                    self.reel.set_bytes_max(bytes_max);
+                    self.segmenter.set_bytes_max(bytes_max);
                     self.has_file = true;
                     self.status.change(|recorder| recorder.file = Some(name));
                     self.status.leave_out(self.follower.left_out());
@@ -440,7 +440,7 @@ impl Writer {
         let Some(Gap { reason, from_ms, until_ms, is_first, is_outage }) = self.gap.take() else { return };
         let mut until_ms = until_ms.unwrap_or(at_ms);
         if is_first {
-            until_ms = until_ms.min(at_ms.saturating_sub(self.reel.played().as_millis() as u64));
+            until_ms = until_ms.min(at_ms.saturating_sub(self.segmenter.played().as_millis() as u64));
         }
         let missing_s = until_ms.saturating_sub(from_ms.unwrap_or(until_ms)).div_ceil(1000).max(1);
         let warning = match from_ms {
@@ -484,9 +484,12 @@ mod tests {
         let track = TrackName::new("t").expect("a name");
         let archive = Archive::open(&folder.join("library"), folder, 1 << 30).expect("it opens");
         let (backlog, queue) = Backlog::new(Arc::new(Semaphore::new(1 << 20)), 1 << 20);
-        let reel = Reel::new(Duration::MAX, u64::MAX);
+        let segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
         let status = video.add_recorder(&track);
-        (backlog, Writer::new(track, Arc::new(Mutex::new(archive)), reel, status, CancellationToken::new()).run(queue))
+        (
+            backlog,
+            Writer::new(track, Arc::new(Mutex::new(archive)), segmenter, status, CancellationToken::new()).run(queue),
+        )
     }
 
     /// A later object of the publication `epoch`.

@@ -26,7 +26,7 @@ pub enum Cut {
 
 /// Cuts the samples of a [`Follower`] into files. A file begins with a key frame, and has its own times from 0.
 #[derive(Debug)]
-pub struct Reel {
+pub struct FileSegmenter {
     length_ticks: i64,
     bytes_max: u64,
     streams: Streams,
@@ -81,8 +81,8 @@ impl EarlySound {
     }
 }
 
-impl Reel {
-    /// A reel whose files end at the first key frame after `length`, or after `bytes_max` bytes.
+impl FileSegmenter {
+    /// A segmenter whose files end at the first key frame after `length`, or after `bytes_max` bytes.
     #[must_use]
     pub fn new(length: Duration, bytes_max: u64) -> Self {
         let length_ticks = i64::try_from(length.as_millis() * 90).unwrap_or(i64::MAX);
@@ -258,11 +258,11 @@ mod tests {
         events.filter_map(|event| if let Event::Sample(sample) = event { Some(sample) } else { None }).collect()
     }
 
-    fn files(mut reel: Reel) -> Vec<Vec<Sample>> {
+    fn files(mut segmenter: FileSegmenter) -> Vec<Vec<Sample>> {
         let (mut follower, mut cuts) = (Follower::default(), Vec::new());
         follower.push(RECORDED).and_then(|()| follower.flush()).expect("it is known");
-        reel.take_from(&mut follower, &mut cuts);
-        reel.end(&mut cuts);
+        segmenter.take_from(&mut follower, &mut cuts);
+        segmenter.end(&mut cuts);
         let file = |cuts: &[Cut]| match cuts {
             [Cut::Begin, Cut::Write(bytes), Cut::End] => samples(bytes),
             other => panic!("{} cuts", other.len()),
@@ -274,15 +274,15 @@ mod tests {
     fn another_size_stays_in_the_file_and_every_key_frame_names_its_size() {
         let (mut follower, mut cuts) = (Follower::default(), Vec::new());
         let small = include_bytes!("black.flv");
-        let mut reel = Reel::new(Duration::MAX, u64::MAX);
+        let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
         let mut pictures = 0;
         for part in [&small[..], include_bytes!("../../samples/silent.flv"), small] {
             follower.push(part).expect("it is known");
             follower.restart();
-            reel.take_from(&mut follower, &mut cuts);
+            segmenter.take_from(&mut follower, &mut cuts);
             pictures += samples(part).len();
         }
-        reel.end(&mut cuts);
+        segmenter.end(&mut cuts);
         let [Cut::Begin, Cut::Write(file), Cut::End] = &cuts[..] else { panic!("{} cuts", cuts.len()) };
         assert_eq!(file.windows(4).filter(|name| name == b"moov").count(), 1);
         let mut reader = Reader::default();
@@ -301,11 +301,11 @@ mod tests {
         for (second, files) in
             [(plain, 1), (Geometry { turns: 1, ..plain }, 2), (Geometry { aspect: Some((8, 3)), ..plain }, 2)]
         {
-            let (mut reel, mut cuts) = (Reel::new(Duration::MAX, u64::MAX), Vec::new());
+            let (mut segmenter, mut cuts) = (FileSegmenter::new(Duration::MAX, u64::MAX), Vec::new());
             for geometry in [plain, second] {
-                reel.change(streams.clone(), geometry, &mut cuts);
+                segmenter.change(streams.clone(), geometry, &mut cuts);
                 for sample in samples(RECORDED) {
-                    reel.add(sample, geometry, &mut cuts);
+                    segmenter.add(sample, geometry, &mut cuts);
                 }
             }
             assert_eq!(cuts.iter().filter(|cut| **cut == Cut::Begin).count(), files, "{second:?}");
@@ -317,28 +317,28 @@ mod tests {
         let mut reader = Reader::default();
         reader.push(RECORDED).expect("it is known");
         let Some(Event::Streams(streams)) = reader.next() else { panic!("it begins with its streams") };
-        let mut reel = Reel::new(Duration::MAX, u64::MAX);
+        let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
         let mut cuts = Vec::new();
-        reel.change(Streams { sound: None, ..streams.clone() }, Geometry::default(), &mut cuts);
+        segmenter.change(Streams { sound: None, ..streams.clone() }, Geometry::default(), &mut cuts);
         let mut pictures = 0;
         for sample in samples(RECORDED) {
             if sample.kind == Kind::Video {
                 pictures += 1;
                 if pictures == 3 {
-                    reel.change(streams.clone(), Geometry::default(), &mut cuts);
+                    segmenter.change(streams.clone(), Geometry::default(), &mut cuts);
                 }
             }
             if sample.kind == Kind::Video || pictures >= 3 {
-                reel.add(sample, Geometry::default(), &mut cuts);
+                segmenter.add(sample, Geometry::default(), &mut cuts);
             }
         }
-        reel.end(&mut cuts);
+        segmenter.end(&mut cuts);
         let [Cut::Begin, Cut::Write(first), Cut::End, Cut::Begin, Cut::Write(second), Cut::End] = &cuts[..] else {
             panic!("{} cuts", cuts.len())
         };
         let kept = [samples(first), samples(second)].concat();
         assert_eq!(kept.iter().filter(|sample| sample.kind == Kind::Video).count(), pictures);
-        assert!(reel.take_dropped() && !reel.take_dropped());
+        assert!(segmenter.take_dropped() && !segmenter.take_dropped());
     }
 
     #[test]
@@ -348,13 +348,13 @@ mod tests {
         let Some(Event::Streams(streams)) = reader.next() else { panic!("it begins with its streams") };
         let mut sent = samples(RECORDED);
         sent.sort_by_key(|sample| sample.kind == Kind::Video);
-        let mut reel = Reel::new(Duration::MAX, u64::MAX);
+        let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
         let mut cuts = Vec::new();
-        reel.change(streams, Geometry::default(), &mut cuts);
+        segmenter.change(streams, Geometry::default(), &mut cuts);
         for sample in &sent {
-            reel.add(sample.clone(), Geometry::default(), &mut cuts);
+            segmenter.add(sample.clone(), Geometry::default(), &mut cuts);
         }
-        reel.end(&mut cuts);
+        segmenter.end(&mut cuts);
         let [Cut::Begin, Cut::Write(file), Cut::End] = &cuts[..] else { panic!("{} cuts", cuts.len()) };
         assert_eq!(samples(file).len(), sent.len());
     }
@@ -365,7 +365,7 @@ mod tests {
         for (length, bytes_max, count) in
             [(second, u64::MAX, 3), (2 * second, u64::MAX, 2), (hour, 1, 3), (hour, u64::MAX, 1)]
         {
-            let files = files(Reel::new(length, bytes_max));
+            let files = files(FileSegmenter::new(length, bytes_max));
             assert_eq!(files.len(), count);
             for file in &files {
                 let first = file.iter().find(|sample| sample.kind == Kind::Video).expect("it has video");
