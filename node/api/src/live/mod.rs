@@ -35,9 +35,10 @@ use axum::{
 use banyan_gossip::TrackName;
 use banyan_system::text::percent_decode;
 use banyan_video::live::{
-    PlayError, hls,
+    PlayError,
+    balancer::{self, Viewer},
+    hls,
     pour::{Form, Progressive},
-    usher::{self, Viewer},
 };
 use bytes::Bytes;
 use futures::stream;
@@ -89,7 +90,7 @@ async fn live(
         }
         "seats" => {
             let viewer = Viewer { invitation: guest.map(|guest| guest.code), ..viewer_of(&uri, client) };
-            return Ok(json_view(usher::seats(&shared.node, &audience, &track, &viewer).await?));
+            return Ok(json_view(balancer::seats(&shared.node, &audience, &track, &viewer).await?));
         }
         "recordings" => return recordings::answer(&shared.node, &track, guest, &uri).await,
         _ => return Err(ApiError::unknown_route(uri.path())),
@@ -125,7 +126,7 @@ async fn segment(State(shared): State<Shared>, uri: Uri, extensions: Extensions)
 /// The viewer at `ip` who asks for seats with `uri`.
 fn viewer_of(uri: &Uri, ip: IpAddr) -> Viewer {
     let avoids = query_value(uri, "avoid").unwrap_or_default();
-    let avoids = avoids.split(',').filter_map(|peer| peer.parse().ok()).take(usher::NODES_MAX).collect();
+    let avoids = avoids.split(',').filter_map(|peer| peer.parse().ok()).take(balancer::NODES_MAX).collect();
     Viewer { id: query_value(uri, "viewer").and_then(|id| id.parse().ok()), ip, avoids, invitation: None }
 }
 

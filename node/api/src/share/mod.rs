@@ -37,9 +37,9 @@ use banyan_system::{guessing::WRONG_SECRET_DELAY, text::percent_decode};
 use banyan_video::{
     ingest::cutting::Parting,
     live::{
+        balancer::{Origins, public_origins},
         invitation::Code,
         turnout::{self, Turnout},
-        usher::{Origins, public_origins},
     },
     share::{Lesson, Sessions, ShareError},
 };

@@ -133,7 +133,7 @@ pub(super) async fn bind_rtmp(args: &Run) -> Outcome<Option<Rtmp>> {
 pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services: &Services) -> Outcome {
     let (video, data_dir) = (&args.video, data_dir(args)?);
     let Services { tasks, stopping } = services;
-    tasks.spawn(stopping.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
+    tasks.spawn(stopping.clone().run_until_cancelled_owned(audience.clone().answer_balancers(node.clone())));
     tasks.spawn(stopping.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
     if let Some(address) = video.rtsp {
         let password = args.http_password.as_ref().map(|password| password.0.as_str());

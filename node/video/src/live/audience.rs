@@ -1,6 +1,6 @@
 //! The viewers of one HTTP port, and the seats that it offers to the viewers of other nodes.
 //!
-//! A node with seats has the tag [`TAG`], and answers the question [`QUESTION`] with an [`Offer`]. The [usher](super::usher) of
+//! A node with seats has the tag [`TAG`], and answers the question [`QUESTION`] with an [`Offer`]. The [balancer](super::balancer) of
 //! another node gives its viewers a *pass* for the offer. A request with a pass may read one track, from a page of any origin.
 //! The pass is a keyed hash of the offer's nonce and the track. Its key comes from the port's password, so the passes of a node
 //! with another password are worthless, and the password never travels between nodes. A guest gets no
@@ -16,7 +16,7 @@ use banyan_runtime::{Node, video::Watching};
 use banyan_system::{lock, ports::Clients, random};
 use serde::{Deserialize, Serialize};
 
-use super::{invitation::Invitations, reach, usher::Usher};
+use super::{balancer::Balancer, invitation::Invitations, reach};
 
 /// The tag of nodes with seats. Its value is their number.
 pub const TAG: &str = "http-seats";
@@ -43,7 +43,7 @@ struct Inner {
     invitations: Invitations,
     /// One entry for each running response: the id that a page has given, or `None` for another player.
     viewers: Mutex<Vec<Option<u32>>>,
-    usher: tokio::sync::Mutex<Usher>,
+    balancer: tokio::sync::Mutex<Balancer>,
 }
 
 /// What a node tells others about its port.
@@ -95,8 +95,8 @@ impl Audience {
         self.0.seats > 0
     }
 
-    pub(super) fn usher(&self) -> &tokio::sync::Mutex<Usher> {
-        &self.0.usher
+    pub(super) fn balancer(&self) -> &tokio::sync::Mutex<Balancer> {
+        &self.0.balancer
     }
 
     /// Counts a viewer, with the id that its page has given, until the result is dropped.
@@ -135,8 +135,8 @@ impl Audience {
         }
     }
 
-    /// Answers the ushers of other nodes until the node has left. Returns at once if the port has no seats.
-    pub async fn answer_ushers(self, node: Node) {
+    /// Answers the balancers of other nodes until the node has left. Returns at once if the port has no seats.
+    pub async fn answer_balancers(self, node: Node) {
         let Some(Ok(mut responder)) = self.has_seats().then(|| node.answer(QUESTION)) else { return };
         while let Some(question) = responder.next().await {
             let offer = serde_json::to_vec(&self.offer(&node).await).expect("an offer has no maps");

@@ -1,12 +1,12 @@
 //! Tracks for the players and pages that ask by HTTP. The routes are in `banyan-api`.
 
 pub mod audience;
+pub mod balancer;
 pub mod hls;
 pub mod invitation;
 pub mod pour;
 mod reach;
 pub mod turnout;
-pub mod usher;
 
 use banyan_gossip::TrackName;
 use banyan_media::Unplayable;

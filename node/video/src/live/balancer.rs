@@ -1,7 +1,8 @@
-//! `GET /live/{track}.seats`: the nodes from which a viewer can get a track, the best first.
+//! A load balancer for viewers. It answers `GET /live/{track}.seats` with the nodes from which a viewer can get a track, the
+//! best first.
 //!
 //! The best node has room, is near the viewer by its address, and is the least full. A class opens a page within a second, faster
-//! than nodes report their viewers. So the usher also counts the viewers that it has just sent somewhere. Each page has a random
+//! than nodes report their viewers. So the balancer also counts the viewers that it has just sent somewhere. Each page has a random
 //! id, so that none is counted twice.
 
 use std::{
@@ -39,7 +40,7 @@ const VIEWERS_MAX: usize = 1024;
 
 /// What a node knows of the seats of others.
 #[derive(Debug, Default)]
-pub(super) struct Usher {
+pub(super) struct Balancer {
     /// When each node was last asked.
     asked: BTreeMap<PeerId, Instant>,
     offers: BTreeMap<PeerId, (Instant, Offer)>,
@@ -86,15 +87,15 @@ pub struct Viewer {
 pub async fn seats(node: &Node, audience: &Audience, track: &TrackName, viewer: &Viewer) -> Result<Seats, NodeError> {
     let mut seats = Vec::new();
     if audience.has_seats() {
-        let mut usher = audience.usher().lock().await;
-        usher.ask(node, viewer).await;
-        usher.offers.insert(node.peer_id(), (Instant::now(), audience.offer(node).await));
-        seats.extend(usher.rank(viewer, node.peer_id(), Instant::now()).into_iter().map(|(peer, address)| Seat {
+        let mut balancer = audience.balancer().lock().await;
+        balancer.ask(node, viewer).await;
+        balancer.offers.insert(node.peer_id(), (Instant::now(), audience.offer(node).await));
+        seats.extend(balancer.rank(viewer, node.peer_id(), Instant::now()).into_iter().map(|(peer, address)| Seat {
             peer: peer.to_string(),
             origin: format!("http://{address}"),
             pass: match viewer.invitation {
                 Some(code) => code.to_string(),
-                None => audience.pass(&usher.offers[&peer].1.nonce, track).to_string(),
+                None => audience.pass(&balancer.offers[&peer].1.nonce, track).to_string(),
             },
         }));
     }
@@ -125,12 +126,12 @@ pub async fn public_origins(node: &Node, audience: &Audience) -> Origins {
         let mut own: Vec<SocketAddr> = ips_of(&own).map(|ip| SocketAddr::new(ip, 0)).collect();
         reach::sort(&mut own);
         if let Some(ip) = own.iter().map(SocketAddr::ip).find(|ip| !ip.is_loopback()) {
-            let (mut usher, viewer) =
-                (audience.usher().lock().await, Viewer { id: None, ip, avoids: Vec::new(), invitation: None });
-            usher.ask(node, &viewer).await;
-            for (peer, address) in usher.rank(&viewer, node.peer_id(), Instant::now()) {
+            let (mut balancer, viewer) =
+                (audience.balancer().lock().await, Viewer { id: None, ip, avoids: Vec::new(), invitation: None });
+            balancer.ask(node, &viewer).await;
+            for (peer, address) in balancer.rank(&viewer, node.peer_id(), Instant::now()) {
                 found.push(address);
-                wants_invitation |= usher.offers[&peer].1.wants_invitation;
+                wants_invitation |= balancer.offers[&peer].1.wants_invitation;
             }
         }
     }
@@ -138,7 +139,7 @@ pub async fn public_origins(node: &Node, audience: &Audience) -> Origins {
     Origins { addresses, wants_invitation, has_network: reach::has_network() }
 }
 
-impl Usher {
+impl Balancer {
     /// Renews the offers of the nodes nearest to `viewer`.
     async fn ask(&mut self, node: &Node, viewer: &Viewer) {
         let mut peers = node.known_peers().await.unwrap_or_default();
@@ -235,45 +236,45 @@ mod tests {
         PeerId::from_key_bytes([number as u8; 32])
     }
 
-    fn usher(nodes: &[(&str, u16)]) -> Usher {
+    fn balancer(nodes: &[(&str, u16)]) -> Balancer {
         let offers = nodes.iter().enumerate().map(|(at, (ip, seats))| {
             let addresses = vec![SocketAddr::new(ip.parse().expect("an address"), 7070)];
             (peer(at), (Instant::now(), Offer { addresses, seats: *seats, ..Offer::default() }))
         });
-        Usher { offers: offers.collect(), ..Usher::default() }
+        Balancer { offers: offers.collect(), ..Balancer::default() }
     }
 
     /// The index of the node to which a viewer at 10.0.1.9 is sent.
-    fn send(usher: &mut Usher, id: u32, avoids: &[usize], now: Instant) -> usize {
+    fn send(balancer: &mut Balancer, id: u32, avoids: &[usize], now: Instant) -> usize {
         let viewer = Viewer {
             id: Some(id),
             ip: [10, 0, 1, 9].into(),
             avoids: avoids.iter().copied().map(peer).collect(),
             invitation: None,
         };
-        let first = usher.rank(&viewer, peer(0), now)[0].0;
+        let first = balancer.rank(&viewer, peer(0), now)[0].0;
         (0..9).find(|at| peer(*at) == first).expect("it is known")
     }
 
     #[test]
     fn class_is_spread_evenly_before_any_report_and_again_when_a_node_fails() {
-        let (mut usher, now) = (usher(&[("10.0.1.1", 50), ("10.0.1.2", 50), ("10.0.1.3", 50)]), Instant::now());
-        let mut seats: Vec<usize> = (0..30).map(|id| send(&mut usher, id, &[], now)).collect();
+        let (mut balancer, now) = (balancer(&[("10.0.1.1", 50), ("10.0.1.2", 50), ("10.0.1.3", 50)]), Instant::now());
+        let mut seats: Vec<usize> = (0..30).map(|id| send(&mut balancer, id, &[], now)).collect();
         let counts = |seats: &[usize]| [0, 1, 2].map(|node| seats.iter().filter(|seat| **seat == node).count());
         assert_eq!(counts(&seats), [10; 3]);
         for (id, seat) in (0..).zip(&seats) {
-            usher.offers.get_mut(&peer(*seat)).expect("it is known").1.viewers.push(Some(id));
+            balancer.offers.get_mut(&peer(*seat)).expect("it is known").1.viewers.push(Some(id));
         }
         for (id, seat) in (0..).zip(&mut seats).filter(|(_, seat)| **seat == 1) {
-            *seat = send(&mut usher, id, &[1], now + MEMORY);
+            *seat = send(&mut balancer, id, &[1], now + MEMORY);
         }
         assert_eq!(counts(&seats), [15, 0, 15]);
     }
 
     #[test]
     fn near_nodes_fill_first_and_loopback_is_not_offered_to_others() {
-        let mut usher = usher(&[("10.9.0.1", 2), ("10.0.2.1", 2), ("10.0.1.1", 2), ("127.0.0.1", 50)]);
-        let seats: Vec<usize> = (0..9).map(|id| send(&mut usher, id, &[], Instant::now())).collect();
+        let mut balancer = balancer(&[("10.9.0.1", 2), ("10.0.2.1", 2), ("10.0.1.1", 2), ("127.0.0.1", 50)]);
+        let seats: Vec<usize> = (0..9).map(|id| send(&mut balancer, id, &[], Instant::now())).collect();
         assert_eq!(seats, [2, 2, 1, 1, 0, 0, 0, 1, 2]);
     }
 }
