@@ -38,7 +38,7 @@ use banyan_video::live::{
     PlayError,
     balancer::{self, Viewer},
     hls,
-    pour::{Form, Progressive},
+    progressive::{Form, Progressive},
 };
 use bytes::Bytes;
 use futures::stream;
@@ -108,10 +108,10 @@ async fn live(
     let viewer = query_value(&uri, "viewer");
     let seated =
         audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video().add_viewer(track.clone()));
-    let pour = Progressive::begin(&shared.node, track, form, seated, viewer.is_some(), only_epoch).await?;
-    let left_out = pour.left_out();
+    let progressive = Progressive::begin(&shared.node, track, form, seated, viewer.is_some(), only_epoch).await?;
+    let left_out = progressive.left_out();
     let mut response =
-        with_left_out_header(media_response(pour.content_type(), body(pour, shared.stopping)), &left_out);
+        with_left_out_header(media_response(progressive.content_type(), body(progressive, shared.stopping)), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));
     Ok(response)
 }
@@ -131,15 +131,15 @@ fn viewer_of(uri: &Uri, ip: IpAddr) -> Viewer {
 }
 
 /// A response body that lasts until the stream ends or `stopping` is cancelled.
-fn body(pour: Progressive, stopping: CancellationToken) -> Body {
-    let frames = stream::unfold(Some((pour, stopping)), |state| async move {
-        let (mut pour, stopping) = state?;
-        let next = stopping.run_until_cancelled(pour.next()).await;
+fn body(progressive: Progressive, stopping: CancellationToken) -> Body {
+    let frames = stream::unfold(Some((progressive, stopping)), |state| async move {
+        let (mut progressive, stopping) = state?;
+        let next = stopping.run_until_cancelled(progressive.next()).await;
         match next {
-            Some(Ok(Some(part))) => Some((Ok::<_, Infallible>(Frame::data(part)), Some((pour, stopping)))),
+            Some(Ok(Some(part))) => Some((Ok::<_, Infallible>(Frame::data(part)), Some((progressive, stopping)))),
             Some(Err(_)) => None,
             Some(Ok(None)) | None => {
-                let trailers = HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(pour.end()))]);
+                let trailers = HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(progressive.end()))]);
                 Some((Ok(Frame::trailers(trailers)), None))
             }
         }

@@ -4,7 +4,7 @@ pub mod audience;
 pub mod balancer;
 pub mod hls;
 pub mod invitation;
-pub mod pour;
+pub mod progressive;
 mod reach;
 pub mod turnout;
 

@@ -75,7 +75,7 @@ impl Progressive {
         is_page: bool,
         only_epoch: Option<u64>,
     ) -> Result<Self, PlayError> {
-        let mut pour = Self {
+        let mut progressive = Self {
             source: Source::open_for_viewer(node, track.clone(), Start::Newest).await?.only(only_epoch),
             writer: match form {
                 Form::Mp4 => Writer::Converted(form, Box::new(Converter::to_mp4())),
@@ -90,8 +90,8 @@ impl Progressive {
             has_share_mark: false,
             seated,
         };
-        match timeout(FIRST_PICTURE_TIMEOUT, pour.wait_for_output()).await {
-            Ok(Ok(true)) => Ok(pour),
+        match timeout(FIRST_PICTURE_TIMEOUT, progressive.wait_for_output()).await {
+            Ok(Ok(true)) => Ok(progressive),
             Ok(Err(error)) => Err(PlayError::Unplayable(track, error)),
             Ok(Ok(false)) | Err(_) => Err(PlayError::NothingToPlay(track)),
         }
