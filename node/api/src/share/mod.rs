@@ -39,7 +39,7 @@ use banyan_video::{
     live::{
         balancer::{Origins, public_origins},
         invitation::Code,
-        turnout::{self, Turnout},
+        viewer_count::{self, ViewerCount},
     },
     share::{Lesson, Sessions, ShareError},
 };
@@ -100,7 +100,7 @@ struct Sharing {
 #[derive(Debug, Serialize)]
 struct Report {
     #[serde(flatten)]
-    turnout: Turnout,
+    viewer_count: ViewerCount,
     /// What opens the lesson on ports with a password.
     invitation: String,
 }
@@ -165,7 +165,7 @@ async fn report(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiError
     let session = number(&uri, "session")?;
     if query_value(&uri, "picture").is_none() {
         let invitation = desk.sessions.code(&track, session)?.to_string();
-        return Ok(json_view(Report { turnout: turnout::survey(&desk.node, &track).await, invitation }));
+        return Ok(json_view(Report { viewer_count: viewer_count::survey(&desk.node, &track).await, invitation }));
     }
     let Some((config, picture)) = desk.sessions.key_frame(&track, session)? else {
         return Ok(StatusCode::NO_CONTENT.into_response());

@@ -8,7 +8,7 @@ use std::{
 
 use banyan_system::text;
 use banyan_video::{
-    live::{Audience, turnout},
+    live::{Audience, viewer_count},
     record::{Archive, Pattern, Recorders, TRACKS_MAX},
     rtmp::Rtmp,
     rtsp::server::Server,
@@ -134,7 +134,7 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
     let (video, data_dir) = (&args.video, data_dir(args)?);
     let Services { tasks, stopping } = services;
     tasks.spawn(stopping.clone().run_until_cancelled_owned(audience.clone().answer_balancers(node.clone())));
-    tasks.spawn(stopping.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
+    tasks.spawn(stopping.clone().run_until_cancelled_owned(viewer_count::answer(node.clone())));
     if let Some(address) = video.rtsp {
         let password = args.http_password.as_ref().map(|password| password.0.as_str());
         let bound = Server::bind(address, password, args.anonymous.contains(&Protocol::Rtsp)).await;

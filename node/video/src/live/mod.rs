@@ -6,7 +6,7 @@ pub mod hls;
 pub mod invitation;
 pub mod progressive;
 mod reach;
-pub mod turnout;
+pub mod viewer_count;
 
 use banyan_gossip::TrackName;
 use banyan_media::Unplayable;

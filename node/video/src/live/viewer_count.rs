@@ -19,7 +19,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The viewers and recorders of a track, at one node or at all.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Turnout {
+pub struct ViewerCount {
     viewers: usize,
     /// The number of further viewers, who are connected but take no data.
     stalled: usize,
@@ -32,7 +32,7 @@ pub struct Turnout {
     unknown: usize,
 }
 
-impl Turnout {
+impl ViewerCount {
     async fn here(node: &Node, track: &str) -> Self {
         let known = node.known_tracks().await.map(|known| known.tracks).unwrap_or_default();
         let here = known.into_iter().find(|known| known.track == track).and_then(|known| known.here);
@@ -40,13 +40,13 @@ impl Turnout {
         let programs = here.map_or(0, |here| here.subscribers).saturating_sub(node.video().readers(track));
         let stalled = node.video().stalled_viewers(track);
         let viewers = node.video().viewers().remove(track).unwrap_or(0).saturating_sub(stalled) + programs;
-        let mut turnout = Self { viewers, stalled, ..Self::default() };
+        let mut count = Self { viewers, stalled, ..Self::default() };
         if let Some(recorder) = node.video().recorders().iter().find(|recorder| recorder.track == track) {
-            turnout.recording = recorder.is_recording().into();
-            turnout.failing = recorder.trouble.is_some().into();
-            turnout.missing_s = node.video().missing_s(track);
+            count.recording = recorder.is_recording().into();
+            count.failing = recorder.trouble.is_some().into();
+            count.missing_s = node.video().missing_s(track);
         }
-        turnout
+        count
     }
 
     fn add(&mut self, other: &Self) {
@@ -63,35 +63,35 @@ pub async fn answer(node: Node) {
     node.video().used().await;
     let Ok(mut responder) = node.answer(QUESTION) else { return };
     while let Some(question) = responder.next().await {
-        let turnout = Turnout::here(&node, str::from_utf8(&question.payload).unwrap_or_default()).await;
+        let count = ViewerCount::here(&node, str::from_utf8(&question.payload).unwrap_or_default()).await;
         // The asker may have given up.
-        let _ = responder.reply(&question, serde_json::to_vec(&turnout).expect("it has no maps"));
+        let _ = responder.reply(&question, serde_json::to_vec(&count).expect("it has no maps"));
     }
 }
 
 /// Counts the viewers and recorders of `track` in the whole mesh.
-pub async fn survey(node: &Node, track: &TrackName) -> Turnout {
-    let mut turnout = Turnout::here(node, track.as_str()).await;
+pub async fn survey(node: &Node, track: &TrackName) -> ViewerCount {
+    let mut count = ViewerCount::here(node, track.as_str()).await;
     let mut members = node.tree(track).await.map(|tree| tree.nodes).unwrap_or_default();
     members.retain(|member| member.role != "volunteer");
     let members =
         members.iter().filter_map(|member| member.peer_id.parse().ok()).filter(|peer| *peer != node.peer_id());
     let members: Vec<Target> = members.map(Target::Peer).collect();
     if members.is_empty() {
-        return turnout;
+        return count;
     }
-    turnout.unknown = members.len();
+    count.unknown = members.len();
     let options =
         members.into_iter().take(MEMBERS_MAX).fold(AskOptions::default().timeout(ASK_TIMEOUT), AskOptions::to);
-    let Ok(mut answers) = node.ask_peers(QUESTION, track.to_string(), options).await else { return turnout };
+    let Ok(mut answers) = node.ask_peers(QUESTION, track.to_string(), options).await else { return count };
     while let Some(answer) = answers.next().await {
         match answer.outcome {
-            Outcome::Answered(theirs) => turnout.add(&serde_json::from_slice(&theirs).unwrap_or_default()),
+            Outcome::Answered(theirs) => count.add(&serde_json::from_slice(&theirs).unwrap_or_default()),
             // A node without a responder has had neither a viewer nor a recorder, so it subscribes for a program.
-            Outcome::NoResponder => turnout.viewers = turnout.viewers.saturating_add(1),
+            Outcome::NoResponder => count.viewers = count.viewers.saturating_add(1),
             _ => continue,
         }
-        turnout.unknown = turnout.unknown.saturating_sub(1);
+        count.unknown = count.unknown.saturating_sub(1);
     }
-    turnout
+    count
 }
