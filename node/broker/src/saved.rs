@@ -1,5 +1,5 @@
-//! The file of lasting sessions in the data directory. It exists only between an orderly stop and the next start: sessions that
-//! were restored from an old file after a crash would deliver their messages again.
+//! The file of persistent sessions in the data directory. It exists only between an orderly stop and the next start: sessions
+//! that were restored from an old file after a crash would deliver their messages again.
 
 use std::{
     fs::{self, File},

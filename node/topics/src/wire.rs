@@ -156,7 +156,7 @@ pub(crate) struct Absence {
     pub(crate) quiet: Micros,
     /// Whether the node has all the writer's last values for the subscription, as they were when the writer stopped.
     pub(crate) has_stand_in: bool,
-    /// Whether the node was receiving these values until it lost the writer, which has not stopped in good order.
+    /// Whether the node was receiving these values until it lost the writer, which has not stopped gracefully.
     pub(crate) was_followed: bool,
 }
 

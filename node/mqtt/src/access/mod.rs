@@ -160,7 +160,7 @@ impl Access {
     /// The present rights of `client` as `user`. A user that could not connect any more has none.
     pub(crate) fn rights(&self, client: &str, user: &User) -> Rights {
         let name = match (user, &self.users) {
-            // Nothing may be lost on a guess. The queue is checked when the client is back.
+            // An unknown user's messages are all kept. The queue is checked when the client is back.
             (User::Unknown | User::Unrestricted, _) => return Rights::All,
             (User::Named(name), Some(users)) if !users.contains(name) => return Rights::none(),
             (User::Nameless, Some(_)) if !self.anonymous && !self.has_anonymous_port && self.password.is_none() => {

@@ -315,7 +315,7 @@ impl Server {
         self.timeout = Some(self.timeout.map_or(at, |set| set.min(at)));
     }
 
-    /// Publishes the wills that are due, removes expired sessions, and replicates the lasting ones.
+    /// Publishes the wills that are due, removes expired sessions, and replicates the persistent ones.
     pub fn handle_timeout(&mut self, topics: &mut Topics, now: Now) {
         if self.timeout.take_if(|at| *at <= now.at).is_some() {
             self.handle_woken(topics, now);

@@ -174,7 +174,7 @@ pub(crate) struct Session {
     /// later write, which keeps the will back.
     pub(crate) unclaimed_birth: u64,
     pub(crate) visits: Visits,
-    /// What tells the session from others of its client. It keeps it when it moves.
+    /// Distinguishes the session from other sessions of its client. It stays the same when the session moves.
     pub(crate) serial: u64,
     /// Whether the record says that the connection is open.
     pub(crate) is_open: bool,
@@ -201,7 +201,8 @@ pub(crate) struct Session {
     pub(crate) subscribed: Option<(u64, Instant)>,
     /// Whether the session goes on from a replica that is older than the client's last connection, until the client is back.
     pub(crate) is_outdated: bool,
-    /// When the client came back to such a session: a time, and how long before it. It may have got older messages already.
+    /// When the client came back to such a session, as an instant and the time before that instant. The client may already have
+    /// got the messages that are older.
     pub(crate) spent: Option<(Instant, Duration)>,
 }
 
@@ -215,7 +216,7 @@ pub(crate) struct Replicated {
     pub(crate) epochs: u64,
     /// How much of the queue the replica has, in bytes.
     pub(crate) queue_bytes: usize,
-    /// When the whole replicas so far are made up for.
+    /// When the rate limit has paid off the whole replicas that were written so far.
     pub(crate) paid: Instant,
     /// The key of the last whole replica, and the number of increments that have followed it.
     pub(crate) base: u64,

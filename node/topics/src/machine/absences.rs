@@ -1,7 +1,7 @@
 //! Decides of which absent writers a listener is told.
 //!
 //! A new subscription collects the [notes](super::writers) of this node and of some peers, as [`Absence`]s.
-//! [`Topics::missed_writers`] judges them. A writer that has stopped in good order is not missed if a node *stands in* for it: one
+//! [`Topics::missed_writers`] judges them. A writer that has stopped gracefully is not missed if a node *stands in* for it: one
 //! that has read it to its end.
 //!
 //! A missed writer is a *doubt* for a listener that keeps running: a loss is certain only if the writer itself says so, after its
@@ -199,7 +199,7 @@ impl Topics {
             if self.is_asked(*source, interest.levels) {
                 continue;
             }
-            // A dead writer may be writing behind a cut, or may have written in an epoch that nobody has seen.
+            // A dead writer may be writing behind a partition, or may have written in an epoch that nobody has seen.
             let is_dead = self.is_dead(&source.writer);
             let lacks_past = interest.has_history() && interest.may_lack(absence);
             let lacks_values = lacks_values && !self.has_newer_values(interest, absence);

@@ -143,8 +143,8 @@ impl Topics {
         }
     }
 
-    /// Whether another node's message may become a last value here. A leaving node has packed its lasting listeners already, so
-    /// it takes no value: those listeners get the value as a change after the next start.
+    /// Whether another node's message may become a last value here. A leaving node has packed its persistent listeners already,
+    /// so it takes no value: those listeners get the value as a change after the next start.
     pub(super) fn takes_value(&self, message: &Message) -> bool {
         message.is_retained() && !self.leaving
     }
@@ -152,7 +152,7 @@ impl Topics {
     /// Merges a last value; returns `false` if there was no room.
     /// `vouched` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
-        if self.withholds(message) {
+        if self.defers(message) {
             return true;
         }
         let (topic, writer) = (message.topic(), message.id.writer);
@@ -218,14 +218,14 @@ impl Topics {
         let is_new = |interest: &Interest, value: &Message| {
             interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
         };
-        // A node skips a retraction unless it has believed the presumed will. So a position behind it does not tell that it was got.
+        // A node delivers a retraction only if it has delivered the will. So a listener may be past one that it has never got.
         let is_retraction = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
-        // Nor does it tell that of a presumed will, which the other node may still have doubted. Had it not, the listener would be ahead.
+        // It may also be past a presumed will that its former node has deferred. If it had got the will, it would be `ahead`.
         let was_doubted = |interest: &Interest| {
             let ahead = self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()));
             value.will.as_ref().is_some_and(|will| will.is_presumed()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
         };
-        // The positions of a replica may be those of another side of a cut, where its client has not been.
+        // The positions of a replica may be those of another side of a partition, where its client has not been.
         let may_be_behind = |interest: &Interest| {
             let queue = self.inbox.queues.get(&interest.listener);
             queue

@@ -48,7 +48,7 @@ struct Copied {
     own_end: Option<u64>,
     /// Whether that log is only the write-ahead log, and so has only the messages that durable filters have matched.
     is_wal: bool,
-    /// The number of the epoch's messages, if its writer has stopped in good order.
+    /// The number of the epoch's messages, if its writer has stopped gracefully.
     end: Option<u64>,
 }
 

@@ -67,7 +67,7 @@ pub(super) struct Note {
     /// The time before `gone` in which this node was off. The writer may have gone at any moment of it. For this node's own
     /// epochs: the time from a message to `gone`.
     pub(super) unwatched: Micros,
-    /// Whether the writer has stopped in good order. Otherwise it may have gone on out of sight.
+    /// Whether the writer has stopped gracefully. Otherwise it may have gone on out of sight.
     pub(super) has_left: bool,
     /// The first levels below which this node has had all values of the writer at the epoch's end.
     pub(super) stood_in: Levels,

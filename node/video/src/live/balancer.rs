@@ -2,8 +2,8 @@
 //! best first.
 //!
 //! The best node has room, is near the viewer by its address, and is the least full. A class opens a page within a second, faster
-//! than nodes report their viewers. So the balancer also counts the viewers that it has just sent somewhere. Each page has a random
-//! id, so that none is counted twice.
+//! than nodes report their viewers. So the balancer also counts the viewers that it has just sent somewhere. Each page has a
+//! random id, so that none is counted twice.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

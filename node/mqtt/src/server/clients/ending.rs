@@ -134,7 +134,7 @@ impl Server {
     }
 
     /// Ends all connections, and publishes all wills. Returns the bytes for [`Server::restore`], which may be none, and the number
-    /// of lasting sessions in them.
+    /// of persistent sessions in them.
     pub fn suspend(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
         // All wills come first, so that they are in the queues that are packed.
         self.disconnect_all(topics, now);

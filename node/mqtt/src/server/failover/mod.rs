@@ -269,7 +269,8 @@ impl Server {
         }
     }
 
-    /// Refutes another node's presumption that the open connection of `record` is dead. The topics retract a retained will by themselves.
+    /// Refutes another node's presumption that the open connection of `record` is dead. The topics retract a retained will by
+    /// themselves.
     fn retract_will(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(session) = self.client_of(record).and_then(|client| self.sessions.get_mut(&client)) else { return };
         // The will of a later connection may be ahead of its record. A new claim would outrank that record, but not the will.
@@ -287,7 +288,7 @@ impl Server {
             let retraction = Will { record: record.clone(), claim: session.claimed, kind: WillKind::Retraction };
             let _ = topics.put_will(now, birth, now.unix_us, retraction);
         }
-        // The least stamp will do. The connection may be half-open, and must not beat one that this node has yet to hear of.
+        // The claim is as low as possible. The connection may be half-open, and must not win over one that is unknown here.
         let _ = session.claim(topics, now, 0);
     }
 

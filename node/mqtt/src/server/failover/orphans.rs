@@ -1,8 +1,8 @@
 //! The wills of clients whose server is lost. An *orphan* is an open record for which no running node has a session.
 //!
-//! Such a will is only presumed: the server may only be cut off, and the client may be back under another id. So **it is not published
-//! while a live connection has a will on the same topic**, nor over a last value that was written since the server was last heard.
-//! `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
+//! Such a will is only presumed: the server may only be cut off, and the client may be back under another id. So **it is not
+//! published while a live connection has a will on the same topic**, nor over a last value that was written since the server
+//! was last heard. `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,7 +62,7 @@ impl Server {
             .then_some((found, value.unix_us()))
     }
 
-    /// Sets or clears the time at which this server closes the record `topic` in its holder's stead.
+    /// Sets or clears the time at which this server closes the record `topic` for its holder.
     pub(crate) fn review_orphan(&mut self, topics: &Topics, now: Now, topic: &Topic) {
         let orphan = self.orphan(topics, topic);
         let Some(failover) = &mut self.failover else { return };
@@ -80,7 +80,8 @@ impl Server {
         self.set_timeout(due);
     }
 
-    /// Publishes the wills of the orphans that are due, and closes their records. This node's own sessions go on from their replicas.
+    /// Publishes the wills of the orphans that are due, and closes their records. This node's own sessions go on from their
+    /// replicas.
     pub(crate) fn close_orphans(&mut self, topics: &mut Topics, now: Now) {
         let Some(failover) = &mut self.failover else { return };
         let (due, later): (Orphans, _) =

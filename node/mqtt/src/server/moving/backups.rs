@@ -1,8 +1,8 @@
 //! At its start, a node backs up the [replicas](super::replicas) that it has written, as last values of their own.
 //!
-//! Another node may have started earlier, and have resumed a session from an older replica. Its next replica then replaces this node's,
-//! which alone has the messages in between. So **a session takes from each backup the messages that it has not read.** Its node
-//! then removes the backups.
+//! Another node may have started earlier, and have resumed a session from an older replica. Its next replica then replaces this
+//! node's, which alone has the messages in between. So **a session takes from each backup the messages that it has not read.**
+//! Its node then removes the backups.
 
 use std::{sync::Arc, time::Duration};
 

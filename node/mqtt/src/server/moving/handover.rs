@@ -1,4 +1,4 @@
-//! A server that stops in good order *offers* its lasting sessions to another server, which [fetches](super) them as if
+//! A server that stops gracefully *offers* its persistent sessions to another server, which [fetches](super) them as if
 //! their clients had come. What no server takes is [saved](super::saved).
 
 use std::{
@@ -66,7 +66,7 @@ impl Server {
         self.sessions.values().all(|session| session.connection.is_none() || session.unreleased.is_empty())
     }
 
-    /// Ends all connections, and begins to hand the lasting sessions to other servers. Go on driving the server until
+    /// Ends all connections, and begins to hand the persistent sessions to other servers. Go on driving the server until
     /// [`Server::is_handed_over`], and then call [`Server::suspend`].
     pub fn hand_over(&mut self, topics: &mut Topics, now: Now) {
         self.disconnect_all(topics, now);

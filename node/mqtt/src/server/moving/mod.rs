@@ -1,8 +1,9 @@
-//! Carries lasting sessions to another node, each as a [snapshot].
+//! Carries persistent sessions to another node, each as a [snapshot].
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the snapshot, piece by piece. The holder
-//! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client. So a piece can be
-//! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [replica](replicas).
+//! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client. So a piece
+//! can be asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its
+//! [replica](replicas).
 
 pub(super) mod backups;
 mod handover;
@@ -68,7 +69,8 @@ struct Given {
 #[derive(Debug)]
 struct Fetch {
     from: PeerId,
-    /// The time of day of the first request. A later fetch must not get the same snapshot, whose messages may have been delivered.
+    /// The time of day of the first request. A later fetch must not get the same snapshot, whose messages may have been
+    /// delivered.
     id: u64,
     retries: u32,
     ask: Handle,
@@ -121,7 +123,7 @@ impl Server {
         }
     }
 
-    /// The other node that has a lasting session of `client`.
+    /// The other node that has a persistent session of `client`.
     pub(crate) fn holder_of(&self, topics: &Topics, client: &str) -> Option<PeerId> {
         self.failover.as_ref()?;
         let found = Record::decode(topics.value(&record::topic(client))?)?;
@@ -187,7 +189,8 @@ impl Server {
         }
     }
 
-    /// Returns the piece that another node asks for, preceded by the size of the snapshot, and followed by whether a will is pending.
+    /// Returns the piece that another node asks for, preceded by the size of the snapshot, and followed by whether a will is
+    /// pending.
     fn give(&mut self, topics: &mut Topics, now: Now, asked: &Question) -> Option<Bytes> {
         let mut request = Unpacker::new(&asked.payload, Duration::ZERO);
         let client = request.text()?;
@@ -215,7 +218,7 @@ impl Server {
         Some(piece.finish().into())
     }
 
-    /// Turns the lasting session of `client` into a snapshot for the node `to`.
+    /// Turns the persistent session of `client` into a snapshot for the node `to`.
     fn give_up(&mut self, topics: &mut Topics, now: Now, client: &str, to: PeerId) -> Option<Bytes> {
         let given: usize = self.moves.given.values().map(|given| given.snapshot.len()).sum();
         if self.sessions.get(client)?.expiry_s == 0 || given >= SNAPSHOTS_BYTES_MAX {

@@ -1,12 +1,12 @@
-//! The *replica* of a lasting session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
+//! The *replica* of a persistent session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
 //!
-//! **When a session's node has lost it, or cannot be asked for it, the session goes on from its replica.** The replica has positions in
-//! the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each such session: it
-//! collects the messages and renews the replica. A spare claims nothing, since the session's node may only be cut off.
-//! Any server removes a replica whose session it knows to be over.
+//! **When a session's node has lost it, or cannot be asked for it, the session goes on from its replica.** The replica has
+//! positions in the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each
+//! such session: it collects the messages and renews the replica. A spare claims nothing, since the session's node may only be
+//! cut off. Any server removes a replica whose session it knows to be over.
 //!
-//! A replica also names the session's *durable filters*. Every server keeps the messages that it writes for them in its write-ahead
-//! log, so they outlive a crash however old the replica is. A SUBACK therefore waits until the replica is on disk.
+//! A replica also names the session's *durable filters*. Every server keeps the messages that it writes for them in its
+//! write-ahead log, so they outlive a crash however old the replica is. A SUBACK therefore waits until the replica is on disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,8 @@ use crate::{
 const ROUND: Duration = Duration::from_millis(800);
 /// Longest wait of a SUBACK for other servers, as for the last values of a subscription.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
-/// The packet ids that a session skips when it goes on from a replica: 65,536 by the golden ratio, so that repeated leaps stay apart.
+/// The packet ids that a session skips when it goes on from a replica: 65,536 by the golden ratio, so that repeated leaps stay
+/// apart.
 const PACKET_ID_LEAP: u16 = 40_503;
 
 /// The state of a server's replicas.
@@ -66,7 +67,7 @@ impl Replicas {
     }
 
     /// Whether the session that has `record` has no replica because it has expired, and so is not lost. Other nodes than its own
-    /// remove the replica of a lasting session for no other reason.
+    /// remove the replica of a persistent session for no other reason.
     pub(crate) fn has_expired(&self, topics: &Topics, record: &Topic) -> bool {
         let Some(topic) = topic_of(record) else { return false };
         let (Some(value), Some(replica)) = (topics.value(record), topics.value(&topic)) else { return false };
@@ -95,14 +96,14 @@ pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
     Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_REPLICAS)?.split('/').next()?)).ok()
 }
 
-/// Removes the replica and the backups of the session that has `record`. Unless that `is_fact`, any later replica of the
+/// Removes the replica and the backups of the session that has `record`. Unless that `is_authoritative`, any later replica of the
 /// session's own node wins.
-pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: bool) {
+pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_authoritative: bool) {
     if let Some(topic) = topic_of(record)
         && topics.value(&topic).is_some_and(|replica| !replica.payload().is_empty())
     {
         // Where records cannot be written there is no replica either.
-        let _ = topics.put_replica(now, topic, Bytes::new(), is_fact);
+        let _ = topics.put_replica(now, topic, Bytes::new(), is_authoritative);
     }
     backups::remove(topics, now, &backups::values(topics, record));
 }
@@ -132,7 +133,8 @@ pub(crate) fn note_all_filters(topics: &mut Topics) {
     }
 }
 
-/// Whether the replica `topic` is removed, or `record` says that its session no longer lasts. A new session's replica may be ahead of its record.
+/// Whether the replica `topic` is removed, or `record` says that its session no longer lasts. A new session's replica may be
+/// ahead of its record.
 fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
     let (Some(value), Some(replica)) = (topics.value(record), topics.value(topic)) else { return false };
     let claimed = Stored::of(topics, replica).map_or(0, |replica| replica.claimed);
@@ -141,7 +143,7 @@ fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
 }
 
 impl Server {
-    /// Sees to it that a round of replicas is due.
+    /// Schedules the next round of replicas, unless one is scheduled.
     pub(crate) fn schedule_replicas(&mut self, now: Now) {
         let due = *self.replicas.due.get_or_insert(now.at + ROUND);
         self.set_timeout(due);
@@ -283,7 +285,8 @@ impl Server {
         true
     }
 
-    /// Makes the replica of the session that has `record` a session of this server. Returns its client, if there is a usable replica.
+    /// Makes the replica of the session that has `record` a session of this server. Returns its client, if there is a usable
+    /// replica.
     pub(crate) fn adopt_replica(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
         // Without failover no replica is kept current, or removed.
         self.failover.as_ref()?;
@@ -305,7 +308,7 @@ impl Server {
         let (stamp, mut replica) = (value.unix_us(), Stored::of(topics, value)?);
         // An adoption makes the least claim, so the client has not connected in between.
         let is_handed_over = is_adopted && claim.saturating_sub(replica.claimed) <= 2 * STAMP_STEP;
-        // Otherwise it may have gone on: at a node whose replica has lost against an older one, or that writes none.
+        // Otherwise the client may have used the session on a node whose replica has lost to an older one, or that writes none.
         if replica.holder != holder && !is_handed_over {
             let own = backups::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim));
             replica = own.unwrap_or(replica);

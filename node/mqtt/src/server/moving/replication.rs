@@ -1,11 +1,12 @@
 //! When the [replica](super::replicas) of a session is written, and how much of it.
 //!
-//! Every replica goes to the disk of every server, and long queues would wear out an SD card. So **each session is paced by its own
-//! size**, and the queue of a client that is away is written whole only now and then. In between come *increments*: replicas that
-//! have only what the queue has gained. An increment's *key* is the hash of its whole replica plus its own number, so a reader
-//! applies only those that belong together, up to the first that it lacks.
+//! Every replica goes to the disk of every server, and long queues would wear out an SD card. So **each session is paced by its
+//! own size**, and the queue of a client that is away is written whole only now and then. In between come *increments*:
+//! replicas that have only what the queue has gained. An increment's *key* is the hash of its whole replica plus its own
+//! number, so a reader applies only those that belong together, up to the first that it lacks.
 //!
-//! The writers' logs supply what a replica lacks. A replica does not wait once a writer has restarted, so that it needs few of them.
+//! The writers' logs supply what a replica lacks. A replica does not wait once a writer has restarted, so that it needs few of
+//! them.
 
 use std::time::Duration;
 
@@ -71,7 +72,8 @@ impl Session {
         }
     }
 
-    /// Writes the replica or an increment if one is due, and returns the stamp of a new whole replica. A spare names the session's `holder`.
+    /// Writes the replica or an increment if one is due, and returns the stamp of a new whole replica. A spare names the
+    /// session's `holder`.
     pub(super) fn write_replica(
         &mut self,
         topics: &mut Topics,

@@ -1,4 +1,4 @@
-//! The file in which lasting sessions outlive a restart.
+//! The file in which persistent sessions outlive a restart.
 //!
 //! After its first line the file is a sequence of CBOR records (RFC 8742). Each session is a record. So is each queued message,
 //! which is stored once however many sessions wait for it, and so is the node's log. A record has its own hash, and begins with a mark by which the reader

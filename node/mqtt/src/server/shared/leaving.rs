@@ -1,6 +1,8 @@
-//! A group that has lost its last member on this node. Its share ends behind the newest message that it has divided. But an older
-//! one of another writer may still be in transit, a skipped one may fall to it when another share shrinks, and another node may
-//! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](super::assignment::succession).
+//! Drains a group that has lost its last member on this node.
+//!
+//! The node's share ends after the newest message that it has assigned. But more can become its own: an older message of another
+//! writer may still be in transit, a skipped one may fall to it when another share shrinks, and another node may pass it one. So
+//! the group listens a little longer, and passes on what it has not left to a [successor](super::assignment::succession).
 
 use std::{
     collections::VecDeque,
@@ -16,8 +18,8 @@ use super::{
 };
 use crate::{Server, record};
 
-/// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is
-/// opened anew.
+/// How long a group listens on, unless it waits for a partition to end. It covers the time in which a stream from a restarted
+/// writer is opened anew.
 const LINGER: Duration = Duration::from_secs(5);
 /// The same on a node that stops.
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);
@@ -104,7 +106,7 @@ impl Server {
             if self.stall.is_none() {
                 group.assignment.forget_skipped(now);
             }
-            // A cut is noticed late, and what it has kept from this node comes after its end.
+            // A partition is noticed late, and what it has kept from this node comes after its end.
             if !may_divide || (group.assignment.awaits_reunion() && !self.handover.is_stopping()) {
                 group.since = now.at;
             }

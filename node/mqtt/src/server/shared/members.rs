@@ -143,7 +143,8 @@ impl Server {
         group.due.extend(group.assignment.review(topics, now));
         let may_drain = group.members.is_empty() && group.assignment.may_divide(topics, now);
         if may_drain && group.assignment.rivals.is_vacant() {
-            // No node in reach takes what the share would give up. One behind a cut must find these messages within the share.
+            // No node in reach takes what the share would give up. One behind a partition must find these messages within the
+            // share.
             group.divide(topics, now, Duration::ZERO, skipped_max);
         }
         group.update_share(topics, now, &self.sessions, self.failover.is_some());

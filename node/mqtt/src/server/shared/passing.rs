@@ -1,6 +1,6 @@
 //! A message of a group that has fallen to a node whose members hang or have left is *passed* to another node with members.
 //!
-//! The pass is a message below the records, so it comes once, also across a cut.
+//! The pass is a message below the records, so it comes once, also across a partition.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
 //! The *replica* of a group: what waits for it on this node and its positions in the writers' logs, as a last value.
 //!
 //! A group with a persistent member has one. Only its own node reads it, after a crash, and then goes on as its own
-//! [successor](super::assignment::succession). It does not know when it has crashed, so its former share counts until the start, except
-//! for the messages that other nodes list as taken over.
+//! [successor](super::assignment::succession). It does not know when it has crashed, so its former share counts until the
+//! start, except for the messages that other nodes list as taken over.
 
 use std::{
     sync::Arc,
@@ -107,7 +107,8 @@ impl Group {
         out.finish().into()
     }
 
-    /// Continues the group in `replica`, without members. Returns `None` if the replica is malformed, or a limit forbids the group.
+    /// Continues the group in `replica`, without members. Returns `None` if the replica is malformed, or a limit forbids the
+    /// group.
     fn recover(topics: &mut Topics, now: Now, replica: &Message) -> Option<(Arc<str>, Self)> {
         let age = topics.age(replica);
         let mut input = Unpacker::new(replica.payload(), age);

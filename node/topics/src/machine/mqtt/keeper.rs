@@ -22,7 +22,8 @@ use crate::{
 
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
 const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
-/// The least step between the stamps of a session's replicas that are facts. It leaves room for the others, whatever the clocks say.
+/// The least step between the stamps of the replicas that a session's holder writes. Those of other nodes rank in between,
+/// whatever the clocks say.
 const REPLICA_STEP: u64 = 1 << 16;
 /// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
 pub(crate) const END_MARK: u64 = 0;
@@ -42,7 +43,7 @@ pub(super) struct Keeper {
     /// The open records of this node whose connections another node has taken for dead.
     pub(super) contradicted: BTreeSet<Topic>,
     /// The retained wills that are not believed, and not retracted yet, by their topics.
-    pub(super) withheld_wills: BTreeMap<Topic, Arc<Message>>,
+    pub(super) deferred_wills: BTreeMap<Topic, Arc<Message>>,
     /// The retained wills of this node's clients that an earlier write has [outranked](super::outranked), by their topics.
     pub(super) outranked: BTreeMap<Topic, Arc<Message>>,
 }
@@ -70,7 +71,7 @@ impl Topics {
             changed: BTreeSet::new(),
             present: BTreeSet::new(),
             contradicted: BTreeSet::new(),
-            withheld_wills: BTreeMap::new(),
+            deferred_wills: BTreeMap::new(),
             outranked: BTreeMap::new(),
         });
         self.values.keep_all(&self.config);
@@ -195,19 +196,26 @@ impl Topics {
         self.allows(Right::Publish, topic, &node)
     }
 
-    /// Writes the replica of a session. It is a last value but no message, since it would push those out of the log. Unless it
-    /// `is_fact`, it ranks just above the replica that it replaces, and so loses to any that this node has not seen.
+    /// Writes the replica of a session. It is a last value but is not logged, since it would push messages out of the log. Unless
+    /// it `is_authoritative`, it ranks just above the replica that it replaces, and so loses to any that this node has not seen.
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.
-    pub fn put_replica(&mut self, now: Now, topic: Topic, payload: Bytes, is_fact: bool) -> Result<(), TopicError> {
+    pub fn put_replica(
+        &mut self,
+        now: Now,
+        topic: Topic,
+        payload: Bytes,
+        is_authoritative: bool,
+    ) -> Result<(), TopicError> {
         self.advance(now);
         self.check(Right::Publish, "write", &topic)?;
         if payload.len() > LARGE_PAYLOAD_BYTES_MAX {
             return Err(TopicError::TooLarge);
         }
         let last = self.value(&topic).map_or(0, |replica| replica.stamp);
-        let stamp = if is_fact { last.saturating_add(REPLICA_STEP).max(now.unix_us) } else { last.saturating_add(1) };
+        let stamp =
+            if is_authoritative { last.saturating_add(REPLICA_STEP).max(now.unix_us) } else { last.saturating_add(1) };
         // No log has this epoch, so no stream waits for one to deliver the value.
         let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
         let draft = Draft { retain: true, qos: 0, ..Draft::new(topic, payload) };

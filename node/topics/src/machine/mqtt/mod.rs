@@ -18,7 +18,7 @@
 //! |---|---|
 //! | a message is written | `append_to_wal`, `note_unread` |
 //! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
-//! | a last value arrives, is stored, or is owed to a listener | `withholds`, `on_value_kept`, `is_retracted_by_birth` |
+//! | a last value arrives, is stored, or is owed to a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_readings` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
 //! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_keeper`, `on_peer_parted` |
@@ -63,7 +63,7 @@ pub(super) struct Mqtt {
     roll_called: Option<Micros>,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
-    /// The keepers that were absent when a peer came back from the same cut, and when that was.
+    /// The keepers that were absent when a peer came back from the same partition, and when that was.
     left_behind: BTreeMap<PeerId, Micros>,
     /// Counts the changes among the peers.
     membership: u64,

@@ -1,5 +1,5 @@
-//! The positions of a listener in the writers' logs, without its queue. Unlike a [snapshot](super::snapshot), they can be added to
-//! a listener that is running already.
+//! The positions of a listener in the writers' logs, without its queue. Unlike a [snapshot](super::snapshot), they can be added
+//! to a listener that is running already.
 //!
 //! The listener then has several subscriptions with the same filters, each of which reads from its own positions. A listener gets
 //! a message once, however many of its subscriptions match. A subscription that has met an older one is ended.
@@ -154,10 +154,10 @@ impl Topics {
             .any(|span| span.next <= message.id.number)
     }
 
-    /// The topics of the presumed wills for `listener` that this node has withheld.
+    /// The topics of the presumed wills for `listener` that this node has deferred.
     pub(super) fn undecided_for(&self, listener: Handle) -> impl Iterator<Item = &Topic> {
-        let withheld_wills = self.mqtt.keeper.iter().flat_map(|keeper| keeper.withheld_wills.values());
-        withheld_wills
+        let deferred_wills = self.mqtt.keeper.iter().flat_map(|keeper| keeper.deferred_wills.values());
+        deferred_wills
             .filter(move |presumed| self.subscriptions_of(listener).any(|(_, own)| own.wants(presumed)))
             .map(|presumed| presumed.topic())
     }

@@ -15,7 +15,7 @@ use crate::{
 
 /// Time in which the messages that have waited in a socket are read.
 const DELAY_LIFE: Micros = SECOND;
-/// The streams that end within this time are taken to be behind the same cut.
+/// The streams that end within this time are taken to be behind the same partition.
 const CUT_SPREAD: Micros = 10 * SECOND;
 
 impl Topics {
@@ -41,8 +41,8 @@ impl Topics {
         }
     }
 
-    /// The time since a peer has come back from a cut, behind which a keeper is still absent; `None` if there is no such keeper.
-    /// A stall of this node counts as a cut.
+    /// The time since a peer has come back from a partition, behind which a keeper is still absent; `None` if there is no such
+    /// keeper. A stall of this node counts as a partition.
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {
         let (_, at) = self.mqtt.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
@@ -60,7 +60,7 @@ impl Topics {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         let is_back = match peer.contact.heard {
             Some(_) => is_same_epoch,
-            // This node may have started behind a cut.
+            // This node may have started behind a partition.
             None => peer.advert.is_keeper && self.now > MEETING_WAIT,
         };
         let was_absent = std::mem::take(&mut peer.contact.was_absent);
@@ -95,7 +95,7 @@ impl Topics {
         self.schedule_notes();
     }
 
-    /// Notes the keepers that are still behind a cut, from which a peer has come back. The cut has begun at the time `parted`.
+    /// Notes the keepers that are still behind a partition, from which a peer has come back. It has begun at the time `parted`.
     fn note_left_behind(&mut self, parted: Micros) {
         for id in self.absent_keepers() {
             if self

@@ -1,7 +1,7 @@
-//! The *roll call*, by which a keeper finds out whether it has the records of all others.
+//! A read barrier, the *roll call*, by which a keeper makes sure that it has the records of all other keepers.
 //!
-//! A client that cannot reach its session goes on at another keeper, and nothing in its packets shows the detour when it returns.
-//! So before a session is resumed, the keepers in reach *confirm* that they have sent all their records.
+//! A client that cannot reach its session resumes it at another keeper, and nothing in its packets shows that when it returns.
+//! So before a session is resumed, each reachable keeper *confirms* that it has sent all its records.
 
 use std::time::Instant;
 
@@ -102,7 +102,7 @@ impl Topics {
         self.marked_keepers().iter().any(|id| !self.peers.get(id).is_some_and(Peer::is_live))
     }
 
-    /// The keepers that may be running behind a cut, or have yet to send their records after one. One that stays off is
+    /// The keepers that may be running behind a partition, or have yet to send their records after one. One that stays off is
     /// among them until its mark expires.
     #[must_use]
     pub fn absent_keepers(&self) -> Vec<PeerId> {

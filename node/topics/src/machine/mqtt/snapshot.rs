@@ -66,8 +66,8 @@ impl Packer {
         Self { apart: Some(Vec::new()), ..Self::default() }
     }
 
-    /// A packer of the replica of a listener. Its positions lie before the messages beyond `queue_bytes_max`, which logs must supply.
-    /// If the queue has only grown since the last replica, and it `may_be_increment`, it has only the new part.
+    /// A packer of the replica of a listener. Its positions lie before the messages beyond `queue_bytes_max`, which logs must
+    /// supply. If the queue has only grown since the last replica, and it `may_be_increment`, it has only the new part.
     #[must_use]
     pub fn for_replica(queue_bytes_max: usize, may_be_increment: bool) -> Self {
         Self { replicated_bytes_max: Some(queue_bytes_max), is_increment: may_be_increment, ..Self::default() }
@@ -79,7 +79,8 @@ impl Packer {
         self.is_increment
     }
 
-    /// Ends a snapshot, and begins the next. Returns the snapshot, and with their indexes the messages that no earlier one has had.
+    /// Ends a snapshot, and begins the next. Returns the snapshot, and with their indexes the messages that no earlier one has
+    /// had.
     pub fn take_snapshot(&mut self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
         (std::mem::take(&mut self.out), self.apart.as_mut().map(std::mem::take).unwrap_or_default())
     }
@@ -460,7 +461,8 @@ impl Topics {
             };
             match &entry {
                 Entry::Message(message, ..) if snapshot.is_replica => self.learn_from_replica(message),
-                // The node of the replica had an older value. This entry will be skipped, but may have been meant as a correction.
+                // The node of the replica had an older value. This entry will be skipped, but may have been meant as a
+                // correction.
                 Entry::Value { topic, version: (stamp, _), is_first: false }
                     if snapshot.is_replica
                         && self.value(topic).is_some_and(|value| Entry::version_of(value).0 > *stamp) =>

@@ -1,9 +1,9 @@
 //! *Unread notes*: how a reader learns that a writer has crashed with messages for it.
 //!
-//! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a cut. So while a keeper is
-//! out of reach, the other keepers note on which topics they write with QoS 1 or 2, and the number of one such message. A note is
-//! a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number, or skips messages
-//! before it, [is broken](Topics::is_broken).
+//! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a partition. So while a
+//! keeper is out of reach, the other keepers note on which topics they write with QoS 1 or 2, and the number of one such
+//! message. A note is a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number,
+//! or skips messages before it, [is broken](Topics::is_broken).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -91,8 +91,8 @@ impl Wal {
 }
 
 impl Topics {
-    /// Sets the durable filters of the session whose replica has the topic `replica`. If the replica `is_partial`, its positions may
-    /// be of any age, and the logs keep their messages for as long as they have room.
+    /// Sets the durable filters of the session whose replica has the topic `replica`. If the replica `is_partial`, its
+    /// positions may be of any age, and the logs keep their messages for as long as they have room.
     pub fn set_durable_filters(&mut self, replica: &Topic, filters: Vec<Filter>, is_partial: bool) {
         let id = self.handle();
         let wal = &mut self.wal;

@@ -129,17 +129,17 @@ impl Topics {
     }
 
     /// Whether a message must not become a last value now, because it is a presumed will that this keeper does not believe.
-    pub(crate) fn withholds(&mut self, message: &Arc<Message>) -> bool {
-        let Some(will) = &message.will else { return self.withholds_closing(message) };
+    pub(crate) fn defers(&mut self, message: &Arc<Message>) -> bool {
+        let Some(will) = &message.will else { return self.defers_closing(message) };
         if !self.would_win(message) || self.credibility(message, will) == Credibility::Believed {
             return false;
         }
         let Some(keeper) = &mut self.mqtt.keeper else { return false };
-        if keeper.withheld_wills.len() >= RECORDS_MAX {
+        if keeper.deferred_wills.len() >= RECORDS_MAX {
             return false;
         }
-        if keeper.withheld_wills.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
-            keeper.withheld_wills.insert(message.topic().clone(), Arc::clone(message));
+        if keeper.deferred_wills.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
+            keeper.deferred_wills.insert(message.topic().clone(), Arc::clone(message));
         }
         self.wake_keeper();
         self.note_contradiction(&will.record, will.claim);
@@ -147,7 +147,7 @@ impl Topics {
     }
 
     /// Whether `message` is another node's attempt to close the record of a connection whose server still runs.
-    fn withholds_closing(&mut self, message: &Message) -> bool {
+    fn defers_closing(&mut self, message: &Message) -> bool {
         if self.mqtt.keeper.is_none() || !message.is_closing_record() {
             return false;
         }
@@ -182,15 +182,16 @@ impl Topics {
         self.mqtt.keeper.as_mut()?.contradicted.pop_first()
     }
 
-    /// Decides on the retained wills that were withheld, and repeats outranked wills. Call it when the keeper's listener is woken.
+    /// Decides on the retained wills that were deferred, and repeats outranked wills. Call it when the keeper's listener is
+    /// woken.
     pub fn review_wills(&mut self, now: Now) {
         self.repeat_outranked(now);
         let Some(keeper) = &mut self.mqtt.keeper else { return };
         // A retraction repeats the value here, which must be the newest.
-        if keeper.withheld_wills.is_empty() || !keeper.is_informed {
+        if keeper.deferred_wills.is_empty() || !keeper.is_informed {
             return;
         }
-        for (topic, presumed) in std::mem::take(&mut keeper.withheld_wills) {
+        for (topic, presumed) in std::mem::take(&mut keeper.deferred_wills) {
             let Some(will) = &presumed.will else { continue };
             if !self.would_win(&presumed) {
                 continue;
@@ -198,7 +199,7 @@ impl Topics {
             match self.credibility(&presumed, will) {
                 Credibility::Doubted => {
                     if let Some(keeper) = &mut self.mqtt.keeper {
-                        keeper.withheld_wills.insert(topic, presumed);
+                        keeper.deferred_wills.insert(topic, presumed);
                     }
                 }
                 Credibility::Refuted => self.retract(now, &presumed, will),
@@ -211,7 +212,8 @@ impl Topics {
         }
     }
 
-    /// Whether the last value on the topic of `presumed` is a will with the same payload, or another node's presumption of `will`.
+    /// Whether the last value on the topic of `presumed` is a will with the same payload, or another node's presumption of
+    /// `will`.
     fn holds_same_will(&self, presumed: &Message, will: &Will) -> bool {
         let Some(value) = self.value(presumed.topic()) else { return false };
         let Some(held) = value.will.as_ref().filter(|held| !held.is_retraction()) else { return false };
@@ -220,7 +222,8 @@ impl Topics {
     }
 
     fn retract(&mut self, now: Now, presumed: &Message, will: &Will) {
-        // Repeating that will corrects nobody. It would make a presumed will look confirmed, or outrank a birth that is still on its way here.
+        // Repeating that will corrects nobody. It would make a presumed will look confirmed, or outrank a birth that is still
+        // on its way here.
         if self.holds_same_will(presumed, will) {
             return;
         }

@@ -1,5 +1,6 @@
-//! A server notes when it loses a node that has members of groups: its messages have not reached that node since that node's stream
-//! has ended. The others cannot know that time. They notice the loss seconds later, or after a stall or a cut of their own.
+//! Each server publishes when it has lost its stream to a node with members of groups. None of its later messages has reached
+//! that node. The other servers cannot know that time themselves: they notice the loss seconds later, or only after a stall or a
+//! partition of their own.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -62,7 +63,7 @@ impl Notes {
         for note in topics.values_below(&prefix) {
             let Some((_, unserved)) = decode(note).filter(|(epoch, _)| *epoch == lost.epoch) else { continue };
             let id = note.id();
-            // A note may have been removed behind a cut.
+            // A note may have been removed behind a partition.
             let is_current = id.writer == topics.me().0 || topics.has_values_of(id.writer);
             if is_current && let Some(slot) = notes.get_mut(&id.writer) {
                 // Another clock is converted only once, since each conversion differs a little.

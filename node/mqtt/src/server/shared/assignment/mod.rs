@@ -1,17 +1,17 @@
-//! Which node hands a message to a group of a shared subscription.
+//! Assigns each message of a shared subscription to one node, by weighted rendezvous hashing.
 //!
-//! Every node with members gets every message. Its [share] says how many members it had at which time. From the
-//! shares at the time of a message all nodes compute the same node, by rendezvous hashing. A change thus moves only messages to
-//! or from the node that has changed:
+//! Every node with members gets every message. Each publishes its [share]: how many members it had at which time. From the shares
+//! at the time of a message, all nodes compute the same winner without asking each other. A change moves only messages to or
+//! from the node that has changed:
 //!
-//! - A share grows a little in the future, when the others know of it.
-//! - A share shrinks in the past, behind the last message divided. The others remember what they have [skipped], and
-//!   take it then.
+//! - A share grows a little in the future, so that the others know of it in time.
+//! - A share shrinks in the past, just after the last message that its node has assigned. The others remember the messages that
+//!   they have [skipped], and take those that are now theirs.
 //! - A node that joins has messages from before its share. It announces a *standby* for that time, and waits until the others
-//!   know of it. A message at a time without shares goes to the standby that was announced first.
-//! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
-//!   those messages alone if it was only cut off. Any node behind a cut may have got a share meanwhile, so they list
-//!   those without one too.
+//!   know of it. A message from a time without shares goes to the standby that was announced first.
+//! - The messages of a lost node go to the others. They list these *takeovers* in their records, so that the node leaves those
+//!   messages alone if it was only cut off. Any node behind a partition may have got members meanwhile, so they list
+//!   takeovers from nodes without a share too.
 //! - A node that stops listening [waives](waivers) the messages that it can no longer take.
 
 mod clock;
@@ -44,7 +44,7 @@ use crate::record::{self, word};
 
 /// Changes among connected members wait for a multiple of this time, so that the remembered changes outlast the skipped messages.
 const GRID_US: u64 = 100_000;
-/// Time for all nodes behind a cut to come back, after the first.
+/// Time for all nodes behind a partition to come back, after the first.
 const REUNION: Duration = Duration::from_secs(5);
 /// The record of a node that has no members any more counts as a removal after this many seconds.
 const LAST_RECORD_S: u32 = 60;
@@ -247,7 +247,7 @@ impl Assignment {
         if topics.is_reopening() {
             pause = pause.max(GROWTH_DELAY);
         }
-        // The messages from behind a cut may come before the records that say what the other side has taken.
+        // The messages from behind a partition may come before the records that say what the other side has taken.
         // Another server passes them on when it has noticed the loss.
         pause = pause.max(left(Duration::from_micros(NOTICE_US), topics.since_revival()));
         if self.rivals.absent().values().any(|absence| *absence == Absence::Missed) {
@@ -309,7 +309,7 @@ impl Assignment {
         self.skipped.expire(now.at);
     }
 
-    /// Whether a skipped message may fall to this node when a cut ends.
+    /// Whether a skipped message may fall to this node when a partition ends.
     pub(crate) fn awaits_reunion(&self) -> bool {
         self.rivals.cut().is_some_and(|cut| self.skipped.has_any_before(cut))
     }

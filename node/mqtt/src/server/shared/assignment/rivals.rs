@@ -1,7 +1,8 @@
-//! What a node knows of the other [assignment](super::share) of a group: their records, and which of their nodes are out of reach.
+//! What a node knows of the other [shares](super::share) of a group: their records, and which of their nodes are out of reach.
 //!
 //! The share of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
-//! later one, with what the node has taken behind a cut. The [notes](super::losses) of the writers may end the share earlier.
+//! later one, with what the node has taken behind a partition. The [notes](super::losses) of the writers may end the share
+//! earlier.
 
 use std::{collections::BTreeMap, time::Duration};
 

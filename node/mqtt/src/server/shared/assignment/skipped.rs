@@ -1,7 +1,7 @@
 //! The messages of a group that have fallen to other nodes, and may still fall to this one when a [share](super) shrinks.
 //!
-//! The news of that comes within seconds, unless the share's node is cut off. So the messages from before a cut are kept until it
-//! ends, or the share is forgotten.
+//! The news of that comes within seconds, unless the share's node is cut off. So the messages from before a partition are kept
+//! until it ends, or the share is forgotten.
 
 use std::{
     collections::VecDeque,
@@ -22,11 +22,11 @@ const MEMORY: Duration = SHRINK_MAX.saturating_add(Duration::from_micros(NOTICE_
 pub(crate) struct Skipped {
     /// In the order in which they were skipped.
     recent: VecDeque<Entry>,
-    /// The older ones from before a cut.
+    /// The older ones from before a partition.
     held: Vec<Entry>,
     /// The messages that were written before this time are held.
     cut: Option<u64>,
-    /// When that cut has ended. What was decided behind a cut is learnt only then.
+    /// When that partition has ended. What was decided behind a partition is learnt only then.
     reunited: Option<Instant>,
 }
 
@@ -58,7 +58,7 @@ impl Skipped {
         }
     }
 
-    /// Forgets the old messages, except those that were written before a cut.
+    /// Forgets the old messages, except those that were written before a partition.
     pub(crate) fn expire(&mut self, now: Instant) {
         if self.reunited.take_if(|at| now - *at > MEMORY).is_some() {
             self.cut = None;

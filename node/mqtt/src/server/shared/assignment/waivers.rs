@@ -1,5 +1,6 @@
 //! A group that ends on a node forgets what it has [skipped](super::skipped), and gets no late message any more. Some of these
-//! messages may still fall to its share: one that was kept behind a cut, or one whose winner shrinks its share or ends a takeover.
+//! messages may still fall to its share: one that was kept behind a partition, or one whose winner shrinks its share or ends a
+//! takeover.
 //!
 //! So the node writes a *waiver*, which names them. Its share has no bid for these messages, and the next node takes them.
 
