@@ -58,7 +58,6 @@ pub struct Listening {
     nonces: Nonces,
     invite: Option<InviteId>,
     secrets: Vec<[u8; 32]>,
-    is_hinted: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -163,19 +162,11 @@ impl Listening {
         let nonces = Nonces { dialer: dialer.try_into().expect("the rest of a hello is a nonce"), listener: nonce };
         let (salt, hints) = dialer.split_at(SALT_BYTES);
         let is_hinted = |secret: &&[u8; 32]| hints.as_chunks().0.contains(&hint(secret, salt));
-        let hinted = secrets.iter().find(is_hinted);
-        let is_hinted = hinted.is_some();
-        let secret = hinted.unwrap_or(&secrets[0]);
+        let secret = secrets.iter().find(is_hinted).unwrap_or(&secrets[0]);
         let mut answer = [0; ANSWER_BYTES];
         answer[..32].copy_from_slice(&nonce);
         answer[32..].copy_from_slice(binding.proof(secret, Role::Listener, &nonces).as_bytes());
-        Ok((Self { binding, nonces, invite, secrets, is_hinted }, answer))
-    }
-
-    /// Whether the dialer's hello has a hint that fits one of this end's keys.
-    #[must_use]
-    pub const fn is_hinted(&self) -> bool {
-        self.is_hinted
+        Ok((Self { binding, nonces, invite, secrets }, answer))
     }
 
     /// Checks the dialer's proof.

@@ -48,8 +48,6 @@ pub(super) enum Purpose {
     Move(Successor),
     /// A connection that only identifies the peer at an address.
     Identify(oneshot::Sender<Result<PeerId, DialFailure>>),
-    /// A connection whose handshake shows that an older node has a current mesh key.
-    Recheck(PeerId),
 }
 
 /// A dial under way.
@@ -78,7 +76,7 @@ impl Dial {
     pub(super) fn peer(&self) -> Option<PeerId> {
         match &self.purpose {
             Purpose::Link { peer, .. } => *peer,
-            Purpose::Data { peer, .. } | Purpose::Move(Successor { peer, .. }) | Purpose::Recheck(peer) => Some(*peer),
+            Purpose::Data { peer, .. } | Purpose::Move(Successor { peer, .. }) => Some(*peer),
             Purpose::Identify(_) => None,
         }
     }
@@ -145,11 +143,6 @@ impl Dials {
     /// Whether dial `id` has a pending connection.
     pub(super) fn is_connecting(&self, id: DialId) -> bool {
         self.connections.values().any(|dial| *dial == id)
-    }
-
-    /// Whether a dial with [`Purpose::Recheck`] to `peer` is under way.
-    pub(super) fn is_rechecking(&self, peer: PeerId) -> bool {
-        self.dials.values().any(|dial| matches!(dial.purpose, Purpose::Recheck(dialled) if dialled == peer))
     }
 
     /// The earliest time at which a dial should begin its next attempt in parallel.

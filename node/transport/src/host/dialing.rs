@@ -145,7 +145,6 @@ impl Driver {
             Purpose::Move(successor) => {
                 logging::debug!(peer = %successor.peer, "a better network path does not work: {reason}")
             }
-            Purpose::Recheck(peer) => logging::debug!(%peer, "an older node has not proved a current key: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {
                 let link = self.link_of(&peer);

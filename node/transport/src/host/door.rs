@@ -192,16 +192,14 @@ impl Door {
 
     /// Runs the admission handshake on an incoming connection.
     ///
-    /// A connection that only ends is no refusal: the dialer may have been killed, or have preferred another address. But
-    /// a dialer of version 0.2.0 or older does leave without a word, so its hints are the evidence then.
+    /// A connection that only ends is no refusal: the dialer may have been killed, or have preferred another address.
     pub(super) async fn listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         let peer = binding.dialer;
-        let mut is_keyless = false;
-        let Err(error) = self.try_listen(muxer, binding, &mut is_keyless).await else {
+        let Err(error) = self.try_listen(muxer, binding).await else {
             lock(&self.0.strangers).admitted(&peer);
             return Ok(());
         };
-        if is_keyless || error.get_ref().is_some_and(|error| error.is::<NotAdmitted>()) {
+        if error.get_ref().is_some_and(|error| error.is::<NotAdmitted>()) {
             return Err(self.refuse(muxer, peer, false).await);
         }
         Err(error)
@@ -253,8 +251,7 @@ impl Door {
         .await
     }
 
-    /// Sets `is_keyless` while the dialer has neither hinted at a key of this host nor proved one.
-    async fn try_listen(&self, muxer: &mut StreamMuxerBox, binding: Binding, is_keyless: &mut bool) -> io::Result<()> {
+    async fn try_listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
         // A dialer that expected another peer at this address closes without a hello. That does not count as a refusal.
         let stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_inbound_unpin(cx))).await;
         let mut stream =
@@ -264,13 +261,11 @@ impl Door {
             stream.read_exact(&mut hello).await?;
             let heard = Listening::heard(binding, &hello, random()?, &self.keyring(), now_ms());
             let (listening, answer) = heard.map_err(io::Error::other)?;
-            *is_keyless = !listening.is_hinted();
             stream.write_all(&answer).await?;
             stream.flush().await?;
             let mut proof = [0; PROOF_BYTES];
             stream.read_exact(&mut proof).await?;
             let admitted = listening.proved(&proof, &self.keyring(), now_ms()).map_err(io::Error::other)?;
-            *is_keyless = false;
             if let Admitted::Invited(id) = admitted {
                 // The key is read under the same lock: one that comes into use a moment later is not for this invitation.
                 let mut granted = [0; GRANT_BYTES];

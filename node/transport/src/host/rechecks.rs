@@ -31,28 +31,13 @@ struct Check {
     deadline: Instant,
     /// The time of the next attempt; `None` while the answer to one is awaited.
     next_attempt: Option<Instant>,
-    /// Whether the peer is too old to prove a key on an open connection.
-    needs_dial: bool,
-}
-
-/// The answer of a peer that was asked for a proof.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// The proof is valid for a key that is accepted now.
-    Proved,
-    /// The proof is wrong, or did not arrive.
-    Failed,
-    /// The peer does not know the protocol.
-    Unsupported,
 }
 
 /// What to do about a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Ask for a proof on this connection, and report the [`Outcome`].
+    /// Ask for a proof on this connection, and report the outcome.
     Ask,
-    /// Dial the peer, since the handshake of a new connection proves a key too.
-    Dial,
     /// Close the connection.
     Close,
 }
@@ -76,14 +61,7 @@ impl Rechecks {
         let Some((boundary, deadline)) = self.removal else { return };
         if connection < boundary {
             // A second removal does not extend the deadline of the first.
-            self.checks.entry(connection).or_insert(Check {
-                peer,
-                deadline,
-                next_attempt: Some(now),
-                needs_dial: false,
-            });
-        } else {
-            self.checks.retain(|_, check| !(check.needs_dial && check.peer == peer));
+            self.checks.entry(connection).or_insert(Check { peer, deadline, next_attempt: Some(now) });
         }
     }
 
@@ -91,16 +69,12 @@ impl Rechecks {
         self.checks.remove(&connection);
     }
 
-    /// The result of an [`Action::Ask`].
-    pub(super) fn handle_outcome(&mut self, now: Instant, connection: ConnectionId, outcome: Outcome) {
-        let Some(check) = self.checks.get_mut(&connection) else { return };
-        match outcome {
-            Outcome::Proved => drop(self.checks.remove(&connection)),
-            Outcome::Failed => check.next_attempt = Some(now + RETRY_INTERVAL),
-            Outcome::Unsupported => {
-                check.needs_dial = true;
-                check.next_attempt = Some(now);
-            }
+    /// The result of an [`Action::Ask`]: whether a proof has arrived that is valid for a key that is accepted now.
+    pub(super) fn handle_outcome(&mut self, now: Instant, connection: ConnectionId, is_proved: bool) {
+        if is_proved {
+            self.checks.remove(&connection);
+        } else if let Some(check) = self.checks.get_mut(&connection) {
+            check.next_attempt = Some(now + RETRY_INTERVAL);
         }
     }
 
@@ -112,9 +86,8 @@ impl Rechecks {
                 actions.push((*connection, check.peer, Action::Close));
                 return false;
             }
-            if check.next_attempt.is_some_and(|at| at <= now) {
-                check.next_attempt = check.needs_dial.then(|| now + RETRY_INTERVAL);
-                actions.push((*connection, check.peer, if check.needs_dial { Action::Dial } else { Action::Ask }));
+            if check.next_attempt.take_if(|at| *at <= now).is_some() {
+                actions.push((*connection, check.peer, Action::Ask));
             }
             true
         });
@@ -151,21 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_connection_counts_only_for_a_peer_that_cannot_answer() {
+    fn a_new_connection_is_no_proof_for_an_earlier_one() {
         let (now, mut rechecks) = (Instant::now(), Rechecks::default());
-        rechecks.handle_removal(now, id(5), (1..=3).map(|number| (id(number), peer(number))));
+        rechecks.handle_removal(now, id(5), [(id(3), peer(3))]);
         rechecks.poll(now);
-        rechecks.handle_outcome(now, id(1), Outcome::Unsupported);
-        rechecks.handle_outcome(now, id(2), Outcome::Unsupported);
-        rechecks.handle_outcome(now, id(3), Outcome::Failed);
-        assert_eq!(rechecks.poll(now), [(id(1), peer(1), Action::Dial), (id(2), peer(2), Action::Dial)]);
-        rechecks.handle_established(now, id(6), peer(1));
-        // This handshake may have used the removed key.
-        rechecks.handle_established(now, id(4), peer(2));
+        rechecks.handle_outcome(now, id(3), false);
         // A second process with the same identity has the new key.
         rechecks.handle_established(now, id(7), peer(3));
-        let closed = [(2, 2), (3, 3), (4, 2)].map(|(connection, of)| (id(connection), peer(of), Action::Close));
-        assert_eq!(rechecks.poll(now + PROOF_TIMEOUT), closed);
+        assert_eq!(rechecks.poll(now + PROOF_TIMEOUT), [(id(3), peer(3), Action::Close)]);
     }
 
     proptest! {
@@ -187,11 +153,11 @@ mod tests {
                 }
                 for (connection, _, action) in rechecks.poll(now) {
                     match (action, answers.get_mut(&connection).expect("it is open")) {
-                        (Action::Ask, (0, true)) => rechecks.handle_outcome(now, connection, Outcome::Proved),
+                        (Action::Ask, (0, true)) => rechecks.handle_outcome(now, connection, true),
                         (Action::Ask, (0, false)) => {}
                         (Action::Ask, (failures, _)) => {
                             *failures -= 1;
-                            rechecks.handle_outcome(now, connection, Outcome::Failed);
+                            rechecks.handle_outcome(now, connection, false);
                         }
                         _ => closed.push((connection, action, now)),
                     }

@@ -300,9 +300,8 @@ impl Driver {
                 {
                     self.swarm.close_connection(*connection_id);
                 }
-                if let identify::Event::Received { connection_id, info, .. } = &event {
+                if let identify::Event::Received { connection_id, .. } = &event {
                     self.on_successor_accepted(*connection_id);
-                    self.revocation.on_identify(*connection_id, self.remotes.get(connection_id), info);
                 }
                 self.discovery.on_identify(event, &self.remotes);
             }
@@ -365,11 +364,10 @@ impl Driver {
             self.reached.insert(connection, local_addr.clone());
         }
         if let Some(peer) = ids::from_libp2p(peer) {
-            let dialled = endpoint.is_dialer().then(|| resolve::bare(endpoint.get_remote_address()));
-            self.revocation.on_established(connection, peer, dialled);
+            self.revocation.on_established(connection, peer);
         }
         let Some((id, dial)) = self.dials.waiting_for(connection) else { return };
-        if matches!(dial.purpose, Purpose::Identify(_) | Purpose::Recheck(_)) {
+        if matches!(dial.purpose, Purpose::Identify(_)) {
             self.dials.detach(connection);
             self.identified.insert(connection);
             if let (Some(Purpose::Identify(reply)), Some(peer)) =
@@ -407,7 +405,7 @@ impl Driver {
                 let finished = self.dials.detach(connection).and_then(|id| self.dials.finish(id));
                 let dial = finished.and_then(|finished| match finished.purpose {
                     Purpose::Link { dial, .. } => Some(dial),
-                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Identify(_) | Purpose::Recheck(_) => None,
+                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Identify(_) => None,
                 });
                 self.links.insert(connection, peer);
                 self.discovery.on_links(self.links.len());

@@ -231,7 +231,9 @@ async fn a_member_that_vanishes_in_the_handshake_is_no_refusal_but_a_dialer_with
     leave_after_the_answer(&[1], &b).await;
     linked(&mut host(&[1], &[]).await, &mut b).await;
     assert_eq!((admission.refusals().refused, admission.strangers().len()), (0, 0));
-    leave_after_the_answer(&[2], &b).await;
+    let mut stranger = host(&[2], &[]).await;
+    stranger.dial(None, &b.addresses);
+    assert_eq!(stranger.failure().await, DialFailure::NotThisMesh);
     until_refused(&admission).await;
 }
 

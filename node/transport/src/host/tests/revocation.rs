@@ -3,17 +3,8 @@
 use std::sync::Arc;
 
 use banyan_proto::admission::{Invite, Keyring, MeshKey};
-use futures::StreamExt;
-use libp2p::{
-    Swarm, identify,
-    identity::Keypair,
-    swarm::{self, SwarmEvent},
-};
 
-use super::{
-    super::{Circuit, circuit::Circuits, transport},
-    *,
-};
+use super::{super::Circuit, *};
 use crate::keys::KeyStore;
 
 fn key(byte: u8) -> MeshKey {
@@ -39,8 +30,7 @@ async fn ends(stream: &mut Stream) {
     assert!(!matches!(within(stream.read(&mut [0])).await, Ok(1..)));
 }
 
-/// Connects `a` to `b` in every way, and returns both ends of a stream on each connection. `a` listens nowhere, so `b` cannot
-/// get a proof by dialling it.
+/// Connects `a` to `b` in every way, and returns both ends of a stream on each connection.
 async fn connect_in_every_way(a: &mut Test, b: &mut Test, tunnel: &mut (Test, Test)) -> Vec<(Stream, Stream)> {
     let mut streams = Vec::new();
     for address in b.addresses.clone() {
@@ -99,52 +89,6 @@ async fn the_first_key_of_an_open_mesh_ends_the_connections_without_it() {
     let (_there, mut here) = linked(&mut stranger, &mut server).await;
     at_server.change(|keyring| keyring.install(key(1))).expect("room");
     ends(&mut here.stream).await;
-}
-
-/// Starts a node that passes admission but knows no stream for a later proof, as those of older versions, and connects it to
-/// `server`. Returns a task that ends with that connection.
-async fn older_node(door: Door, server: &Test) -> tokio::task::JoinHandle<()> {
-    let identity = Keypair::generate_ed25519();
-    let mesh = "lab".parse().expect("a name");
-    let config = HostConfig { seed: [0; 32], mesh, listen: Vec::new(), mdns: false, limits: Limits::default(), door };
-    let mut swarm = Swarm::new(
-        transport::build(&identity, &config, Circuits::default()).expect("a transport"),
-        identify::Behaviour::new(identify::Config::new("/banyan/lab/1".into(), identity.public())),
-        identity.public().to_peer_id(),
-        swarm::Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(60)),
-    );
-    swarm.listen_on(TCP.parse().expect("an address")).expect("it listens");
-    while !matches!(within(swarm.select_next_some()).await, SwarmEvent::NewListenAddr { .. }) {}
-    swarm.dial(server.addresses[0].clone()).expect("dialled");
-    let first = loop {
-        if let SwarmEvent::Behaviour(identify::Event::Sent { connection_id, .. }) =
-            within(swarm.select_next_some()).await
-        {
-            break connection_id;
-        }
-    };
-    tokio::spawn(async move {
-        loop {
-            match swarm.select_next_some().await {
-                SwarmEvent::ConnectionClosed { connection_id, .. } if connection_id == first => break,
-                _ => {}
-            }
-        }
-    })
-}
-
-#[tokio::test]
-async fn an_older_node_keeps_its_connection_if_a_new_handshake_proves_a_current_key() {
-    let (at_server, at_member) = (door(&[1]), door(&[1]));
-    let mut server = host(at_server.clone(), &[TCP]).await;
-    let member = older_node(at_member.clone(), &server).await;
-    let laptop = older_node(door(&[1]), &server).await;
-    at_member.change(|keyring| keyring.install(key(2))).expect("room");
-    rotate(&at_server);
-    within(laptop).await.expect("it is disconnected");
-    // Both had the same deadline, and a close would arrive sooner than this handshake ends.
-    linked(&mut host(door(&[2]), &[]).await, &mut server).await;
-    assert!(!member.is_finished());
 }
 
 #[test]
