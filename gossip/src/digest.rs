@@ -17,7 +17,7 @@ const BITS_PER_ENTRY: usize = 8;
 const PROBES: u64 = 4;
 
 /// The number that stands for a track in a digest: the first 8 bytes of the BLAKE3 hash of its name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TrackKey(u64);
 
 impl TrackKey {
@@ -26,10 +26,6 @@ impl TrackKey {
     pub fn of(track: &TrackName) -> Self {
         let hash = blake3::hash(track.as_str().as_bytes());
         Self(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")))
-    }
-
-    pub(crate) const fn number(self) -> u64 {
-        self.0
     }
 }
 

@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The Ed25519 public key that names a peer and verifies what it signs.
 ///
 /// Its text form is the libp2p `PeerId` of that key (`12D3KooW…`): base58btc of an identity
-/// multihash over the protobuf-encoded key. In CBOR it is a byte string of 32 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+/// multihash over the protobuf-encoded key. In CBOR it is a byte string of 32 bytes. The default, all zeros, is a placeholder.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PeerId([u8; 32]);
 
 /// Identity multihash (code 0, length 36) of a protobuf `PublicKey { type: Ed25519, data: 32 bytes }`.

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    MeshName, Message, PeerId, RowBody, SuspicionConfig,
+    MeshName, Message, PeerId, Row, SuspicionConfig,
     op::{Reason, UserEvent},
 };
 
@@ -70,6 +70,7 @@ impl Config {
 
 /// An input to the gossip machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "inputs are not stored")]
 pub enum Input {
     /// A link is up.
     LinkUp {
@@ -96,8 +97,11 @@ pub enum Input {
         /// The message.
         message: Message,
     },
-    /// The new content of the own row.
-    Update(RowBody),
+    /// The new content of the own row. Gossip sets its peer, incarnation, version and presence.
+    ///
+    /// Whatever exceeds the [limits of a row](crate::row) is left out without an error, such as tags that are too long, and the
+    /// last addresses and tracks of too many. The own row in [`Gossip::table`](crate::Gossip::table) shows what was published.
+    Update(Row),
     /// Announce that this node leaves the mesh. To come back, make a new machine with a greater incarnation.
     Leave,
 }

@@ -6,8 +6,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     Keys, MeshName, PeerId, Row, Signed,
-    extension::RowExtension,
-    row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, TrackEntry, tag_fits},
+    row::{
+        ADDRESS_BYTES_MAX, ADDRESSES_MAX, MESH_KEYS_MAX, ROLL_CALL_MAX, ROW_BYTES_MAX, TAGS_MAX, TOPICS_BYTES_MAX,
+        TRACKS_BUDGET_BYTES, TrackEntry, is_site, is_version, tag_fits,
+    },
 };
 
 /// Largest incarnation that a peer may give itself.
@@ -53,6 +55,7 @@ pub struct OpId {
 
 /// One published change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "nearly all ops are rows")]
 pub enum Op {
     /// The author's row as it is now.
     #[serde(rename = "r")]
@@ -158,6 +161,11 @@ fn row_is_within_bounds(row: &Row) -> bool {
         && row.tags.len() <= TAGS_MAX
         && row.tags.iter().all(|(key, value)| tag_fits(key, value))
         && row.tracks.keys().map(TrackEntry::budget).sum::<usize>() <= TRACKS_BUDGET_BYTES
+        && row.roll_call.len() <= ROLL_CALL_MAX
+        && row.topics.len() <= TOPICS_BYTES_MAX
+        && row.mesh_keys.len() <= MESH_KEYS_MAX
+        && row.site.as_deref().is_none_or(is_site)
+        && row.program_version.as_deref().is_none_or(is_version)
 }
 
 /// An encoded op with its author's signature. Clones share the data, so the op is decoded and checked at most once.
@@ -168,7 +176,6 @@ struct Inner {
     bytes: Box<[u8]>,
     signature: [u8; 64],
     op: OnceLock<Result<Op, Reason>>,
-    extension: OnceLock<Option<RowExtension>>,
 }
 
 impl SignedOp {
@@ -186,16 +193,9 @@ impl SignedOp {
         Self::decoded(bytes, signature, op)
     }
 
-    /// Encodes and signs this node's row with its extension.
-    pub(crate) fn sign_extended(row: Row, extension: &RowExtension, mesh: &MeshName, keys: &dyn Keys) -> Self {
-        let bytes = extension.encode_with(&row);
-        let signature = keys.sign(&Signed::op(mesh, &bytes));
-        Self::decoded(bytes, signature, Op::Row(row))
-    }
-
     fn decoded(bytes: Vec<u8>, signature: [u8; 64], op: Op) -> Self {
         let op = if bytes.len() <= ROW_BYTES_MAX { op.within_bounds() } else { Err(Reason::Malformed) };
-        Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into(), extension: OnceLock::new() }))
+        Self(Arc::new(Inner { bytes: bytes.into(), signature, op: op.into() }))
     }
 
     /// The decoded op, or the reason why it is malformed or out of bounds. Does not verify the signature.
@@ -222,11 +222,6 @@ impl SignedOp {
             Some(Op::Row(row)) => Some(row),
             _ => None,
         }
-    }
-
-    /// The extension, if the op is a row that has one.
-    pub(crate) fn extension(&self) -> Option<&RowExtension> {
-        self.0.extension.get_or_init(|| RowExtension::decode_from(&self.0.bytes)).as_ref()
     }
 
     /// Whether `author` has signed this op for `mesh`.
@@ -281,7 +276,7 @@ impl<'de> Deserialize<'de> for SignedOp {
             Deserialize::deserialize(deserializer)?;
         let bytes = bytes.into_vec().into();
         let signature = signature.into_array();
-        Ok(Self(Arc::new(Inner { bytes, signature, op: OnceLock::new(), extension: OnceLock::new() })))
+        Ok(Self(Arc::new(Inner { bytes, signature, op: OnceLock::new() })))
     }
 }
 
@@ -290,25 +285,21 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::{Presence, RelayPolicy, Role, TrackName};
+    use crate::{Role, TrackKey, TrackName};
 
     fn row() -> Row {
         Row {
             peer: PeerId::from_key_bytes([7; 32]),
             incarnation: 1,
             version: 1,
-            presence: Presence::Alive,
-            label: None,
-            addresses: Vec::new(),
-            tags: BTreeMap::new(),
             capacity: 1,
             free: 1,
-            relay: RelayPolicy::default(),
-            tracks: BTreeMap::new(),
-            library: None,
-            uplink: None,
-            more: None,
+            ..Row::default()
         }
+    }
+
+    fn keys(count: usize) -> Vec<TrackKey> {
+        vec![TrackKey::of(&TrackName::new("a").expect("valid")); count]
     }
 
     fn read(change: impl FnOnce(&mut Row)) -> Result<(), Reason> {
@@ -340,17 +331,34 @@ mod tests {
     fn a_row_is_taken_at_each_bound_and_refused_one_step_over_it() {
         // Eight names of 96 bytes, with 160 each, are 2,048.
         type Change = fn(&mut Row);
-        let cases: [(Change, Change); 6] = [
+        let cases: [(Change, Change); 14] = [
             (|row| row.addresses = vec!["a".to_owned(); 8], |row| row.addresses = vec!["a".to_owned(); 9]),
             (|row| row.addresses = vec!["a".repeat(128)], |row| row.addresses = vec!["a".repeat(129)]),
             (|row| row.tags = tags(16, 2, 1), |row| row.tags = tags(17, 2, 1)),
             (|row| row.tags = tags(1, 32, 64), |row| row.tags = tags(1, 33, 64)),
             (|row| row.tags = tags(1, 32, 64), |row| row.tags = tags(1, 32, 65)),
             (|row| row.tracks = tracks(&[96; 8]), |row| row.tracks = tracks(&[96, 96, 96, 96, 96, 96, 96, 97])),
+            (|row| row.roll_call = keys(16), |row| row.roll_call = keys(17)),
+            (|row| row.topics = vec![7; 144], |row| row.topics = vec![7; 145]),
+            (|row| row.mesh_keys = vec![7; 8], |row| row.mesh_keys = vec![7; 9]),
+            (|row| row.site = Some("s".repeat(64)), |row| row.site = Some("s".repeat(65))),
+            (|row| row.site = Some("s".to_owned()), |row| row.site = Some(String::new())),
+            (|row| row.site = Some("[2J".to_owned()), |row| row.site = Some("\u{1b}[2J".to_owned())),
+            (|row| row.program_version = Some("1".repeat(16)), |row| row.program_version = Some("1".repeat(17))),
+            (|row| row.program_version = Some("1".to_owned()), |row| row.program_version = Some("\u{1b}".to_owned())),
         ];
         for (number, (at, over)) in cases.into_iter().enumerate() {
             assert_eq!((read(at), read(over)), (Ok(()), Err(Reason::OutOfBounds)), "{number}");
         }
+    }
+
+    #[test]
+    fn unknown_fields_of_a_row_are_skipped() {
+        let mut fields = ciborium::Value::serialized(&row()).expect("a row has fields");
+        fields.as_map_mut().expect("a map").push(("new".into(), true.into()));
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&BTreeMap::from([("r", fields)]), &mut bytes).expect("written to memory");
+        assert_eq!(decode(&bytes), Ok(Op::Row(row())));
     }
 
     #[test]

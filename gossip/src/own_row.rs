@@ -1,15 +1,14 @@
 //! This node's own row, and the timing of its publications.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use crate::{
-    Label, PeerId, Presence, RelayPolicy, Role, Row, TrackDigest, TrackEntry, TrackName,
-    extension::{MESH_KEYS_MAX, RowExtension, TOPICS_BYTES_MAX, VERSION_BYTES_MAX},
+    PeerId, Presence, Role, Row, TrackEntry, TrackName,
     op::{Op, OpId, encode},
-    row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, LibraryDigest, ROW_BYTES_MAX, TAGS_MAX, TRACKS_BUDGET_BYTES, tag_fits},
+    row::{
+        ADDRESS_BYTES_MAX, ADDRESSES_MAX, MESH_KEYS_MAX, ROLL_CALL_MAX, ROW_BYTES_MAX, TAGS_MAX, TOPICS_BYTES_MAX,
+        TRACKS_BUDGET_BYTES, is_site, is_version, tag_fits,
+    },
 };
 
 /// Minimum average interval between publications of the row, even urgent ones. Peers accept twice this rate from one author.
@@ -26,41 +25,7 @@ const SPARSE_DELAY: Duration = Duration::from_secs(5);
 /// Up to this many nodes, changed depths and counts are published after the configured interval.
 const PROMPT_MESH_SIZE: f64 = 24.0;
 
-/// Bytes that each row leaves free for its extension.
-pub(crate) const EXTENSION_BYTES_MAX: usize = 305 + 4 + TOPICS_BYTES_MAX + 3 + VERSION_BYTES_MAX + 5 * MESH_KEYS_MAX;
-
-/// The part of the own row that the node sets; gossip adds id, version and presence.
-///
-/// Whatever exceeds the [limits of a row](crate::row) is left out without an error: tags that are too long or have an empty
-/// key, addresses that are too long, and the last tags, addresses and tracks of too many. The own row in [`Gossip::table`](crate::Gossip::table)
-/// shows what was published.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RowBody {
-    /// The node's human-readable name.
-    pub label: Option<Label>,
-    /// Listener addresses, best first.
-    pub addresses: Vec<String>,
-    /// Free-form tags.
-    pub tags: BTreeMap<String, String>,
-    /// Slots offered.
-    pub capacity: u16,
-    /// Slots free.
-    pub free: u16,
-    /// Whether the node relays tracks that it does not follow.
-    pub relay: RelayPolicy,
-    /// The node's places in the tracks that the row lists.
-    pub tracks: BTreeMap<TrackName, TrackEntry>,
-    /// A digest of all the node's tracks, if `tracks` does not list them all.
-    pub more: TrackDigest,
-    /// Increment this counter to publish the row at once. Needed for an urgent change that is visible only in `more`.
-    pub news: u64,
-    /// The digest of the node's library.
-    pub library: Option<LibraryDigest>,
-    /// The node's upload bandwidth in bytes a second, if measured.
-    pub uplink: Option<u64>,
-}
-
-impl RowBody {
+impl Row {
     /// Classifies the change since `before` by its urgency.
     fn change_since(&self, before: &Self) -> Change {
         let Self { label, addresses, tags, capacity, relay, library, .. } = self;
@@ -68,7 +33,12 @@ impl RowBody {
         let Self { label, addresses, tags, capacity, relay, library, .. } = before;
         let placement_only = rest == (label, addresses, tags, capacity, relay, library);
         let reach = self.addresses != before.addresses || (self.free > 0) != (before.free > 0);
-        if reach || self.news != before.news || self.has_place_beyond(before) {
+        let has_same_notices = self.topics == before.topics
+            && self.records == before.records
+            && self.publications == before.publications
+            && self.mesh_keys == before.mesh_keys
+            && self.program_version == before.program_version;
+        if reach || !has_same_notices || !self.has_same_conditions(before) || self.has_place_beyond(before) {
             Change::Urgent
         } else if before.has_place_beyond(self) {
             Change::LostPlace
@@ -90,8 +60,8 @@ impl RowBody {
         attached.map(|(track, entry)| (track, entry.origin, entry.epoch, entry.role, entry.free > 0))
     }
 
-    /// Builds the row. Omits whatever exceeds a limit, since peers would reject the row otherwise.
-    pub(crate) fn to_row(&self, id: OpId, presence: Presence) -> Row {
+    /// The row to publish as op `id`. Omits whatever exceeds a limit, since peers would reject the row otherwise.
+    pub(crate) fn to_published(&self, id: OpId, presence: Presence) -> Self {
         let addresses = self.addresses.iter().filter(|address| address.len() <= ADDRESS_BYTES_MAX);
         let tags = self.tags.iter().filter(|(key, value)| tag_fits(key, value));
         let mut left = TRACKS_BUDGET_BYTES;
@@ -100,27 +70,27 @@ impl RowBody {
             left = rest.unwrap_or(left);
             rest.is_some()
         });
-        let mut op = Op::Row(Row {
+        let mut op = Op::Row(Self {
             peer: id.author,
             incarnation: id.incarnation,
             version: id.version,
             presence,
-            label: self.label.clone(),
             addresses: addresses.take(ADDRESSES_MAX).cloned().collect(),
             tags: tags.take(TAGS_MAX).map(|(key, value)| (key.clone(), value.clone())).collect(),
-            capacity: self.capacity,
             free: self.free.min(self.capacity),
-            relay: self.relay,
             tracks: tracks.map(|(track, entry)| (track.clone(), entry.clone())).collect(),
-            library: self.library.clone(),
-            uplink: self.uplink,
-            more: Some(self.more.clone()),
+            roll_call: self.roll_call.iter().copied().take(ROLL_CALL_MAX).collect(),
+            site: self.site.clone().filter(|site| is_site(site)),
+            topics: self.topics.iter().copied().take(TOPICS_BYTES_MAX).collect(),
+            mesh_keys: self.mesh_keys.iter().copied().take(MESH_KEYS_MAX).collect(),
+            program_version: self.program_version.clone().filter(|version| is_version(version)),
+            ..self.clone()
         });
         // Each field is within its limit, but the whole row may still be too large. The tracks alone always fit.
         loop {
             let bytes = encode(&op).len();
             let Op::Row(mut row) = op else { unreachable!("made as a row") };
-            if bytes + EXTENSION_BYTES_MAX <= ROW_BYTES_MAX || !shorten(&mut row) {
+            if bytes <= ROW_BYTES_MAX || !shorten(&mut row) {
                 return row;
             }
             op = Op::Row(row);
@@ -130,8 +100,7 @@ impl RowBody {
 
 /// Shrinks `row` by one step. Tracks are removed first, since peers can ask for them. Returns `false` if nothing is left.
 fn shorten(row: &mut Row) -> bool {
-    let said = row.more.as_mut().filter(|more| !more.is_empty());
-    said.is_some_and(|more| row.tracks.pop_last().is_some() || more.fold())
+    row.has_digest() && (row.tracks.pop_last().is_some() || row.more.fold())
         || row.tags.pop_last().is_some()
         || row.addresses.pop().is_some()
 }
@@ -139,7 +108,7 @@ fn shorten(row: &mut Row) -> bool {
 /// The urgency of a change of the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// A change that other nodes wait for: new addresses, a new place in a tree, or free slots appearing or running out.
+    /// A change that other nodes wait for, such as new addresses or topics, a new place in a tree, or free slots running out.
     Urgent,
     /// The node has lost its place in a tree, and will often find another a moment later.
     LostPlace,
@@ -150,15 +119,17 @@ enum Change {
 }
 
 /// Rate-limits the publications of the own row. The last change is always published.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OwnRow {
-    pub(crate) body: RowBody,
-    pub(crate) extension: Option<RowExtension>,
+    pub(crate) body: Row,
+    /// Grows with each urgent change that is visible only in the row's digest.
+    pub(crate) news: u64,
     /// Whether changes of placement wait for [`SPARSE_DELAY`].
     pub(crate) relaxed: bool,
     /// The number of live nodes, each of which must verify and forward every publication.
     pub(crate) mesh_size: usize,
-    published: Option<(RowBody, Option<RowExtension>, Instant)>,
+    /// The body and the news at the last publication, and its time.
+    published: Option<(Row, u64, Instant)>,
     /// Time of the first change that is not published yet.
     changed: Option<Instant>,
     due: Option<Instant>,
@@ -167,35 +138,22 @@ pub(crate) struct OwnRow {
 }
 
 impl OwnRow {
-    pub(crate) fn new() -> Self {
-        Self {
-            body: RowBody::default(),
-            extension: None,
-            relaxed: false,
-            mesh_size: 0,
-            published: None,
-            changed: None,
-            due: None,
-            rate_clock: None,
-        }
-    }
-
-    pub(crate) fn update(&mut self, now: Instant, body: RowBody, interval: Duration) {
+    pub(crate) fn update(&mut self, now: Instant, body: Row, interval: Duration) {
         self.body = body;
         let ahead_max = URGENT_INTERVAL * (URGENT_BURST - 1);
         let ready_at = self.rate_clock.and_then(|at| at.checked_sub(ahead_max)).map_or(now, |at| at.max(now));
-        let Some((published, extension, published_at)) = &self.published else {
+        let Some((published, news, published_at)) = &self.published else {
             self.due = Some(now);
             return;
         };
-        if *published == self.body && *extension == self.extension {
+        if *published == self.body && *news == self.news {
             self.changed = None;
             self.due = None;
             return;
         }
         let changed = *self.changed.get_or_insert(now);
         let at = match self.body.change_since(published) {
-            _ if *extension != self.extension => now,
+            _ if *news != self.news => now,
             Change::Urgent => now,
             Change::LostPlace => changed + LOST_PLACE_DELAY,
             Change::Placement if self.relaxed => changed + SPARSE_DELAY,
@@ -221,7 +179,7 @@ impl OwnRow {
 
     /// Records that the row is published now.
     pub(crate) fn publish(&mut self, now: Instant) {
-        self.published = Some((self.body.clone(), self.extension.clone(), now));
+        self.published = Some((self.body.clone(), self.news, now));
         self.rate_clock = Some(self.rate_clock.map_or(now, |at| at.max(now)) + URGENT_INTERVAL);
         self.changed = None;
         self.due = None;
@@ -235,11 +193,13 @@ impl OwnRow {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     const INTERVAL: Duration = Duration::from_millis(250);
 
-    fn at(depth: Option<u8>, free: u16) -> RowBody {
+    fn at(depth: Option<u8>, free: u16) -> Row {
         let entry = TrackEntry {
             role: Role::Member,
             origin: None,
@@ -251,12 +211,12 @@ mod tests {
             volunteer: false,
         };
         let tracks = BTreeMap::from([(TrackName::new("feed").expect("valid"), entry)]);
-        RowBody { capacity: 8, free, tracks, ..RowBody::default() }
+        Row { capacity: 8, free, tracks, ..Row::default() }
     }
 
     /// A row that says that it is attached.
     fn attached(now: Instant) -> OwnRow {
-        let mut own = OwnRow::new();
+        let mut own = OwnRow::default();
         own.update(now, at(Some(2), 8), INTERVAL);
         assert_eq!(own.due(), Some(now));
         own.publish(now);
@@ -301,22 +261,31 @@ mod tests {
         let began = Instant::now();
         let mut own = attached(began);
         let changed = began + Duration::from_secs(1);
-        own.update(changed, RowBody { capacity: 5, ..at(Some(2), 8) }, INTERVAL);
+        own.update(changed, Row { capacity: 5, ..at(Some(2), 8) }, INTERVAL);
         assert_eq!(own.due(), Some(changed));
         own.publish(changed);
-        own.update(changed + LOST_PLACE_DELAY, RowBody { capacity: 6, ..at(Some(2), 8) }, INTERVAL);
+        own.update(changed + LOST_PLACE_DELAY, Row { capacity: 6, ..at(Some(2), 8) }, INTERVAL);
         assert_eq!(own.due(), Some(changed + INTERVAL));
+    }
+
+    #[test]
+    fn a_site_or_version_that_peers_would_reject_is_left_out() {
+        let id = OpId { author: PeerId::default(), incarnation: 0, version: 0 };
+        for text in ["s".repeat(65), "\u{1b}[2J".to_owned(), String::new()] {
+            let row = Row { site: Some(text.clone()), program_version: Some(text), ..Row::default() };
+            assert_eq!(row.to_published(id, Presence::Alive), Row::default());
+        }
     }
 
     #[test]
     fn changed_counts_wait_longer_in_a_larger_mesh() {
         for (mesh_size, delay) in [(3, INTERVAL), (24, INTERVAL), (48, 4 * INTERVAL), (4_000, SPARSE_DELAY)] {
-            let (mut own, now) = (OwnRow { mesh_size, ..OwnRow::new() }, Instant::now());
-            own.update(now, RowBody { free: 3, ..RowBody::default() }, INTERVAL);
+            let (mut own, now) = (OwnRow { mesh_size, ..OwnRow::default() }, Instant::now());
+            own.update(now, Row { free: 3, ..Row::default() }, INTERVAL);
             own.publish(now);
-            own.update(now, RowBody { free: 2, ..RowBody::default() }, INTERVAL);
+            own.update(now, Row { free: 2, ..Row::default() }, INTERVAL);
             assert_eq!(own.due(), Some(now + delay), "{mesh_size} nodes");
-            own.update(now, RowBody { free: 2, uplink: Some(1), ..RowBody::default() }, INTERVAL);
+            own.update(now, Row { free: 2, uplink: Some(1), ..Row::default() }, INTERVAL);
             assert_eq!(own.due(), Some(now + INTERVAL), "an estimate does not wait longer");
         }
     }

@@ -20,9 +20,19 @@ pub const TAG_KEY_BYTES_MAX: usize = 32;
 pub const TAG_VALUE_BYTES_MAX: usize = 64;
 /// Maximum size of all tracks of a row, in bytes; see [`TrackEntry::budget`].
 pub const TRACKS_BUDGET_BYTES: usize = 2048;
+/// Longest site name, in bytes.
+pub const SITE_BYTES_MAX: usize = 64;
+/// Longest topic advertisement, in bytes.
+pub const TOPICS_BYTES_MAX: usize = 144;
+/// Maximum number of tracks in a row's [roll call](Row::roll_call).
+pub(crate) const ROLL_CALL_MAX: usize = 16;
+/// Maximum number of mesh keys in a row.
+pub(crate) const MESH_KEYS_MAX: usize = 8;
+/// Longest program version, in bytes.
+const VERSION_BYTES_MAX: usize = 16;
 
 /// A peer's description of itself. Only its owner writes it, and always as a whole.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Row {
     /// The owner.
     pub peer: PeerId,
@@ -52,15 +62,61 @@ pub struct Row {
     /// The peer's upload bandwidth in bytes a second. It is estimated from probes and from traffic; `None` until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// A digest of all the peer's tracks, if `tracks` does not list them all. `None` if the peer always lists all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub more: Option<TrackDigest>,
+    /// A digest of all the peer's tracks. It is empty if `tracks` lists them all.
+    #[serde(default, skip_serializing_if = "TrackDigest::is_empty")]
+    pub more: TrackDigest,
+    /// Whether the peer may follow or relay tracks that neither `tracks` nor `more` names.
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sparse: bool,
+    /// The tracks that the peer publishes, and that every member is to list in its own row.
+    #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]
+    pub roll_call: Vec<TrackKey>,
+    /// The number of publications that the peer has begun since its start, if `tracks` does not list all its tracks.
+    #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
+    pub publications: Option<u64>,
+    /// The peer's site: a name or a subnet. If the peer has inferred the site from delays, `~` and an identifier follow.
+    #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// Bytes a second to which the outgoing link of the peer's site has held a track; `None` if that link was no bottleneck.
+    #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<u64>,
+    /// Bytes a second that the peer can send at least, if its probes have not found the limit of its uplink.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    pub uplink_bound: Option<u64>,
+    /// Bytes a second that the peer can receive, as it has measured.
+    #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
+    pub downlink: Option<u64>,
+    /// Whether the peer's uplink holds up a full-speed track, so that the peer should relay no heavy track.
+    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
+    pub prefers_leaf: bool,
+    /// Whether the peer is on Wi-Fi or behind a tunnel. A copy that such a node relays crosses the shared medium twice.
+    #[serde(rename = "w", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unwired: bool,
+    /// Whether an unwired peer is behind a tunnel rather than on Wi-Fi.
+    #[serde(rename = "u", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tunnel: bool,
+    /// Whether the peer's settings allow link probes.
+    #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_probes: bool,
+    /// The peer's advertisement of its topics and questions. It is opaque to gossip.
+    #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
+    pub topics: Vec<u8>,
+    /// The digest of the peer's transfer records, if it keeps them. It is opaque to gossip.
+    #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
+    pub records: Option<u64>,
+    /// The fingerprints of the mesh keys that the peer accepts.
+    #[serde(rename = "m", default, skip_serializing_if = "Vec::is_empty")]
+    pub mesh_keys: Vec<u32>,
+    /// The version of the peer's program.
+    #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
+    pub program_version: Option<String>,
 }
 
 /// Whether the owner of a row is in the mesh.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Presence {
     /// The owner is in the mesh.
+    #[default]
     Alive,
     /// The owner has announced that it leaves.
     Left,
@@ -138,7 +194,24 @@ impl Row {
     /// Whether the row's digest may contain the statement `said` about `track`.
     #[must_use]
     pub fn may_say(&self, track: TrackKey, said: Said) -> bool {
-        self.more.as_ref().is_some_and(|more| more.may_say(track, said))
+        self.more.may_say(track, said)
+    }
+
+    /// Whether the peer has more tracks than fit into its row.
+    #[must_use]
+    pub const fn has_digest(&self) -> bool {
+        !self.more.is_empty()
+    }
+
+    /// Whether both rows describe the same site and link, and list their tracks by the same rules.
+    pub(crate) fn has_same_conditions(&self, other: &Self) -> bool {
+        let link = |row: &Self| (row.egress, row.uplink_bound, row.downlink, row.is_unwired, row.is_tunnel);
+        link(self) == link(other)
+            && self.site == other.site
+            && self.prefers_leaf == other.prefers_leaf
+            && self.accepts_probes == other.accepts_probes
+            && self.is_sparse == other.is_sparse
+            && self.roll_call == other.roll_call
     }
 }
 
@@ -176,6 +249,14 @@ impl TrackEntry {
 /// Whether a tag's key and value are within their length limits.
 pub(crate) fn tag_fits(key: &str, value: &str) -> bool {
     !key.is_empty() && key.len() <= TAG_KEY_BYTES_MAX && value.len() <= TAG_VALUE_BYTES_MAX
+}
+
+pub(crate) fn is_site(text: &str) -> bool {
+    (1..=SITE_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
+}
+
+pub(crate) fn is_version(text: &str) -> bool {
+    (1..=VERSION_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ fn rows(criterion: &mut Criterion) {
         tracks: BTreeMap::new(),
         library: None,
         uplink: None,
-        more: None,
+        ..Row::default()
     };
     let encode = |row: &Row| {
         let mut cbor = Vec::with_capacity(256);

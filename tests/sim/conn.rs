@@ -3,7 +3,6 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use banyan_gossip::TrackName;
-use banyan_node::mesh::Extension;
 use banyan_node::{mesh::Control, relay::Frame};
 
 use crate::{queue::Nanos, trunk::Passage, uplink::Unsent};
@@ -13,8 +12,6 @@ use crate::{queue::Nanos, trunk::Passage, uplink::Unsent};
 pub(crate) enum Packet {
     /// On a link.
     Control(Control),
-    /// The same.
-    Extension(Extension),
     /// The first of a data stream, from the child.
     Opening(Vec<u8>),
     /// From a parent.
@@ -30,9 +27,8 @@ impl Packet {
     pub(crate) const fn kind(&self) -> &'static str {
         match self {
             Self::Control(Control::Gossip(_)) => "gossip",
-            Self::Extension(Extension::Probe(_)) => "probes",
+            Self::Control(Control::LinkProbe(_)) => "probes",
             Self::Control(Control::Tree { .. }) => "tree",
-            Self::Extension(_) => "extensions",
             Self::Frames(_) => "objects",
             _ => "other",
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use banyan_gossip::{
-    Config, Deed, Gossip, Input, LocalPeer, Message, Output, PeerId, Role, RowBody, TrackEntry, TrackName,
+    Config, Deed, Gossip, Input, LocalPeer, Message, Output, PeerId, Role, Row, TrackEntry, TrackName,
 };
 use banyan_node::mesh::Control;
 use banyan_tree::{LinkSettings, RefuseReason, Source};
@@ -137,7 +137,7 @@ impl World {
 }
 
 impl Liar {
-    fn row(&self, epoch: u64) -> RowBody {
+    fn row(&self, epoch: u64) -> Row {
         let free = if self.lie == Lie::Capacity { u16::MAX } else { 30 };
         let entry = TrackEntry {
             role: Role::Member,
@@ -149,13 +149,13 @@ impl Liar {
             free,
             volunteer: false,
         };
-        RowBody {
+        Row {
             addresses: vec!["/ip4/10.0.0.1/tcp/1".to_owned()],
             capacity: free,
             // Each row differs from the one before.
             free: free - u16::try_from(self.answered % 3).expect("below three"),
             tracks: [(self.track.clone(), entry)].into(),
-            ..RowBody::default()
+            ..Row::default()
         }
     }
 

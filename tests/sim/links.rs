@@ -2,7 +2,7 @@
 
 use banyan_gossip::{PeerId, Role};
 use banyan_node::{
-    mesh::{self, Control, Extension, Input, Output, Session, supersedes},
+    mesh::{self, Control, Input, Output, Session, supersedes},
     relay::epochs::Publication,
 };
 
@@ -98,12 +98,8 @@ impl World {
 
     fn on_packet(&mut self, host: u32, other: u32, id: ConnId, link: bool, packet: Packet) {
         match packet {
-            Packet::Extension(Extension::Kept(track, message)) => {
+            Packet::Control(Control::Kept { track, message }) => {
                 self.on_history_message(host, self.peer(other), &track, message);
-            }
-            Packet::Extension(message) => {
-                let from = self.peer(other);
-                self.with_mesh(host, |mesh, now| mesh.handle_extension(now, from, message));
             }
             Packet::Control(message) => {
                 // What a superseded connection still says was meant for this node all the same.
@@ -152,7 +148,7 @@ impl World {
     pub(crate) fn carry_out(&mut self, host: u32) {
         loop {
             let Some(output) = self.process(host).and_then(|process| process.mesh.poll_output()) else {
-                return self.send_extensions(host);
+                return;
             };
             let place = &mut self.hosts[host as usize];
             if let Some(left) = &mut place.doomed {
@@ -245,36 +241,20 @@ impl World {
         let Some(link) = self.process(host).and_then(|process| process.links.get(&other).copied()) else {
             return;
         };
-        let heals = matches!(
-            message,
-            Control::Gossip(_) | Control::Ping(_) | Control::Pong(_) | Control::Probe(_) | Control::Probed(_)
-        );
+        let heals = message.is_expendable();
         let (gossip, tree) = (matches!(message, Control::Gossip(_)), matches!(message, Control::Tree { .. }));
         let (message, size) = self.encode(message);
         let traffic = &mut self.hosts[host as usize].traffic;
         traffic.messages += 1;
         traffic.bytes += size as u64;
         traffic.gossip_bytes += if gossip { size as u64 } else { 0 };
+        traffic.probe_bytes += if matches!(message, Control::LinkProbe(_)) { size as u64 } else { 0 };
         traffic.tree_bytes += if tree { size as u64 } else { 0 };
         let Some(side) = self.conns.get(link.conn).map(|conn| 1 - conn.side(host)) else {
             return;
         };
         if !self.transmit(link.conn, side, Packet::Control(message), size) && !heals {
             self.close_link(host, to);
-        }
-    }
-
-    fn send_extensions(&mut self, host: u32) {
-        while let Some((to, message)) = self.process(host).and_then(|process| process.mesh.poll_extension()) {
-            let link = self.host_of(&to).and_then(|other| self.process(host)?.links.get(&other).copied());
-            let way = link.and_then(|link| Some((link.conn, 1 - self.conns.get(link.conn)?.side(host))));
-            if let Some((conn, side)) = way {
-                let size = 4 + message.encode().len();
-                let traffic = &mut self.hosts[host as usize].traffic;
-                traffic.bytes += size as u64;
-                traffic.probe_bytes += if matches!(message, Extension::Probe(_)) { size as u64 } else { 0 };
-                self.transmit(conn, side, Packet::Extension(message), size);
-            }
         }
     }
 

@@ -75,7 +75,7 @@ fn row(number: u32, size: u32, version: u64) -> Row {
         tracks: [(track(), entry)].into(),
         library: None,
         uplink: None,
-        more: None,
+        ..Row::default()
     }
 }
 

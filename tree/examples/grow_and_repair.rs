@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{self as gossip, Ed25519Keys, Gossip, LocalPeer, MeshName, PeerId, RowBody, TrackName};
+use banyan_gossip::{self as gossip, Ed25519Keys, Gossip, LocalPeer, MeshName, PeerId, Row, TrackName};
 use banyan_tree::{Config, Context, Event, Input, Links, Output, SlotPool, State, Tree};
 
 const NODES: u8 = 10;
@@ -97,7 +97,7 @@ impl Node {
 
     /// Tells the mesh this node's free slots, and its depth and parent in the tree.
     fn publish_row(&mut self, now: Instant) {
-        let mut row = RowBody { capacity: self.slots.capacity(), free: self.slots.free(), ..RowBody::default() };
+        let mut row = Row { capacity: self.slots.capacity(), free: self.slots.free(), ..Row::default() };
         if let Some(entry) = self.tree.entry() {
             row.tracks.insert(self.tree.track().clone(), entry);
         }

@@ -23,10 +23,7 @@ pub const CALLED_MAX: usize = 4096;
 /// The longest root path that `peer` is known to accept.
 #[must_use]
 pub fn path_max_of(peers: &PeerTable, peer: &PeerId) -> usize {
-    match peers.extension(peer) {
-        Some(extension) if extension.takes_long_paths() => PATH_MAX,
-        _ => SHORT_PATH_MAX,
-    }
+    if peers.live(peer).is_some() { PATH_MAX } else { SHORT_PATH_MAX }
 }
 
 /// One message about one track.

@@ -7,8 +7,7 @@ use std::{
 };
 
 use crate::{
-    Keys, PeerId, Presence, RowBody, TrackEntry, TrackName,
-    extension::RowExtension,
+    Keys, PeerId, Presence, TrackEntry, TrackName,
     io::{Config, Event, Input, LocalPeer, Output},
     message::{Digest, Message},
     offences::Offences,
@@ -114,7 +113,7 @@ impl Gossip {
             rng,
             salt,
             table: PeerTable::new(salt),
-            own: OwnRow::new(),
+            own: OwnRow::default(),
             push: Push::new(),
             had_sites: false,
             suspicions: Suspicions::default(),
@@ -208,13 +207,13 @@ impl Gossip {
         self.table.take_changes(keeps_recording)
     }
 
-    /// Like [`Input::Update`], but also sets the row's extension.
-    /// Changed depths and counts are published later in a larger mesh, and with `relaxed` some seconds late.
-    pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
-        self.own.extension = Some(extension);
+    /// Sets how soon the following [`Input::Update`]s are published. A new value of `news` has the row published at once, for an
+    /// urgent change that is visible only in its digest. Changed depths and counts wait longer in a larger mesh, and with
+    /// `relaxed` for some seconds.
+    pub const fn pace_row(&mut self, news: u64, relaxed: bool) {
+        self.own.news = news;
         self.own.relaxed = relaxed;
         self.own.mesh_size = self.table.live_len();
-        self.handle_input(now, Input::Update(body));
     }
 
     /// Queues a table comparison with `peer`, behind those already queued.
@@ -401,12 +400,7 @@ impl Gossip {
     }
 
     fn publish(&mut self, now: Instant, op: Op) {
-        let mesh = &self.config.mesh;
-        let keys = &*self.keys;
-        let signed = match (op, &self.own.extension) {
-            (Op::Row(row), Some(extension)) => SignedOp::sign_extended(row, extension, mesh, keys),
-            (op, _) => SignedOp::sign(op, mesh, keys),
-        };
+        let signed = SignedOp::sign(op, &self.config.mesh, &*self.keys);
         match signed.op() {
             Some(Op::Row(_)) => {
                 self.table.merge_row(now, signed.clone());
@@ -426,7 +420,7 @@ impl Gossip {
         }
         self.own.publish(now);
         let id = self.next_id();
-        let row = self.own.body.to_row(id, self.presence);
+        let row = self.own.body.to_published(id, self.presence);
         self.publish(now, Op::Row(row));
         if self.presence == Presence::Left {
             self.push.make_due_now(now);

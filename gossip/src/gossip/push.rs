@@ -408,7 +408,7 @@ pub(super) fn mark(salt: u64, id: &OpId) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Presence, RowBody, op::UserEvent};
+    use crate::{Presence, Row, op::UserEvent};
 
     fn peer(index: u8) -> PeerId {
         PeerId::from_key_bytes([index; 32])
@@ -422,7 +422,7 @@ mod tests {
 
     fn row(version: u64) -> News {
         let id = OpId { version, ..OP };
-        let row = RowBody::default().to_row(id, Presence::Alive);
+        let row = Row::default().to_published(id, Presence::Alive);
         News { author: OP.author, mark: of(&id), op: SignedOp::new(Op::Row(row), [0; 64]) }
     }
 

@@ -2,7 +2,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::{
-    Presence, RowBody,
+    Presence, Row,
     op::{Claim, Op, OpId},
 };
 
@@ -16,7 +16,7 @@ fn peer(index: u16) -> PeerId {
 
 fn merge(table: &mut PeerTable, now: Instant, index: u16, version: u64, presence: Presence) {
     let id = OpId { author: peer(index), incarnation: 1, version };
-    table.merge_row(now, SignedOp::new(Op::Row(RowBody::default().to_row(id, presence)), [0; 64]));
+    table.merge_row(now, SignedOp::new(Op::Row(Row::default().to_published(id, presence)), [0; 64]));
 }
 
 fn table(size: u16, now: Instant) -> PeerTable {

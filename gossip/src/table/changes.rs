@@ -36,13 +36,9 @@ impl Changes {
 fn is_same_to_trees(before: &Entry, after: &Entry) -> bool {
     let offer = |row: &Row| (row.incarnation, row.capacity, row.free, row.relay, row.uplink);
     let (Some(old), Some(new)) = (before.row(), after.row()) else { return false };
-    let is_same_extension = match (before.extension(), after.extension()) {
-        (Some(old), Some(new)) => old.is_same_to_trees(new),
-        (old, new) => old == new,
-    };
     before.status() == after.status()
         && offer(old) == offer(new)
         && old.tags == new.tags
         && old.addresses == new.addresses
-        && is_same_extension
+        && old.has_same_conditions(new)
 }

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use crate::{
     Presence, Role, Row, TrackEntry, TrackName,
-    extension::RowExtension,
     op::{Claim, Op, SignedOp},
     table::Status,
 };
@@ -44,11 +43,6 @@ impl Entry {
     /// The row as its owner signed it.
     pub(crate) const fn signed_row(&self) -> Option<&SignedOp> {
         self.row.as_ref()
-    }
-
-    /// The extension of the row, if it has one and the peer is live.
-    pub(super) fn extension(&self) -> Option<&RowExtension> {
-        if self.is_live() { self.row.as_ref()?.extension() } else { None }
     }
 
     /// Whether the row, as its owner signed it, has an entry for `track`.
@@ -128,7 +122,7 @@ impl Entry {
                 rare.spared = false;
             }
         }
-        let kept = self.parts_to_keep(row, signed.extension().is_some_and(RowExtension::is_sparse));
+        let kept = self.parts_to_keep(row);
         self.row = Some(signed);
         self.show(kept);
         true
@@ -136,16 +130,15 @@ impl Entry {
 
     /// The last known entries of unlisted tracks that outlive the stored row. There are two cases: the digest of the `new` row
     /// contains the track, or that row is sparse and the peer has reported the entry directly.
-    fn parts_to_keep(&self, new: &Row, is_sparse: bool) -> BTreeMap<TrackName, TrackEntry> {
-        let has_digest = new.more.as_ref().is_some_and(|more| !more.is_empty());
+    fn parts_to_keep(&self, new: &Row) -> BTreeMap<TrackName, TrackEntry> {
         let lives_on = new.incarnation == self.row_version().0 && new.presence == Presence::Alive;
         let before = match self.row() {
-            Some(before) if lives_on && (is_sparse || has_digest) => before,
+            Some(before) if lives_on && (new.is_sparse || new.has_digest()) => before,
             _ => return BTreeMap::new(),
         };
         let unlisted = before.tracks.iter().filter(|(track, _)| !new.tracks.contains_key(*track));
         let kept = unlisted.filter(|(track, entry)| {
-            new.may_have(track) || is_sparse && entry.role == Role::Member && !self.lists(track)
+            new.may_have(track) || new.is_sparse && entry.role == Role::Member && !self.lists(track)
         });
         kept.take(PARTS_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect()
     }

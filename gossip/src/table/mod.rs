@@ -29,7 +29,6 @@ use self::{
 };
 use crate::{
     PeerId, Row, TrackEntry, TrackName,
-    extension::RowExtension,
     op::{Op, SignedOp},
 };
 
@@ -140,58 +139,40 @@ impl PeerTable {
         self.derived.digests
     }
 
-    /// The extension of a live peer's row. `None` if the peer is not live, or runs version 0.1.0.
-    #[must_use]
-    pub fn extension(&self, peer: &PeerId) -> Option<&RowExtension> {
-        self.entries.get(peer)?.extension()
-    }
-
     /// Whether a live peer is on Wi-Fi or behind a tunnel. A copy that it relays crosses a shared medium twice.
     #[must_use]
     pub fn is_unwired(&self, peer: &PeerId) -> bool {
-        self.extension(peer).is_some_and(RowExtension::is_unwired)
+        self.live(peer).is_some_and(|row| row.is_unwired)
     }
 
     /// Whether the live `peer` is a Wi-Fi station.
     #[must_use]
     pub fn is_station(&self, peer: &PeerId) -> bool {
-        self.extension(peer).is_some_and(RowExtension::is_station)
+        self.live(peer).is_some_and(|row| row.is_unwired && !row.is_tunnel)
     }
 
     /// The uplink of the live `peer`, or else a lower bound of it, in bytes a second.
     #[must_use]
     pub fn known_uplink(&self, peer: &PeerId) -> Option<u64> {
-        self.live(peer)?.uplink.or_else(|| self.extension(peer)?.uplink_bound())
+        self.live(peer).and_then(|row| row.uplink.or(row.uplink_bound))
     }
 
     /// The measured downlink of the live `peer`, in bytes a second.
     #[must_use]
     pub fn downlink(&self, peer: &PeerId) -> Option<u64> {
-        self.extension(peer)?.downlink()
-    }
-
-    /// The extension of a peer's last row, also if the peer is dead or has left.
-    #[must_use]
-    pub fn last_extension(&self, peer: &PeerId) -> Option<&RowExtension> {
-        self.entries.get(peer)?.signed_row()?.extension()
+        self.live(peer)?.downlink
     }
 
     /// Whether a live peer may follow tracks that neither its row nor its digest names.
     #[must_use]
     pub fn is_sparse(&self, peer: &PeerId) -> bool {
-        self.extension(peer).is_some_and(RowExtension::is_sparse)
+        self.live(peer).is_some_and(|row| row.is_sparse)
     }
 
     /// The number of live peers whose rows are [sparse](Self::is_sparse).
     #[must_use]
     pub const fn sparse_len(&self) -> usize {
         self.derived.sparse
-    }
-
-    /// The number of live peers whose rows have no extension.
-    #[must_use]
-    pub const fn legacy_len(&self) -> usize {
-        self.derived.legacy
     }
 
     /// Whether the signed row of `peer` lists `track`, so that all nodes see the entry. `false` if only this node was told.
@@ -408,11 +389,6 @@ struct Derived {
     live: usize,
     digests: usize,
     sparse: usize,
-    legacy: usize,
-}
-
-fn has_digest(row: &Row) -> bool {
-    row.more.as_ref().is_some_and(|more| !more.is_empty())
 }
 
 impl Derived {
@@ -423,13 +399,12 @@ impl Derived {
     fn add(&mut self, peer: PeerId, entry: &Entry) {
         if let Some((signed, row)) = entry.live_row() {
             self.tracks.insert(signed, row);
-            if let Some(site) = entry.extension().and_then(RowExtension::site) {
+            if let Some(site) = &row.site {
                 self.sites.insert(site, peer);
             }
             self.live += 1;
-            self.digests += usize::from(has_digest(row));
-            self.sparse += usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
-            self.legacy += usize::from(entry.extension().is_none());
+            self.digests += usize::from(row.has_digest());
+            self.sparse += usize::from(row.is_sparse);
         }
         if let Some(at) = entry.tombstone_since() {
             self.tombstones.insert(at, peer, entry.is_shared());
@@ -442,13 +417,12 @@ impl Derived {
     fn subtract(&mut self, peer: PeerId, entry: &Entry) {
         if let Some((signed, row)) = entry.live_row() {
             self.tracks.remove(signed, row);
-            if let Some(site) = entry.extension().and_then(RowExtension::site) {
+            if let Some(site) = &row.site {
                 self.sites.remove(site, &peer);
             }
             self.live -= 1;
-            self.digests -= usize::from(has_digest(row));
-            self.sparse -= usize::from(entry.extension().is_some_and(RowExtension::is_sparse));
-            self.legacy -= usize::from(entry.extension().is_none());
+            self.digests -= usize::from(row.has_digest());
+            self.sparse -= usize::from(row.is_sparse);
         }
         if let Some(at) = entry.tombstone_since() {
             self.tombstones.remove(at, peer, entry.is_shared());

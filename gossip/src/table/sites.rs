@@ -28,7 +28,7 @@ impl PeerTable {
     /// The site of a live peer, if its row names one.
     #[must_use]
     pub fn site(&self, peer: &PeerId) -> Option<&str> {
-        self.extension(peer)?.site()
+        self.live(peer)?.site.as_deref()
     }
 
     /// All sites with their live members.

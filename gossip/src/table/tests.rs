@@ -27,7 +27,7 @@ fn random_row(rng: &mut fastrand::Rng, index: u8) -> SignedOp {
         volunteer: rng.bool(),
     };
     let here = tracks.clone().map(|track| (TrackKey::of(&track), true));
-    let more = rng.bool().then(|| TrackDigest::new(here.into_iter().take(rng.usize(..4))));
+    let more = rng.bool().then(|| TrackDigest::new(here.into_iter().take(rng.usize(..4)))).unwrap_or_default();
     let followed = tracks.into_iter().filter_map(|track| rng.bool().then(|| (track, entry(rng)))).collect();
     let row = Row {
         peer: peer(index),
@@ -44,6 +44,7 @@ fn random_row(rng: &mut fastrand::Rng, index: u8) -> SignedOp {
         library: None,
         uplink: None,
         more,
+        ..Row::default()
     };
     SignedOp::new(Op::Row(row), [index; 64])
 }
@@ -136,7 +137,7 @@ proptest! {
                 for depth in 0..3 {
                     let at = |row: &&&Row| of(row).depth == Some(depth) && row.believed_free() > 0;
                     let open: Vec<&Row> = publication.open_at(depth).collect();
-                    let reserved: Vec<&Row> = publication.reserved_at(depth).collect();
+                    let reserved: Vec<&Row> = publication.peers_at(depth, true).filter_map(|peer| table.live(peer)).collect();
                     prop_assert!(open.iter().all(|row| of(row).free > 0 && at(&row)));
                     prop_assert!(open.is_sorted_by_key(|row| of(row).children));
                     prop_assert!(reserved.iter().all(|row| of(row).free == 0 && at(&row)));
@@ -220,7 +221,8 @@ fn row(version: u64, listed: std::ops::Range<usize>, here: std::ops::Range<usize
         tracks: listed.map(|index| (name(index), entry(Some(1)))).collect(),
         library: None,
         uplink: None,
-        more: Some(TrackDigest::new(here.map(|index| (TrackKey::of(&name(index)), false)))),
+        more: TrackDigest::new(here.map(|index| (TrackKey::of(&name(index)), false))),
+        ..Row::default()
     };
     SignedOp::new(Op::Row(row), [1; 64])
 }

@@ -53,12 +53,8 @@ impl Publication {
         self.at(depth, false).filter_map(Candidate::shown_row)
     }
 
-    /// The rows at `depth` whose only free slots are reserved for repairs.
-    pub fn reserved_at(&self, depth: u8) -> impl Iterator<Item = &Row> {
-        self.at(depth, true).filter_map(Candidate::shown_row)
-    }
-
-    /// The peers of [`Self::reserved_at`] if `is_reserved`, and otherwise those of [`Self::open_at`]. No row is copied for it.
+    /// The peers at `depth` whose only free slots are reserved for repairs if `is_reserved`, and otherwise those of
+    /// [`Self::open_at`]. No row is copied for it.
     pub fn peers_at(&self, depth: u8, is_reserved: bool) -> impl Iterator<Item = &PeerId> {
         self.at(depth, is_reserved).filter_map(Candidate::peer)
     }

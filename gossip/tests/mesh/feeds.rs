@@ -18,9 +18,10 @@ fn settled(seed: u64) -> World {
 
 /// Changes the row of a node. Says what it is now.
 fn change(world: &mut World, author: usize) -> u16 {
-    let free = world.nodes[&author].table().row(&peer(author)).expect("own row").free;
-    let news = if free == 7 { 8 } else { 7 };
-    world.input(author, Input::Update(body(news)));
+    let row = world.nodes[&author].table().row(&peer(author)).expect("own row");
+    let news = if row.free == 7 { 8 } else { 7 };
+    let site = row.site.clone();
+    world.input(author, Input::Update(banyan_gossip::Row { site, ..body(news) }));
     news
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::{
-    Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, RowBody, RowExtension,
+    Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, Row,
     op::UserEvent,
     table::{PeerTable, Status},
 };
@@ -20,8 +20,8 @@ pub(crate) fn peer(index: usize) -> PeerId {
     PeerId::from_key_bytes(key)
 }
 
-pub(crate) fn body(free: u16) -> RowBody {
-    RowBody { capacity: 9, free, ..RowBody::default() }
+pub(crate) fn body(free: u16) -> Row {
+    Row { capacity: 9, free, ..Row::default() }
 }
 
 pub(crate) fn config() -> Config {
@@ -119,8 +119,9 @@ impl World {
     /// Lets the nodes name their sites.
     pub(crate) fn name_sites(&mut self) {
         for (index, node) in &mut self.nodes {
-            let site = RowExtension::new(false, std::iter::empty()).with_site(Some(&(index % self.sites).to_string()));
-            node.update_extended(self.now, body(1), site, false);
+            let site = Some((index % self.sites).to_string());
+            node.pace_row(0, false);
+            node.handle_input(self.now, Input::Update(Row { site, ..body(1) }));
         }
         self.collect();
     }

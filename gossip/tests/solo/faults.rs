@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{
-    Applied, Config, Event, Input, Message, Offence, Output, Reason, RowBody,
+    Applied, Config, Event, Input, Message, Offence, Output, Reason, Row,
     op::{INCARNATION_MAX, Op, OpId, SignedOp, UserEvent},
     table::Status,
 };
@@ -129,10 +129,10 @@ fn flapping_never_swallows_the_last_change() {
     link(&mut a, 1, &mut b, 2, now);
     run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_secs(1));
     for step in 0..4_000u16 {
-        a.handle_input(now, Input::Update(RowBody { capacity: 9, free: step % 2, ..RowBody::default() }));
+        a.handle_input(now, Input::Update(Row { capacity: 9, free: step % 2, ..Row::default() }));
         run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_millis(5));
     }
-    a.handle_input(now, Input::Update(RowBody { capacity: 9, free: 0, ..RowBody::default() }));
+    a.handle_input(now, Input::Update(Row { capacity: 9, free: 0, ..Row::default() }));
     run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_secs(1));
     assert_eq!(b.table().row(&peer(1)).expect("known").free, 0);
 }
@@ -144,12 +144,12 @@ fn an_own_row_that_is_too_large_still_reaches_the_others() {
     link(&mut a, 1, &mut b, 2, now);
     run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_secs(1));
     let text = |index: usize, length: usize| format!("{index:02}{}", "x".repeat(length - 2));
-    let body = RowBody {
+    let body = Row {
         addresses: (0..12).map(|index| text(index, 120)).collect(),
         tags: (0..12).map(|index| (text(index, 64), text(index, 64))).collect(),
         capacity: 9,
         free: 7,
-        ..RowBody::default()
+        ..Row::default()
     };
     a.handle_input(now, Input::Update(body));
     run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_secs(1));

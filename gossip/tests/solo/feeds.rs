@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{Gossip, Input, Message, Output, PeerId, RowBody};
+use banyan_gossip::{Gossip, Input, Message, Output, PeerId, Row};
 
 use crate::kit::{machine, outputs, peer, row, sent_to};
 
@@ -46,7 +46,7 @@ fn the_silenced_still_hear_what_is_ones_own() {
     let news = Input::Message { from: peer(3), message: Message::Ops(vec![row(50, 1, 1)]) };
     a.handle_input(now + Duration::from_secs(1), news);
     assert_eq!(sent_to(&outputs(&mut a), 2, &row(50, 1, 1)), 0);
-    a.handle_input(now + Duration::from_secs(2), Input::Update(RowBody { capacity: 9, free: 0, ..RowBody::default() }));
+    a.handle_input(now + Duration::from_secs(2), Input::Update(Row { capacity: 9, free: 0, ..Row::default() }));
     let to_2 = |output: &Output| matches!(output, Output::Send { to, message: Message::Ops(_) } if *to == peer(2));
     assert!(outputs(&mut a).iter().any(to_2));
     // Asked again, it compares tables and pushes.

@@ -7,8 +7,8 @@ use std::{
 };
 
 use banyan_gossip::{
-    Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, Presence, RelayPolicy, Row, RowBody,
-    TrackEntry, TrackName,
+    Config, Event, Gossip, Input, LocalPeer, MeshName, Message, Output, PeerId, Presence, RelayPolicy, Row, TrackEntry,
+    TrackName,
     op::{Claim, Op, OpId, SignedOp},
 };
 
@@ -28,7 +28,7 @@ pub(crate) fn machine_with(index: u16, incarnation: u64, config: Config, now: In
     let me = LocalPeer { peer: peer(index), incarnation };
     let rng = fastrand::Rng::with_seed(u64::from(index));
     let mut gossip = Gossip::new(me, config, Arc::new(TestKeys(me.peer)), rng, now);
-    gossip.handle_input(now, Input::Update(RowBody { capacity: 9, free: 1, ..RowBody::default() }));
+    gossip.handle_input(now, Input::Update(Row { capacity: 9, free: 1, ..Row::default() }));
     gossip
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn row_op(index: u16, incarnation: u64, version: u64, tracks: BTreeMa
         tracks,
         library: None,
         uplink: None,
-        more: None,
+        ..Row::default()
     })
 }
 

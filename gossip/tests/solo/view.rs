@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{
-    Applied, Config, Gossip, Input, Message, Output, Role, RowBody, TrackEntry, TrackName,
+    Applied, Config, Gossip, Input, Message, Output, Role, Row, TrackEntry, TrackName,
     message::{BUCKETS, Digest, DigestEntry},
     op::{Op, SignedOp},
 };
@@ -46,7 +46,7 @@ fn feeder(index: u16) -> SignedOp {
 
 fn subscribe(a: &mut Gossip, now: Instant) {
     let tracks = [(track(), entry(Role::Member, None, 0))].into();
-    a.handle_input(now, Input::Update(RowBody { capacity: 9, free: 1, tracks, ..RowBody::default() }));
+    a.handle_input(now, Input::Update(Row { capacity: 9, free: 1, tracks, ..Row::default() }));
 }
 
 fn held(a: &Gossip, range: std::ops::Range<u16>) -> usize {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use banyan_gossip::{
-    Deed, Ed25519Keys, Gossip, Input, Keys, LocalPeer, MeshName, Message, Output, PeerId, Role, RowBody, Signed,
+    Deed, Ed25519Keys, Gossip, Input, Keys, LocalPeer, MeshName, Message, Output, PeerId, Role, Row, Signed,
     TrackEntry, TrackName,
     op::{Claim, Op, OpId, SignedOp, UserEvent},
 };
@@ -363,7 +363,7 @@ impl Member {
     }
 
     /// A row that claims a place next to the origin, with free slots for everybody.
-    fn row(&mut self) -> Option<RowBody> {
+    fn row(&mut self) -> Option<Row> {
         let source = self.source()?;
         let free = if self.does("capacity") { u16::MAX } else { 30 };
         self.said += 1;
@@ -377,12 +377,12 @@ impl Member {
             free,
             volunteer: false,
         };
-        Some(RowBody {
+        Some(Row {
             addresses: vec![self.args.listen.to_string()],
             capacity: free,
             free,
             tracks: self.is_ready().then(|| (self.args.track.clone(), entry)).into_iter().collect(),
-            ..RowBody::default()
+            ..Row::default()
         })
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
-use banyan_proto::mesh::{Control, Extension, message::CONTROL_BYTES_MAX};
+use banyan_proto::mesh::{Control, message::CONTROL_BYTES_MAX};
 use banyan_system::logging;
 use banyan_transport::host::{ConnectionId, Host, Stream};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -50,12 +50,6 @@ pub(crate) struct Hello {
     pub(crate) incarnation: u64,
     /// A random number drawn at each start. It distinguishes a second connection from a restarted peer.
     pub(crate) instance: u64,
-    /// Whether the sender answers queries about tracks that its row does not list ([`Control::Ask`]).
-    #[serde(default)]
-    pub(crate) asks: bool,
-    /// Whether the sender knows the protocol of [circuits](super::circuit).
-    #[serde(default)]
-    pub(crate) circuits: bool,
     /// The receiver's address as the sender sees it on this connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) observed: Option<String>,
@@ -63,9 +57,9 @@ pub(crate) struct Hello {
     /// own instance, there was no restart: another process has the same key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaced: Option<u64>,
-    /// The digest of the sender's table of forgotten members. Nodes up to version 0.4.0 have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) forgotten: Option<u64>,
+    /// The digest of the sender's table of forgotten members.
+    #[serde(default)]
+    pub(crate) forgotten: u64,
 }
 
 /// Why the exchange of greetings failed.
@@ -121,51 +115,17 @@ pub(crate) struct FromLink {
     pub(crate) peer: PeerId,
     pub(crate) connection: ConnectionId,
     /// The next message. `None` at the end of the stream.
-    pub(crate) message: Option<LinkMessage>,
+    pub(crate) message: Option<Control>,
 }
 
-/// One message of the control stream.
-#[derive(Debug)]
-pub(crate) enum LinkMessage {
-    Control(Control),
-    Extension(Extension),
-}
-
-impl LinkMessage {
-    fn encode(&self) -> Vec<u8> {
-        match self {
-            Self::Control(message) => message.encode(),
-            Self::Extension(message) => message.encode(),
-        }
-    }
-
-    fn decode(cbor: &[u8]) -> io::Result<Self> {
-        let message = match Extension::decode(cbor) {
-            Some(extension) => extension.map(Self::Extension),
-            None => Control::decode(cbor).map(Self::Control),
-        };
-        message.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-    }
-
-    /// Whether the message may be dropped for a slow peer, because it is repeated or repaired later.
-    pub(crate) const fn is_expendable(&self) -> bool {
-        use Control::{Gossip, Ping, Pong, Probe, Probed};
-        // Only a new link repairs the loss of these.
-        if matches!(self, Self::Extension(Extension::Forgotten(_))) {
-            return false;
-        }
-        matches!(self, Self::Extension(_) | Self::Control(Gossip(_) | Ping(_) | Pong(_) | Probe(_) | Probed(_)))
-    }
-
-    /// The message's label in the metrics.
-    pub(crate) const fn kind(&self) -> &'static str {
-        match self {
-            Self::Control(Control::Gossip(_)) => "gossip",
-            Self::Control(Control::Tree { .. }) => "tree",
-            Self::Control(Control::Report { .. }) => "report",
-            Self::Control(Control::Ping(_) | Control::Pong(_)) => "ping",
-            _ => "other",
-        }
+/// A message's label in the metrics.
+const fn kind(message: &Control) -> &'static str {
+    match message {
+        Control::Gossip(_) => "gossip",
+        Control::Tree { .. } => "tree",
+        Control::Report { .. } => "report",
+        Control::Ping(_) | Control::Pong(_) => "ping",
+        _ => "other",
     }
 }
 
@@ -180,7 +140,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Queues a message; `false` if the peer does not keep up.
-    pub(crate) fn try_send(&self, message: &LinkMessage) -> bool {
+    pub(crate) fn try_send(&self, message: &Control) -> bool {
         if self.waiting.load(Relaxed) >= OUTBOX_BYTES {
             return false;
         }
@@ -189,7 +149,7 @@ impl Outbox {
         let taken = self.messages.try_send((bytes, queued)).is_ok();
         if taken {
             self.waiting.fetch_add(length, Relaxed);
-            self.meters.on_sent(message.kind(), length);
+            self.meters.on_sent(kind(message), length);
         }
         taken
     }
@@ -220,7 +180,7 @@ pub(crate) fn run(
             Ok(()) => drop(timeout(CLOSE_TIMEOUT, reader).await),
             Err(error) => logging::debug!(%peer, %error, "link broke while writing"),
         }
-        host.close_link(peer, connection);
+        host.close_link(connection);
     });
     outbox
 }
@@ -278,8 +238,8 @@ async fn read_messages(
         cbor.clear();
         cbor.resize(length, 0);
         stream.read_exact(&mut cbor).await?;
-        let message = LinkMessage::decode(&cbor)?;
-        meters.on_received(message.kind(), length);
+        let message = Control::decode(&cbor).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        meters.on_received(kind(&message), length);
         if inbox.send(FromLink { peer, connection, message: Some(message) }).await.is_err() {
             return Ok(());
         }
@@ -301,16 +261,13 @@ mod tests {
     fn what_waits_for_a_link_that_does_not_read_is_bounded() {
         let (messages, mut queue) = mpsc::channel(OUTBOX_MESSAGES);
         let outbox = Outbox { messages, meters: meters(), waiting: Arc::default() };
-        assert!((0..OUTBOX_MESSAGES).all(|_| outbox.try_send(&LinkMessage::Control(Control::Release))));
-        assert!(!outbox.try_send(&LinkMessage::Control(Control::Release)));
+        assert!((0..OUTBOX_MESSAGES).all(|_| outbox.try_send(&Control::Release)));
+        assert!(!outbox.try_send(&Control::Release));
         queue.try_recv().expect("one is written");
-        assert!(outbox.try_send(&LinkMessage::Control(Control::Release)));
+        assert!(outbox.try_send(&Control::Release));
         queue.try_recv().expect("one is written");
         outbox.waiting.store(OUTBOX_BYTES, Relaxed);
-        assert!(
-            !outbox.try_send(&LinkMessage::Control(Control::Release)),
-            "there is room for a message, but not for its bytes"
-        );
+        assert!(!outbox.try_send(&Control::Release), "there is room for a message, but not for its bytes");
     }
 
     /// Runs a link's reader on `bytes`, and returns its reports.
@@ -342,11 +299,9 @@ mod tests {
             mesh,
             incarnation: 1,
             instance: 1,
-            asks: true,
-            circuits: true,
             observed: None,
             replaced: None,
-            forgotten: None,
+            forgotten: 0,
         };
         let mut hello = Vec::new();
         ciborium::into_writer(&own, &mut hello).expect("it is written");

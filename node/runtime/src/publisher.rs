@@ -246,7 +246,7 @@ impl Publisher {
         let watch = self.end_and_wait(if pauses { Ending::Paused } else { Ending::Complete }, wait).await?;
         let delivery = watch.tally().delivery();
         self.check_rivals(&watch, !delivery.receivers.is_empty() && delivery.is_complete())?;
-        if watch.tally().is_settled(Instant::now(), wait.goal) {
+        if watch.tally().is_settled(wait.goal) {
             self.line.set_delivered();
         }
         Ok(delivery)

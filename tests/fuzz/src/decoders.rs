@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use banyan_node::{
     MeshName, PeerId,
     admission::{Binding, Dialing, HELLO_BYTES, Keyring, Listening, MeshKey, Token},
-    mesh::{Control, Extension},
+    mesh::Control,
     relay::{Decoder, Frame, Opening},
 };
 use bytes::BytesMut;
 
-/// Control messages: gossip, trees, reports, extensions.
+/// Control messages: gossip, trees, reports, censuses and the rest.
 pub fn control(data: &[u8]) {
-    if let Some(Ok(message)) = Extension::decode(data) {
-        assert!(matches!(Extension::decode(&message.encode()), Some(Ok(reread)) if reread == message));
-    }
     if let Ok(message) = Control::decode(data) {
         let again = message.encode();
         let reread = Control::decode(&again).expect("what was read can be written and read");

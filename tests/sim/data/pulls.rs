@@ -46,11 +46,10 @@ impl World {
             return self.input(host, parent_closed(track, *parent, ticket));
         };
         let skips = self.mesh(host).is_some_and(|mesh| mesh.may_skip_beginning(&track, epoch));
-        let serves_history = self.mesh(host).is_some_and(|mesh| mesh.serves_history(parent));
         let Some(local) = self.track(host, &track) else {
             return;
         };
-        local.epochs.set_may_fetch(serves_history && terms.integrity == Integrity::None);
+        local.epochs.set_may_fetch(terms.integrity == Integrity::None);
         local.epochs.follow(now, publication);
         local.epochs.set_skips_beginning(skips);
         let header = local.epochs.known_header(epoch);

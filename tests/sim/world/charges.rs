@@ -1,6 +1,6 @@
 //! Accounting: which prices of [`costs`] apply to which work. Nothing is charged before [`World::enable_costs`].
 
-use banyan_node::mesh::Extension;
+use banyan_node::mesh::Control;
 
 use super::World;
 use crate::{conn::Packet, costs, host::Arrival, processor::SocketUse, queue::Nanos};
@@ -67,5 +67,5 @@ impl World {
 
 /// Whether the bytes of a packet are only copied, not decoded.
 const fn is_bulk(packet: &Packet) -> bool {
-    matches!(packet, Packet::Frames(_) | Packet::Extension(Extension::Probe(_)))
+    matches!(packet, Packet::Frames(_) | Packet::Control(Control::LinkProbe(_)))
 }

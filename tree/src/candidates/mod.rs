@@ -176,7 +176,7 @@ fn origin_has_room_for_all(query: &Query<'_>) -> bool {
 /// only cost a move for each track later.
 fn origin_feeds_many(query: &Query<'_>) -> bool {
     let Some(row) = query.peers.live(&query.source.origin) else { return false };
-    row.more.as_ref().is_some_and(|more| !more.is_empty())
+    row.has_digest()
         && query.links.feeders().contains(&row.peer)
         && row.tracks.get(query.track).is_some_and(|entry| entry.free > 0)
 }

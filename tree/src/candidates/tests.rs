@@ -86,7 +86,7 @@ impl Mesh {
             tracks: [(track, entry)].into(),
             library: None,
             uplink: self.uplink,
-            more: None,
+            ..Row::default()
         };
         self.table.merge_row(std::time::Instant::now(), SignedOp::new(Op::Row(row), [0; 64]));
     }

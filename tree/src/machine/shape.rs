@@ -7,7 +7,7 @@
 //! | one child, or the track is unpaced | *tight*: free places are rare | [`Shape::is_tight`] |
 //! | one child, also of an unpaced track | a *chain* | [`Shape::is_chain`] |
 
-use banyan_gossip::{PeerId, RowExtension, table::PeerTable};
+use banyan_gossip::{PeerId, table::PeerTable};
 
 use crate::{Load, wire::ChildLimit};
 
@@ -87,7 +87,7 @@ impl Shape {
 
     /// Whether `peer` would rather be a leaf, and the track is heavy enough for that to count.
     pub(crate) fn prefers_leaf(&self, peers: &PeerTable, peer: &PeerId) -> bool {
-        !self.is_light() && peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
+        !self.is_light() && peers.live(peer).is_some_and(|row| row.prefers_leaf)
     }
 
     /// Whether orphans are rescued. On a live track a gap costs less than a surplus child, which would delay everybody below this node.

@@ -168,13 +168,12 @@ impl Solo {
             tracks: entry.map(|entry| (self.tree.track().clone(), entry)).into_iter().collect(),
             library: None,
             uplink: self.uplinks.get(&peer).copied(),
-            more: Some(banyan_gossip::TrackDigest::default()),
+            site: self.sites.get(&peer).map(ToString::to_string),
+            prefers_leaf: self.leaves.contains(&peer),
+            egress: self.egress.get(&peer).copied(),
+            ..Row::default()
         };
-        let op = match self.sites.get(&peer) {
-            Some(site) => in_site(&row, site, self.leaves.contains(&peer), self.egress.get(&peer).copied()),
-            None => SignedOp::new(Op::Row(row), [0; 64]),
-        };
-        self.table.merge_row(self.now, op);
+        self.table.merge_row(self.now, SignedOp::new(Op::Row(row), [0; 64]));
     }
 
     pub(crate) fn unlink(&mut self, peer: PeerId) {
@@ -327,13 +326,6 @@ impl Solo {
         let request = self.asked(from).expect("it was asked").0;
         self.message(from, Message::Refuse { request, reason, try_instead: try_instead.to_vec() });
     }
-}
-
-/// The op of a row whose extension names a site, as it comes from the wire.
-fn in_site(row: &Row, site: &str, prefers_leaf: bool, egress: Option<u64>) -> SignedOp {
-    let mut extension = vec![("l".into(), site.into()), ("f".into(), prefers_leaf.into())];
-    extension.extend(egress.map(|limit| ("e".into(), limit.into())));
-    crate::extended::with_extension(row, extension)
 }
 
 pub(crate) fn accept(request: u64, path: &[PeerId], ticket: u64) -> Message {

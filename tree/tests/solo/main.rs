@@ -4,8 +4,6 @@ mod admission;
 mod asking;
 mod caution;
 mod chains;
-#[path = "../common/extended.rs"]
-mod extended;
 mod hostile;
 mod kit;
 mod rules;

@@ -32,7 +32,7 @@ pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) 
     let place = |peer: &PeerId, parent: Option<PeerId>| Place {
         name: inspect::name(mesh, peer),
         parent,
-        takes_inquiries: mesh.table().extension(peer).is_some(),
+        takes_inquiries: mesh.table().live(peer).is_some(),
     };
     let mut places = BTreeMap::new();
     // Rows may leave the track out, so a gauge alone makes a member too.

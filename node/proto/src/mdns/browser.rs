@@ -108,7 +108,7 @@ impl Browser {
                 self.cache.insert(instance.clone(), Cached { received_at: now, ttl: ttl_of(record), refreshes: 0 });
             }
         }
-        // Version 0.1.0 and other libp2p programs send one TXT record for each address.
+        // Other libp2p programs send one TXT record for each address.
         let mut found: BTreeMap<&Name, (Vec<String>, Duration)> = BTreeMap::new();
         for record in records().filter(|record| named.contains(&record.name) || self.cache.contains_key(&record.name)) {
             if let Data::Txt(texts) = &record.data {

@@ -269,23 +269,23 @@ fn a_goodbye_removes_the_instance_and_a_doubted_one_answers() {
     assert_eq!(lan.hosts[0].knows, BTreeSet::from(["1".to_owned()]));
 }
 
-/// A response of version 0.1.0: an instance outside of the service, no compression, a TXT record for each address.
-const RELEASED: &[u8] =
+/// A response of libp2p's own mDNS: an instance outside of the service, no compression, a TXT record for each address.
+const LIBP2P: &[u8] =
     b"\0\0\x84\0\0\0\0\x01\0\0\0\x02\x04_p2p\x04_udp\x05local\0\0\x0c\0\x01\0\0\x01\x68\0\x04\x02aB\0\
     \x02aB\0\0\x10\x80\x01\0\0\x01\x68\0\x02\x01x\x02aB\0\0\x10\x80\x01\0\0\x01\x68\0\x02\x01y";
 
 #[test]
-fn released_nodes_are_understood_but_not_from_another_port_or_with_an_error() {
+fn other_libp2p_programs_are_understood_but_not_from_another_port_or_with_an_error() {
     let heard = |port: u16, packet: &[u8]| {
         let mut mdns = Mdns::new(Instant::now(), "me", fastrand::Rng::new());
         mdns.handle_packet(Instant::now(), ([10, 0, 0, 1], port).into(), packet);
         mdns.poll_output()
     };
-    let Some(Output::Found { texts, ttl, .. }) = heard(PORT, RELEASED) else { panic!("it is found") };
+    let Some(Output::Found { texts, ttl, .. }) = heard(PORT, LIBP2P) else { panic!("it is found") };
     assert_eq!((texts, ttl), (vec!["x".to_owned(), "y".to_owned()], 360 * SECOND));
-    assert_eq!(heard(PORT + 1, RELEASED), None);
-    assert_eq!(heard(PORT, &[&[0, 0, 0x84, 3], &RELEASED[4..]].concat()), None);
-    assert!((0..RELEASED.len()).all(|length| heard(PORT, &RELEASED[..length]).is_none()));
+    assert_eq!(heard(PORT + 1, LIBP2P), None);
+    assert_eq!(heard(PORT, &[&[0, 0, 0x84, 3], &LIBP2P[4..]].concat()), None);
+    assert!((0..LIBP2P.len()).all(|length| heard(PORT, &LIBP2P[..length]).is_none()));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{Directive, State, StuckReason, Tree};
 
-use super::{Mesh, extension::Extension};
+use super::{Control, Mesh};
 
 /// Initial and maximum interval between the slot requests of a node that finds no free slot.
 const SLOT_REQUEST_INTERVAL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
@@ -50,7 +50,7 @@ impl Mesh {
         if let Some(member) = self.rng.choice(full)
             && is_stuck
         {
-            self.send_extension(member, Extension::Starving(track));
+            self.send(member, Control::Starving(track));
         }
         let next =
             now + (now.saturating_duration_since(since) / 8).clamp(SLOT_REQUEST_INTERVAL.0, SLOT_REQUEST_INTERVAL.1);
@@ -72,7 +72,7 @@ impl Mesh {
         if is_full && may_follow && pass_rate_limit(&mut self.fairness.vacate_sent_at, now) {
             let holders = self.links.iter().map(|(peer, _)| *peer).filter(|peer| self.slots.is_held_by(peer));
             if let Some(child) = self.rng.choice(holders.collect::<Vec<_>>()) {
-                self.send_extension(child, Extension::Vacate);
+                self.send(child, Control::Vacate);
             }
         }
     }

@@ -144,7 +144,7 @@ impl Mesh {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::{extension::Extension, message::CONTROL_BYTES_MAX};
+    use crate::mesh::{Control, message::CONTROL_BYTES_MAX};
 
     fn verdict(number: usize, version: u64, has_returned: bool) -> Verdict {
         let mut key = [0xff; 32];
@@ -190,8 +190,9 @@ mod tests {
             is_timed_out: true,
             ..verdict(number, u64::MAX, false)
         });
-        let message = Extension::Forgotten(all.collect());
-        assert!(message.encode().len() <= CONTROL_BYTES_MAX / 2);
-        assert_eq!(Extension::decode(&message.encode()).and_then(Result::ok), Some(message));
+        let all: Vec<Verdict> = all.collect();
+        let bytes = Control::Forgotten(all.clone()).encode();
+        assert!(bytes.len() <= CONTROL_BYTES_MAX / 2);
+        std::assert_matches!(Control::decode(&bytes), Ok(Control::Forgotten(read)) if read == all);
     }
 }

@@ -5,14 +5,13 @@ use std::time::Instant;
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::Directive;
 
-use super::{ByeReason, Control, Event, Forwarded, Input, Mesh, Output};
+use super::{ByeReason, Control, Event, Forwarded, Input, Mesh, Output, Statement};
 
 impl Mesh {
     /// Handles one input from the driver.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         match input {
             Input::LinkUp { peer, dialer, bootstrap } => self.on_link_up(now, peer, dialer, bootstrap),
-            Input::Mute { peer } => self.on_mute(peer),
             Input::LinkDown { peer } => self.on_link_down(now, peer),
             Input::Heard { peer, at, times } => {
                 if self.links.heard_data(at.min(now), times, &peer) {
@@ -153,8 +152,22 @@ impl Mesh {
                 self.on_marker_answered(now, from, nonce);
             }
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
-            // The driver sends and answers these, because they need the wall clock.
-            Control::Probe(_) | Control::Probed(_) => {}
+            Control::Census { id, question } => self.on_census(now, from, id, question, Statement::default()),
+            Control::Returns { id, returns, is_last } => self.on_returns(now, from, id, returns, is_last),
+            Control::Starving(track) => self.on_starving(now, from, &track),
+            Control::Vacate => self.on_vacate(now, from),
+            Control::Echo { round, hops } => self.on_echo(now, from, round, hops),
+            Control::Echoed { round, floor_us, idle_us } => self.sites.on_echoed(now, from, round, [floor_us, idle_us]),
+            Control::Narrow { track, ends, carries } => self.on_narrow_link(now, from, track, ends, carries),
+            Control::LinkProbe(message) => self.on_probe_message(now, from, message),
+            Control::AskNames { watch, prefix, known } => self.on_ask_names(from, watch, &prefix, known),
+            Control::Names { watch, names, covers } => self.on_names(now, from, watch, &names, covers),
+            // The driver handles these, because they need the wall clock, the disk or the rings.
+            Control::Probe(_)
+            | Control::Probed(_)
+            | Control::History(_)
+            | Control::Kept { .. }
+            | Control::Forgotten(_) => {}
             Control::Release if !self.links_in_use().contains(&from) => {
                 self.close_link(from, ByeReason::Surplus, "not needed");
             }
@@ -171,7 +184,7 @@ impl Mesh {
 
     fn on_tree_message(&mut self, now: Instant, from: PeerId, track: TrackName, message: banyan_tree::Message) {
         if let banyan_tree::Message::Pulse { load, .. } = &message
-            && (load.is_some_and(|load| !load.is_light()) || self.table().extension(&from).is_none())
+            && load.is_some_and(|load| !load.is_light())
         {
             self.links.heard_heartbeat(&from);
         }

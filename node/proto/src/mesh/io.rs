@@ -85,11 +85,6 @@ pub enum Input {
         /// The index of the bootstrap address that was dialled, if any.
         bootstrap: Option<usize>,
     },
-    /// A linked peer's greeting says that it does not support track queries ([`Control::Ask`]).
-    Mute {
-        /// The peer.
-        peer: PeerId,
-    },
     /// A link is gone.
     LinkDown {
         /// The peer.

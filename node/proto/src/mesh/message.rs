@@ -1,9 +1,10 @@
 //! The messages between two linked nodes on the control stream.
 
-use banyan_gossip::{Deed, TrackEntry, TrackName};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use banyan_gossip::{Deed, PeerId, TrackEntry, TrackName};
+use serde::{Deserialize, Serialize};
 
-use super::explain::offload::Report;
+use super::{Ages, ProbeMessage, Question, Returns, Verdict, WatchId, explain::offload::Report};
+use crate::relay::history::HistoryMessage;
 
 /// Largest encoded control message, in bytes. Checked before anything is allocated for it.
 pub const CONTROL_BYTES_MAX: usize = 320 * 1024;
@@ -67,6 +68,117 @@ pub enum Control {
     /// The answer to a probe.
     #[serde(rename = "q")]
     Probed(Probed),
+    /// A census (mesh-wide query). The receiver forwards it, and responds for itself and for the peers that got it from the
+    /// receiver first.
+    #[serde(rename = "c")]
+    Census {
+        /// Identifies the census.
+        #[serde(rename = "i")]
+        id: u64,
+        /// The subject.
+        #[serde(rename = "q")]
+        question: Question,
+    },
+    /// A response to a census.
+    #[serde(rename = "d")]
+    Returns {
+        /// Identifies the census.
+        #[serde(rename = "i")]
+        id: u64,
+        /// The merged results.
+        #[serde(rename = "r")]
+        returns: Returns,
+        /// Whether this is the sender's last response.
+        #[serde(rename = "l")]
+        is_last: bool,
+    },
+    /// The sender finds no free slot on this track. The receiver should ask one of its own children to free a slot.
+    #[serde(rename = "u")]
+    Starving(TrackName),
+    /// Asks a child to free its slot by moving its tracks to its other parents, if it can.
+    #[serde(rename = "v")]
+    Vacate,
+    /// User events that the sender knows of. The driver compares them with its [`History`](super::History).
+    #[serde(rename = "h")]
+    History(Ages),
+    /// An echo request, which measures the round-trip time for site detection. The receiver responds at once.
+    #[serde(rename = "y")]
+    Echo {
+        /// Echoed in the response.
+        #[serde(rename = "r")]
+        round: u32,
+        /// If above 0, the receiver also sends echo requests to its own peers.
+        #[serde(rename = "h")]
+        hops: u8,
+    },
+    /// The response to an echo request.
+    #[serde(rename = "z")]
+    Echoed {
+        /// The round of the request.
+        #[serde(rename = "r")]
+        round: u32,
+        /// The sender's least round-trip time to any peer.
+        #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+        floor_us: Option<u32>,
+        /// The least round-trip time that the sender has ever had to the receiver's site, if that site is far.
+        #[serde(rename = "i", default, skip_serializing_if = "Option::is_none")]
+        idle_us: Option<u32>,
+    },
+    /// A report of a narrow link, passed up to the origin.
+    #[serde(rename = "n")]
+    Narrow {
+        /// The track.
+        #[serde(rename = "n")]
+        track: TrackName,
+        /// The parent and the child at the link's ends.
+        #[serde(rename = "e")]
+        ends: [PeerId; 2],
+        /// The bytes a second that get through.
+        #[serde(rename = "c")]
+        carries: u64,
+    },
+    /// About the kept objects of a track. The driver passes it to the track's [`Replica`](super::Replica).
+    #[serde(rename = "k")]
+    Kept {
+        /// The track.
+        #[serde(rename = "n")]
+        track: TrackName,
+        /// The message for the track's replica.
+        #[serde(rename = "m")]
+        message: HistoryMessage,
+    },
+    /// A message of an idle probe, which measures a link.
+    #[serde(rename = "m")]
+    LinkProbe(ProbeMessage),
+    /// Asks for the names of the receiver's publications below a prefix.
+    #[serde(rename = "w")]
+    AskNames {
+        /// Echoed in the response.
+        #[serde(rename = "w")]
+        watch: WatchId,
+        /// The prefix.
+        #[serde(rename = "p")]
+        prefix: TrackName,
+        /// The number of the receiver's first publications that are to be left out.
+        #[serde(rename = "k")]
+        known: u64,
+    },
+    /// The answer to [`Control::AskNames`], in one or more messages.
+    #[serde(rename = "x")]
+    Names {
+        /// The watch that has asked.
+        #[serde(rename = "w")]
+        watch: WatchId,
+        /// Tracks that the sender publishes.
+        #[serde(rename = "n")]
+        names: Vec<TrackName>,
+        /// In the last message: the question's `known`, and the sender's present number of publications.
+        #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
+        covers: Option<(u64, u64)>,
+    },
+    /// Entries of the table of forgotten members.
+    #[serde(rename = "l")]
+    Forgotten(Vec<Verdict>),
     /// The sender no longer needs this link. The receiver closes it unless it needs the link itself.
     #[serde(rename = "r")]
     Release,
@@ -87,9 +199,6 @@ pub struct Probe {
     /// Whether the receiver should also test the TCP addresses in the sender's row by dialling them.
     #[serde(rename = "r")]
     pub reach: bool,
-    /// Filler bytes that only add transmission time.
-    #[serde(rename = "x", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
-    pub padding: Vec<u8>,
 }
 
 /// A peer's answer to a [`Probe`].
@@ -143,14 +252,25 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError`] if the bytes are not exactly one message.
-    pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
-        decode(bytes)
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, ControlError> {
+        let message = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 32)
+            .map_err(|error| ControlError(error.to_string()))?;
+        if bytes.is_empty() { Ok(message) } else { Err(ControlError("bytes follow it".to_owned())) }
     }
-}
 
-/// Reads exactly one CBOR value.
-pub(super) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, ControlError> {
-    let message = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 32)
-        .map_err(|error| ControlError(error.to_string()))?;
-    if bytes.is_empty() { Ok(message) } else { Err(ControlError("bytes follow it".to_owned())) }
+    /// Whether the message may be dropped for a slow peer. Only a new link repairs the loss of the others.
+    #[must_use]
+    pub const fn is_expendable(&self) -> bool {
+        !matches!(
+            self,
+            Self::Tree { .. }
+                | Self::Report { .. }
+                | Self::Ask { .. }
+                | Self::Parts(_)
+                | Self::Forgotten(_)
+                | Self::Release
+                | Self::Streams
+                | Self::Bye(_)
+        )
+    }
 }

@@ -14,7 +14,6 @@
 mod census;
 mod deeds;
 mod explain;
-mod extension;
 mod fairness;
 mod forgotten;
 mod history;
@@ -53,7 +52,6 @@ pub use census::{
 use deeds::Deeds;
 use explain::offload::{Forwarded, Offload};
 pub use explain::{inspect, offload, repairs, select, why};
-pub use extension::Extension;
 use fairness::Fairness;
 pub use forgotten::{Forgotten, VERDICTS_MAX, Verdict};
 pub use history::{Ages, History};
@@ -144,7 +142,6 @@ pub struct Mesh {
     left: bool,
     next_idle_check: Instant,
     outputs: VecDeque<Output>,
-    extensions: VecDeque<(PeerId, Extension)>,
 }
 
 impl std::fmt::Debug for Mesh {
@@ -208,7 +205,6 @@ impl Mesh {
             left: false,
             next_idle_check: now + config.link_idle / links::dialing::IDLE_CHECKS,
             outputs: VecDeque::new(),
-            extensions: VecDeque::new(),
             config,
         };
         mesh.settle(now);

@@ -4,8 +4,7 @@
 //! When that number has grown, the watching node asks the peer for the names that are new. So a quiet mesh costs nothing, and
 //! a publisher keeps no state for its watchers.
 //!
-//! A peer of version 0.4.0 or older has no such number, and another one may be out of reach. While there is such a peer, a
-//! periodic [census](super::census) finds its tracks.
+//! While such a peer is out of reach, a periodic [census](super::census) finds its tracks.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,13 +14,7 @@ use std::{
 use banyan_gossip::{PeerId, Role, TrackName, backoff};
 use banyan_tree::Right;
 
-use super::{
-    Mesh, TRACKS_MAX,
-    census::Question,
-    explain::inspect::has_origin,
-    extension::Extension,
-    rows::{parts::MESSAGE_TRACKS, search::has_digest},
-};
+use super::{Control, Mesh, TRACKS_MAX, census::Question, explain::inspect::has_origin, rows::parts::MESSAGE_TRACKS};
 
 /// Maximum number of watches on a node.
 const WATCHES_MAX: usize = 256;
@@ -168,11 +161,8 @@ impl Mesh {
         let mut needs_census = false;
         for (id, watch) in &mut self.prefixes.watches {
             watch.peers.retain(|peer, _| table.live(peer).is_some());
-            for row in table.iter_live().filter(|row| row.peer != self.me && has_digest(row)) {
-                let Some(publications) = table.extension(&row.peer).and_then(|of| of.publications()) else {
-                    needs_census = true;
-                    continue;
-                };
+            for row in table.iter_live().filter(|row| row.peer != self.me && row.has_digest()) {
+                let Some(publications) = row.publications else { continue };
                 let publisher = watch.peers.entry(row.peer).or_default();
                 // The attempts go on counting: a failed dial makes a suspect, which then takes a new incarnation.
                 if std::mem::replace(&mut publisher.incarnation, row.incarnation) != row.incarnation {
@@ -191,7 +181,9 @@ impl Mesh {
                     continue;
                 }
                 if is_linked {
-                    questions.push((row.peer, Extension::AskNames(*id, watch.prefix.clone(), publisher.known)));
+                    let question =
+                        Control::AskNames { watch: *id, prefix: watch.prefix.clone(), known: publisher.known };
+                    questions.push((row.peer, question));
                 } else if dials.len() < DIALS_MAX {
                     dials.insert(row.peer);
                 } else {
@@ -205,7 +197,7 @@ impl Mesh {
             }
         }
         for (peer, question) in questions {
-            self.send_extension(peer, question);
+            self.send(peer, question);
         }
         for peer in dials {
             self.dial_briefly(now, peer);
@@ -234,9 +226,9 @@ impl Mesh {
         }
         while names.len() > MESSAGE_TRACKS {
             let part = names.split_off(names.len() - MESSAGE_TRACKS);
-            self.send_extension(from, Extension::Names(id, part, None));
+            self.send(from, Control::Names { watch: id, names: part, covers: None });
         }
-        self.send_extension(from, Extension::Names(id, names, Some((known, self.prefixes.publications))));
+        self.send(from, Control::Names { watch: id, names, covers: Some((known, self.prefixes.publications)) });
     }
 
     /// Takes an answer. Its last message has the range of the peer's publications that it `covers`.

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Offence, PeerId, RowBody, TrackName};
+use banyan_gossip::{Offence, PeerId, Row, TrackName};
 use banyan_tree::{Directive, Source, State, Tree};
 
 use super::{ByeReason, Control, Event, Mesh, Output};
@@ -44,14 +44,9 @@ impl Mesh {
             self.row_rebuilt_at = now;
             self.free_at_rebuild = free;
             self.update_sparse();
-            let body = self.row_body();
-            let extension = self.uplink.describe(self.budget.extension().with_site(self.sites.own()));
-            let extension =
-                extension.with_topics(&self.topics).with_history().with_long_paths().with_version(self.version);
-            let extension = extension.with_mesh_keys(&self.mesh_keys).with_records(self.records);
-            let publications = if self.listing.is_complete() { None } else { Some(self.prefixes.publications) };
-            let extension = extension.with_publications(publications);
-            self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
+            let row = self.own_row();
+            self.gossip.pace_row(self.listing.news, self.budget.may_delay_row_updates());
+            self.gossip.handle_input(now, banyan_gossip::Input::Update(row));
         }
         if let Some(feeders) = self.trees.take_changed_parents() {
             self.links.set_parents(now, feeders);
@@ -180,20 +175,16 @@ impl Mesh {
         self.parts.note_change(now, track);
     }
 
-    fn row_body(&mut self) -> RowBody {
+    fn own_row(&mut self) -> Row {
         let mut parts = Vec::new();
         for (track, key, tree) in self.trees.keyed() {
             if let Some(entry) = self.budget.entry(track, tree) {
                 parts.push((track.clone(), key, entry));
             }
         }
-        let table = self.gossip.table();
-        // Peers of older versions find a track only in rows that list it.
-        let plain = table.iter_live().filter(|row| row.more.is_none());
-        let needed: BTreeSet<&TrackName> = plain.flat_map(|row| row.tracks.keys()).collect();
-        let (tracks, more) = self.listing.choose(parts, |track| needed.contains(track));
+        let (tracks, more) = self.listing.choose(parts);
         let free = self.budget.free(self.slots.free(), !tracks.is_empty());
-        RowBody {
+        Row {
             label: self.config.label.clone(),
             addresses: self.addresses.clone(),
             tags: self.config.tags.clone(),
@@ -202,9 +193,17 @@ impl Mesh {
             relay: self.config.relay,
             tracks,
             more,
-            news: self.listing.news,
             library: self.library.clone(),
             uplink: self.uplink(),
+            is_sparse: self.budget.is_sparse(),
+            roll_call: self.budget.roll_call(),
+            publications: if self.listing.is_complete() { None } else { Some(self.prefixes.publications) },
+            site: self.sites.own().map(str::to_owned),
+            topics: self.topics.clone(),
+            records: self.records,
+            mesh_keys: self.mesh_keys.clone(),
+            program_version: self.version.map(str::to_owned),
+            ..self.uplink.describe()
         }
     }
 }

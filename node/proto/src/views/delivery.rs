@@ -53,8 +53,6 @@ pub enum ReceiverState {
     Silent,
     /// The node is dead, or has left the mesh.
     Gone,
-    /// The node runs version 0.1.0, which cannot confirm delivery.
-    Unconfirmed,
 }
 
 impl Receiver {
@@ -74,7 +72,6 @@ impl fmt::Display for ReceiverState {
             Self::Stalled => "has stalled",
             Self::Silent => "does not answer",
             Self::Gone => "is gone",
-            Self::Unconfirmed => "runs version 0.1.0, which cannot confirm",
         })
     }
 }

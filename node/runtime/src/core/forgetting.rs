@@ -7,13 +7,13 @@ use std::{
 
 use banyan_gossip::{Label, PeerId, table::Status};
 use banyan_proto::{
-    mesh::{Extension, Verdict},
+    mesh::{Control, Verdict},
     views::Event,
 };
 use banyan_system::{logging, now_ms};
 
 use super::Core;
-use crate::{control::LinkMessage, state::members};
+use crate::state::members;
 
 /// A node that has just started forgets nobody by its setting for this long. Peers that it has stored as dead may be back.
 const MEETING_TIME: Duration = Duration::from_secs(10);
@@ -99,7 +99,7 @@ impl Core {
         let forgotten = self.mesh.forgotten();
         if digest != forgotten.digest() {
             let verdicts = forgotten.verdicts().cloned().collect();
-            self.send(peer, &LinkMessage::Extension(Extension::Forgotten(verdicts)));
+            self.send(peer, &Control::Forgotten(verdicts));
         }
     }
 
@@ -126,9 +126,8 @@ impl Core {
             self.on_forgotten(verdict);
         }
         self.share_forgotten();
-        let links = self.links.iter().filter(|(peer, link)| link.knows_forgetting && Some(**peer) != from);
-        let message = LinkMessage::Extension(Extension::Forgotten(news));
-        for peer in links.map(|(peer, _)| *peer).collect::<Vec<_>>() {
+        let message = Control::Forgotten(news);
+        for peer in self.links.keys().copied().filter(|peer| Some(*peer) != from).collect::<Vec<_>>() {
             self.send(peer, &message);
         }
     }

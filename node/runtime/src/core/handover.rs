@@ -87,7 +87,7 @@ fn undelivered_error(watches: &[Arc<Watch>]) -> Option<NodeError> {
     let mut names = Vec::new();
     // A viewer that is out of reach misses pictures anyway, and a paused source has no end that it must get.
     for watch in watches.iter().filter(|watch| !watch.is_paused_live()) {
-        let short = watch.tally().short_of(Instant::now(), HANDOVER.goal);
+        let short = watch.tally().short_of(HANDOVER.goal);
         names.extend(short.iter().map(|receiver| format!("{} to {}", watch.track, receiver.name())));
     }
     (!names.is_empty()).then(|| NodeError::NotHandedOver(some_of(&names, NAMES_MAX, ", ")))

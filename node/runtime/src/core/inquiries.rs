@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     age_ms,
-    mesh::{Answers, Extension, Inquiry, Statement, Subject},
+    mesh::{Answers, Inquiry, Question, Statement, Subject},
 };
 use banyan_system::logging;
 
@@ -19,8 +19,8 @@ use crate::delivery::canvass::Round;
 /// result is clamped to [`PAUSE`], which is `(minimum, maximum)`.
 const PAUSE_PER_PEER: Duration = Duration::from_millis(10);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
-/// Maximum number of a publication's unresponsive receivers to dial after an inquiry. They may need a direct link,
-/// because nodes of version 0.1.0 do not forward inquiries.
+/// Maximum number of a publication's unresponsive receivers to dial after an inquiry. An inquiry uses only existing
+/// links, and does not pass a stalled node.
 const DIALS_MAX: usize = 4;
 
 /// Maximum number of publications in [`Yielded`]. A short list is enough: competing origins ask within seconds.
@@ -53,16 +53,14 @@ pub(super) enum Purpose {
 }
 
 impl Core {
-    pub(super) fn on_extension(&mut self, from: PeerId, message: Extension) {
+    /// Takes part in a peer's census, and answers it if it is a new inquiry.
+    pub(super) fn on_census(&mut self, from: PeerId, id: u64, question: Question) {
         let now = Instant::now();
-        match message {
-            Extension::Kept(track, message) => return self.on_history_message(from, &track, message),
-            Extension::Forgotten(verdicts) => return self.take_verdicts(Some(from), verdicts),
-            Extension::History(ref ages) => self.compare_history(ages),
-            _ => {}
-        }
-        let own = self.mesh.new_inquiry(&message).map(|inquiry| self.answer(now, inquiry));
-        self.mesh.answer_inquiry(now, from, message, own.unwrap_or_default());
+        let own = match &question {
+            Question::Inquiry(inquiry) if self.mesh.admits_census(id, &question) => self.answer(now, inquiry),
+            _ => Statement::default(),
+        };
+        self.mesh.handle_census(now, from, id, question, own);
     }
 
     /// This node's own response to `inquiry`.

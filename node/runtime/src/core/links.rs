@@ -15,7 +15,7 @@ use banyan_transport::host::{self, ConnectionId, DialFailure, HostEvent, Multiad
 
 use super::{Core, FromTask, circuits::Forwarding, spares::SPARES_SERVED_MAX};
 use crate::{
-    control::{self, FromLink, Hello, LinkMessage, Outbox},
+    control::{self, FromLink, Hello, Outbox},
     data,
 };
 
@@ -34,10 +34,6 @@ pub(crate) struct LinkHandle {
     pub(super) is_local: bool,
     /// Records when bytes arrive on the peer's data streams.
     pub(super) activity: Arc<Activity>,
-    /// Whether the peer knows the protocol of circuits.
-    pub(super) knows_circuits: bool,
-    /// Whether the peer keeps the table of forgotten members.
-    pub(super) knows_forgetting: bool,
     /// Set if the connection is a circuit.
     pub(super) forwarding: Option<Forwarding>,
 }
@@ -89,7 +85,6 @@ pub(crate) enum DialFor {
 impl Core {
     pub(super) fn on_host_event(&mut self, event: HostEvent) {
         let now = Instant::now();
-        #[deny(clippy::wildcard_enum_match_arm)]
         match event {
             HostEvent::Listening { address } => {
                 self.own_addresses.listen(address);
@@ -131,7 +126,6 @@ impl Core {
             HostEvent::InterfacesChanged => self.advertise_addresses(now),
             HostEvent::Moved { peer, library } => self.on_moved(peer, library),
             HostEvent::Found { peer, addresses, .. } => self.on_discovered(peer, &addresses),
-            _ => {}
         }
     }
 
@@ -253,7 +247,7 @@ impl Core {
     ) {
         let (hello, tasks, host) = (self.hello.clone(), self.tasks.clone(), self.host.clone());
         let (observed, replaced) = (Some(address.to_string()), self.mismatches.replaced_instance(&peer));
-        let forgotten = Some(self.mesh.forgotten().digest());
+        let forgotten = self.mesh.forgotten().digest();
         let own = Hello { incarnation: self.mesh.incarnation(), observed, replaced, forgotten, ..hello };
         banyan_system::spawn(async move {
             let event = match control::greet(&mut stream, &own).await {
@@ -274,7 +268,7 @@ impl Core {
                     }))
                 }
                 Err(error) => {
-                    host.close_link(peer, connection);
+                    host.close_link(connection);
                     FromTask::NotGreeted { dial, error }
                 }
             };
@@ -321,7 +315,7 @@ impl Core {
         let mut activity = Arc::default();
         if let Some(old) = self.links.get(&peer) {
             if !old.yields_to(self.mesh.me(), peer, session, forwarder.is_none()) {
-                self.host.close_link(peer, connection);
+                self.host.close_link(connection);
                 if bootstrap.is_some() {
                     let dialer = old.session.dialer;
                     self.mesh.handle_input(now, mesh::Input::LinkUp { peer, dialer, bootstrap });
@@ -348,18 +342,11 @@ impl Core {
             dialled: (dialer && forwarder.is_none()).then_some(address),
             is_local,
             activity,
-            knows_circuits: hello.circuits,
-            knows_forgetting: hello.forgotten.is_some(),
             forwarding: forwarder.map(|forwarder| self.begin_forwarding(peer, forwarder)),
         };
         self.links.insert(peer, link);
         self.mesh.handle_input(now, mesh::Input::LinkUp { peer, dialer, bootstrap });
-        if !hello.asks {
-            self.mesh.handle_input(now, mesh::Input::Mute { peer });
-        }
-        if let Some(digest) = hello.forgotten {
-            self.offer_verdicts(peer, digest);
-        }
+        self.offer_verdicts(peer, hello.forgotten);
         self.doors_link_up(peer);
         self.on_probe_link_up(peer);
         if self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2 {
@@ -373,11 +360,14 @@ impl Core {
         let current = self.links.get(&from.peer).is_some_and(|link| link.connection == from.connection);
         match from.message {
             // Messages that arrive on a superseded connection are still valid.
-            Some(LinkMessage::Extension(message)) => self.on_extension(from.peer, message),
-            Some(LinkMessage::Control(message)) if self.links.contains_key(&from.peer) => {
+            Some(Control::Kept { track, message }) => self.on_history_message(from.peer, &track, message),
+            Some(Control::Forgotten(verdicts)) => self.take_verdicts(Some(from.peer), verdicts),
+            Some(Control::Census { id, question }) => self.on_census(from.peer, id, question),
+            Some(message) if self.links.contains_key(&from.peer) => {
                 match &message {
                     Control::Probe(probe) => self.on_probe(from.peer, probe.clone()),
                     Control::Probed(probed) => self.on_probed(from.peer, probed.clone()),
+                    Control::History(ages) => self.compare_history(ages),
                     Control::Tree { track, message: banyan_tree::Message::Join { .. }, .. } => self.weigh(track),
                     _ => {}
                 }
@@ -389,7 +379,7 @@ impl Core {
         }
     }
 
-    pub(super) fn send(&mut self, to: PeerId, message: &LinkMessage) {
+    pub(super) fn send(&mut self, to: PeerId, message: &Control) {
         let Some(link) = self.links.get(&to) else {
             return;
         };

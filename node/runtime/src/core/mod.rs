@@ -68,7 +68,7 @@ use tokio::{
 };
 
 use super::{
-    control::{FromLink, GreetError, Hello, LinkMessage},
+    control::{FromLink, GreetError, Hello},
     delivery::{
         canvass::{Canvasser, Round},
         ledger::Ledger,
@@ -667,7 +667,7 @@ impl Core {
     fn apply_mesh_outputs(&mut self) {
         while let Some(output) = self.mesh.poll_output() {
             match output {
-                mesh::Output::Send { to, message } => self.send(to, &LinkMessage::Control(message)),
+                mesh::Output::Send { to, message } => self.send(to, &message),
                 mesh::Output::Dial { peer, addresses } => self.dial_peer(peer, &addresses),
                 mesh::Output::DialBootstrap(index) => self.dial_bootstrap(index),
                 mesh::Output::CloseLink { peer, reason } => self.close_link(&peer, reason),
@@ -689,9 +689,6 @@ impl Core {
         }
         if let Some(accuser) = self.mesh.take_accuser() {
             self.dial_on_trial(accuser);
-        }
-        while let Some((to, message)) = self.mesh.poll_extension() {
-            self.send(to, &LinkMessage::Extension(message));
         }
         while let Some(notice) = self.mesh.poll_notice() {
             self.on_notice(notice);

@@ -26,7 +26,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Core, holds::Holder, insight::peer_lookup_error};
-use crate::{control::LinkMessage, types::NodeError};
+use crate::types::NodeError;
 
 /// Maximum number of pending probes.
 const WAITING_MAX: usize = 256;
@@ -164,7 +164,7 @@ impl Core {
         if let Some(waiting) = self.probes.waiting.get_mut(&nonce) {
             waiting.sent = Some(now);
             let (peer, reach) = (waiting.peer, waiting.reach);
-            self.send(peer, &LinkMessage::Control(Control::Probe(Probe { nonce, reach, padding: Vec::new() })));
+            self.send(peer, &Control::Probe(Probe { nonce, reach }));
         }
     }
 
@@ -190,17 +190,11 @@ impl Core {
         }
     }
 
-    pub(super) fn on_probed(&mut self, from: PeerId, mut probed: Probed) {
+    pub(super) fn on_probed(&mut self, from: PeerId, probed: Probed) {
         let asked = self.probes.waiting.get(&probed.nonce).is_some_and(|waiting| waiting.peer == from);
         let Some(waiting) = self.probes.waiting.remove(&probed.nonce).filter(|_| asked) else {
             return;
         };
-        // A peer of version 0.1.0 does not verify who answers its dial-back. If it has the same address as this node, it
-        // reaches itself, so that success does not count.
-        let its_own = self.addresses_of(&from);
-        for (address, reached) in &mut probed.reached {
-            *reached &= !its_own.iter().any(|own| own.to_string() == *address);
-        }
         if self.own_addresses.dialled_back(Instant::now(), &probed.reached) {
             self.advertise_addresses(Instant::now());
         }
@@ -231,7 +225,7 @@ impl Core {
         let dialling = &mut self.probes.dialling_back;
         dialling.retain(|_, since| now.saturating_duration_since(*since) < 2 * DIAL_BACK_TIMEOUT);
         if !probe.reach || dialling.len() >= DIALS_BACK_MAX || dialling.contains_key(&from) {
-            return self.send(from, &LinkMessage::Control(Control::Probed(probed)));
+            return self.send(from, &Control::Probed(probed));
         }
         dialling.insert(from, now);
         let is_tcp = |address: &Multiaddr| address.iter().any(|part| matches!(part, Protocol::Tcp(_)));
@@ -249,7 +243,7 @@ impl Core {
 
     pub(super) fn on_dialled_back(&mut self, peer: PeerId, probed: Probed) {
         self.probes.dialling_back.remove(&peer);
-        self.send(peer, &LinkMessage::Control(Control::Probed(probed)));
+        self.send(peer, &Control::Probed(probed));
     }
 
     /// Removes the probes whose callers have stopped waiting, and the dial-backs that have timed out.

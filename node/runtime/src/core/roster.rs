@@ -140,7 +140,7 @@ impl Roster {
     }
 
     fn note_keys_of(&mut self, peer: PeerId, table: &PeerTable) {
-        let keys = table.extension(&peer).map(|extension| extension.mesh_keys()).unwrap_or_default();
+        let keys = table.live(&peer).map(|row| row.mesh_keys.as_slice()).unwrap_or_default();
         if !keys.is_empty() && self.keys.get(&peer).is_none_or(|known| known != keys) {
             self.keys.insert(peer, keys.to_vec());
             self.saved = None;

@@ -108,7 +108,7 @@ impl Core {
         for peer in &mut list.peers {
             let Ok(id) = peer.peer_id.parse::<PeerId>() else { continue };
             peer.since_s = self.roster.since(&id).map(|since| now.saturating_duration_since(since).as_secs());
-            peer.version = table.extension(&id).and_then(|extension| extension.version()).map(str::to_owned);
+            peer.version = table.live(&id).and_then(|row| row.program_version.clone());
         }
         sort::by(&mut list.peers, |a, b| a.peer_id.cmp(&b.peer_id));
         list

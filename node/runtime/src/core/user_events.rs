@@ -7,16 +7,13 @@ use std::{
 
 use banyan_gossip::{PeerId, op::UserEvent};
 use banyan_proto::{
-    mesh::{Ages, Extension, History},
+    mesh::{Ages, Control, History},
     views::Event,
 };
 use banyan_system::{logging, now_ms};
 
 use super::{Core, events::event_id};
-use crate::{
-    control::LinkMessage,
-    state::{data_dir::DataDir, saver::Saver},
-};
+use crate::state::{data_dir::DataDir, saver::Saver};
 
 /// A peer that joins or comes back is sent the history of user events, provided that its link comes up within this time.
 const HISTORY_WINDOW: Duration = Duration::from_secs(10);
@@ -77,13 +74,7 @@ impl Core {
         if self.links.contains_key(&peer)
             && self.user_events.returned.remove(&peer).is_some_and(|since| since.elapsed() < HISTORY_WINDOW)
         {
-            self.send_history(peer, self.user_events.history.ages(now_ms()));
-        }
-    }
-
-    fn send_history(&mut self, peer: PeerId, ages: Ages) {
-        if self.mesh.table().extension(&peer).is_some() {
-            self.send(peer, &LinkMessage::Extension(Extension::History(ages)));
+            self.send(peer, &Control::History(self.user_events.history.ages(now_ms())));
         }
     }
 
@@ -100,8 +91,9 @@ impl Core {
             self.user_events.store();
             logging::warn!(events = missed.len(), "user events were sent while this node was away");
             self.emit(Event::Missed { events: missed.len() as u64 });
+            let message = Control::History(missed);
             for peer in self.links.keys().copied().collect::<Vec<_>>() {
-                self.send_history(peer, missed.clone());
+                self.send(peer, &message);
             }
         }
     }

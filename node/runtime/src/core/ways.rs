@@ -35,10 +35,7 @@ impl Core {
             return self.holds.on_moved(&peer);
         }
         drop(self.spares.take(&peer));
-        // A parent of version 0.1.0 cannot move a stream.
-        if self.mesh.table().extension(&peer).is_some() {
-            self.outdate_pulls(&peer);
-            self.move_pulls();
-        }
+        self.outdate_pulls(&peer);
+        self.move_pulls();
     }
 }

@@ -92,9 +92,8 @@ impl Watch {
         self.tally().note_inquiry(now);
         let state = line.lock();
         let objects = state.ring().newest();
-        let is_taken = if state.mode() == Mode::Live { state.is_read() } else { state.stable() >= objects };
         let stable = if state.mode() == Mode::Live { 0 } else { state.stable() };
-        self.tally().note_ring(now, stable, is_taken && !state.is_awaited());
+        self.tally().note_stable(now, stable);
         let ended_ms = state.end().map(|_| age_ms(now, *line.ended.get_or_init(|| now)));
         Subject { track, epoch: Some(line.epoch), objects, ended_ms, follows_up }
     }
@@ -110,9 +109,7 @@ impl Watch {
         let extra = if tally.is_refused() && wait.goal == Goal::Begun { REFUSED_PATIENCE } else { Duration::ZERO };
         let has_passed =
             |since: Instant, time: Duration| now.saturating_duration_since(since) >= time.saturating_add(extra);
-        tally.is_settled(now, wait.goal)
-            || has_passed(tally.moved().max(begun), patience)
-            || has_passed(begun, wait.limit)
+        tally.is_settled(wait.goal) || has_passed(tally.moved().max(begun), patience) || has_passed(begun, wait.limit)
     }
 }
 

@@ -404,11 +404,9 @@ impl Builder {
             mesh: self.mesh.clone(),
             incarnation: identity.incarnation,
             instance: fastrand::u64(..),
-            asks: true,
-            circuits: true,
             observed: None,
             replaced: None,
-            forgotten: None,
+            forgotten: 0,
         };
         let host_config = HostConfig {
             seed: identity.seed,

@@ -323,7 +323,7 @@ impl Hub {
                 Status::Left => Presence::Left,
             },
             tags: &row.tags,
-            advert: table.last_extension(&row.peer).and_then(|extension| extension.topics()),
+            advert: if row.topics.is_empty() { None } else { Some(&row.topics) },
         });
         self.with_state(|state, now| {
             state.topics.set_peers(now, tags, rows);

@@ -138,7 +138,6 @@ pub enum HostError {
 
 /// Why a dial led to no link.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum DialFailure {
     /// No address answered.
     #[error("unreachable: {0}")]
@@ -171,7 +170,6 @@ pub enum DialFailure {
 
 /// Why no data stream could be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum OpenError {
     /// The peer could not be dialled and has no link.
     #[error("cannot reach the peer: {0}")]
@@ -195,7 +193,6 @@ pub enum OpenError {
 
 /// An event from a host.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum HostEvent {
     /// The host listens on a new address. It is never a wildcard, nor the address of an outgoing connection.
     Listening {
@@ -454,8 +451,8 @@ impl Host {
         let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
     }
 
-    /// Closes one connection of a peer, within 1 s. Returns `false` if the command queue is full.
-    pub fn close_link(&self, _peer: PeerId, connection: ConnectionId) -> bool {
+    /// Closes one connection, within 1 s. Returns `false` if the command queue is full.
+    pub fn close_link(&self, connection: ConnectionId) -> bool {
         self.commands.try_send(Command::CloseLink { connection }).is_ok()
     }
 

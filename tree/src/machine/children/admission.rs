@@ -182,7 +182,7 @@ impl Tree {
         debug_assert!(is_reserved, "a join is admitted only to a slot");
         let ticket = self.rng.u64(1..);
         let backups = self.siblings_of(peer);
-        let leased = cx.peers.extension(&peer).is_some();
+        let leased = cx.peers.live(&peer).is_some();
         let child = Child {
             ticket,
             height: join.height,

@@ -1,4 +1,4 @@
-//! Takes a node that [prefers to be a leaf](banyan_gossip::RowExtension::prefers_leaf) out of a chain.
+//! Takes a node that [prefers to be a leaf](banyan_gossip::Row::prefers_leaf) out of a chain.
 //!
 //! The node sends its child to its parent. A parent with a wide uplink then feeds both, and the node is a *spur* of the chain.
 //! Any other parent sends the node down the chain, to a wider uplink or to the end.

@@ -23,7 +23,7 @@ pub(super) struct Rank {
 impl Rank {
     pub(super) fn of<'a>(table: &PeerTable, members: impl IntoIterator<Item = &'a PeerId> + Copy) -> Self {
         let rows: Vec<_> = members.into_iter().filter_map(|peer| table.live(peer)).collect();
-        let limits = members.into_iter().filter_map(|peer| table.extension(peer)?.egress());
+        let limits = members.into_iter().filter_map(|peer| table.live(peer)?.egress);
         Self {
             has_leaf: rows.iter().any(|row| row.capacity == 0),
             egress: Reverse(limits.max().unwrap_or(u64::MAX)),

@@ -41,12 +41,9 @@ pub(crate) fn number(peer: PeerId) -> u16 {
     u16::from_be_bytes([peer.key_bytes()[0], peer.key_bytes()[1]])
 }
 
-/// Tables keep signatures and do not check them. A row with a digest says that its node takes long paths.
+/// Tables keep signatures and do not check them.
 fn unsigned(row: Row) -> SignedOp {
-    if row.more.is_none() {
-        return SignedOp::new(Op::Row(row), [0; 64]);
-    }
-    crate::extended::with_extension(&row, vec![("d".into(), true.into())])
+    SignedOp::new(Op::Row(row), [0; 64])
 }
 
 /// A table of these rows.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use banyan_gossip::{PeerId, Presence, RelayPolicy, Row, TrackDigest};
+use banyan_gossip::{PeerId, Presence, RelayPolicy, Row};
 use banyan_tree::{Context, Directive, Input, Output};
 
 use super::{Happening, World, ms_since, number, short, unsigned};
@@ -123,7 +123,7 @@ impl World {
             tracks,
             library: None,
             uplink: None,
-            more: if self.current.contains(&at) { Some(TrackDigest::default()) } else { None },
+            ..Row::default()
         };
         node.table.merge_row(self.now, unsigned(row.clone()));
         self.spread(row);

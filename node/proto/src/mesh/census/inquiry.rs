@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, TrackName};
 use serde::{Deserialize, Serialize};
 
 use super::Question;
-use crate::mesh::{Mesh, extension::Extension};
+use crate::mesh::Mesh;
 
 /// Maximum number of publications or tracks in one inquiry.
 pub const SUBJECTS_MAX: usize = 32;
@@ -137,14 +137,13 @@ impl Mesh {
         self.census.finished_inquiries.pop_front()
     }
 
-    /// The inquiry in `message`, if it is new. If so, call [`Mesh::answer_inquiry`] instead of [`Mesh::handle_extension`].
-    #[must_use]
-    pub fn new_inquiry<'a>(&self, message: &'a Extension) -> Option<&'a Inquiry> {
-        match message {
-            Extension::Census(id, question @ Question::Inquiry(inquiry)) if self.admits_census(*id, question) => {
-                Some(inquiry)
-            }
-            _ => None,
+    /// Handles a [`Control::Census`](crate::mesh::Control::Census). If it is an inquiry that this node
+    /// [admits](Mesh::admits_census), `own` is the driver's answer.
+    pub fn handle_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question, own: Statement) {
+        if self.links.link(&from).is_some() {
+            self.on_heard(now, from);
+            self.on_census(now, from, id, question, own);
+            self.settle(now);
         }
     }
 

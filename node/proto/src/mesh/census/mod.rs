@@ -17,11 +17,7 @@ use std::{
 use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName, table::PeerTable};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Mesh,
-    extension::Extension,
-    rows::{parts::MESSAGE_TRACKS, search::has_digest},
-};
+use super::{Control, Mesh, rows::parts::MESSAGE_TRACKS};
 use inquiry::{Answers, Inquiry, Statement, Statements};
 
 /// How long a node batches responses. Later responses are forwarded as they arrive, so a frozen peer delays no others.
@@ -174,14 +170,15 @@ impl Census {
     }
 }
 
-/// Whether `row` omits some tracks and belongs to a node that supports censuses.
-pub(super) fn is_partial(table: &PeerTable, row: &Row) -> bool {
-    table.extension(&row.peer).is_some_and(|extension| extension.is_sparse() || has_digest(row))
+/// Whether `row` omits some tracks.
+pub(super) const fn is_partial(row: &Row) -> bool {
+    row.is_sparse || row.has_digest()
 }
 
 impl Mesh {
     /// Whether census `id` is new to this node, and the limit for its kind of question is not reached.
-    pub(super) fn admits_census(&self, id: u64, question: &Question) -> bool {
+    #[must_use]
+    pub fn admits_census(&self, id: u64, question: &Question) -> bool {
         !self.census.running.contains_key(&id) && self.has_census_room(question)
     }
 
@@ -208,7 +205,7 @@ impl Mesh {
     /// Whether the table alone cannot answer `question`.
     fn needs_census(&self, question: &Question) -> bool {
         let table = self.table();
-        let mut partial = table.iter_live().filter(|row| row.peer != self.me && is_partial(table, row));
+        let mut partial = table.iter_live().filter(|row| row.peer != self.me && is_partial(row));
         match question {
             Question::Tracks | Question::Track(_) => partial.next().is_some(),
             Question::Peer(peer) => partial.any(|row| row.peer == *peer),
@@ -257,17 +254,16 @@ impl Mesh {
             }
             known => {
                 let returns = Returns { is_refused: known.is_none(), ..Returns::default() };
-                self.send_extension(from, Extension::Returns(id, returns, true));
+                self.send(from, Control::Returns { id, returns, is_last: true });
             }
         }
     }
 
     fn join_census(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, question: Question, returns: Returns) {
         let answers = self.links.iter().filter(|(_, link)| link.unanswered_for(now).is_none()).map(|(peer, _)| *peer);
-        let pending_peers: BTreeSet<PeerId> =
-            answers.filter(|peer| Some(*peer) != upstream && self.speaks_extensions(peer)).collect();
+        let pending_peers: BTreeSet<PeerId> = answers.filter(|peer| Some(*peer) != upstream).collect();
         for peer in &pending_peers {
-            self.send_extension(*peer, Extension::Census(id, question.clone()));
+            self.send(*peer, Control::Census { id, question: question.clone() });
         }
         let state =
             CensusState { question, upstream, began: now, pending_peers, returns, streaming: false, done: false };
@@ -331,7 +327,7 @@ impl Mesh {
             let message = returns.take_message();
             let rest = returns.len();
             if message.len() > 0 || message.is_refused || complete {
-                self.send_extension(upstream, Extension::Returns(id, message, complete && rest == 0));
+                self.send(upstream, Control::Returns { id, returns: message, is_last: complete && rest == 0 });
             }
             if rest == 0 {
                 return;
@@ -370,7 +366,7 @@ impl Mesh {
         let table = self.table();
         let mut returns = Returns::default();
         let Some(row) = table.live(&me) else { return returns };
-        if !is_partial(table, row) {
+        if !is_partial(row) {
             return returns;
         }
         match question {

@@ -18,8 +18,6 @@ use crate::{
 
 /// Maximum number of receivers in a list, equal to the peer table's limit. Each takes about 150 bytes.
 pub const RECEIVERS_MAX: usize = 4_096;
-/// After the last object was relayed, the end marker gets this long to reach the receivers that send no receipts.
-const END_MARKER_DELAY: Duration = Duration::from_millis(300);
 
 /// Nodes answer an inquiry within this time of its start. The inquiry itself may last longer, if it waits for a stalled node.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
@@ -41,8 +39,6 @@ enum Presence {
     Silent,
     Dead,
     Left,
-    /// A node of version 0.1.0, and whether its row still lists the track.
-    Legacy(bool),
 }
 
 #[derive(Debug, Clone)]
@@ -73,8 +69,6 @@ pub struct Tally {
     moved: Instant,
     /// The first object that not all subscribers have consumed.
     stable: u64,
-    /// The time since which the origin's children have had all objects.
-    relayed_since: Option<Instant>,
 }
 
 impl Entry {
@@ -91,6 +85,10 @@ impl Entry {
         })
     }
 
+    fn is_done(&self, goal: Goal) -> bool {
+        self.presence == Presence::Left || self.has_reached(goal)
+    }
+
     fn state(&self, object_count: Option<u64>) -> ReceiverState {
         match self.presence {
             _ if self.has_all(object_count) => ReceiverState::Complete,
@@ -98,7 +96,6 @@ impl Entry {
             Presence::Answers => ReceiverState::Stalled,
             Presence::Silent => ReceiverState::Silent,
             Presence::Dead | Presence::Left => ReceiverState::Gone,
-            Presence::Legacy(_) => ReceiverState::Unconfirmed,
         }
     }
 }
@@ -117,7 +114,6 @@ impl Tally {
             diverted_at: None,
             moved: now,
             stable: 0,
-            relayed_since: None,
         }
     }
 
@@ -160,8 +156,7 @@ impl Tally {
                 _ if statement.is_some() => Presence::Answers,
                 Some(Status::Left) => Presence::Left,
                 Some(Status::Dead) | None => Presence::Dead,
-                Some(_) if table.extension(peer).is_some() => Presence::Silent,
-                Some(_) => Presence::Legacy(table.row(peer).and_then(|row| subscribed_epoch(row, track)).is_some()),
+                Some(_) => Presence::Silent,
             };
             if entry.has_all(self.object_count) {
                 return true;
@@ -182,17 +177,16 @@ impl Tally {
         });
     }
 
-    /// Records the first object that not all subscribers have consumed (`stable`), and whether the children have all objects.
-    pub fn note_ring(&mut self, now: Instant, stable: u64, is_relayed: bool) {
+    /// Records the first object that not all subscribers have consumed.
+    pub fn note_stable(&mut self, now: Instant, stable: u64) {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.moved = now;
         }
-        self.relayed_since = if is_relayed { Some(self.relayed_since.unwrap_or(now)) } else { None };
     }
 
     /// Before a publication begins: removes all receivers except those known to be waiting, and returns how many remain.
     pub fn keep_waiting(&mut self) -> usize {
-        self.entries.retain(|_, entry| matches!(entry.presence, Presence::Answers | Presence::Legacy(true)));
+        self.entries.retain(|_, entry| entry.presence == Presence::Answers);
         self.entries.len()
     }
 
@@ -227,27 +221,16 @@ impl Tally {
         self.diverted_at >= Some(begun) && (self.overtaken || self.rival_ended_at >= Some(begun))
     }
 
-    fn is_done(&self, now: Instant, entry: &Entry, goal: Goal) -> bool {
-        match entry.presence {
-            Presence::Left | Presence::Legacy(false) => true,
-            Presence::Legacy(true) => {
-                goal == Goal::Begun || self.relayed_since.is_some_and(|at| now >= at + END_MARKER_DELAY)
-            }
-            _ => entry.has_reached(goal),
-        }
-    }
-
     /// Whether every receiver has reached `goal`, given up or gone, so that further waiting is useless.
     #[must_use]
-    pub fn is_settled(&self, now: Instant, goal: Goal) -> bool {
-        !self.is_refused
-            && self.entries.values().all(|entry| entry.presence == Presence::Dead || self.is_done(now, entry, goal))
+    pub fn is_settled(&self, goal: Goal) -> bool {
+        !self.is_refused && self.entries.values().all(|entry| entry.presence == Presence::Dead || entry.is_done(goal))
     }
 
     /// The receivers that have not reached `goal`, and have not given up by themselves.
     #[must_use]
-    pub fn short_of(&self, now: Instant, goal: Goal) -> Vec<Receiver> {
-        self.entries.iter().filter(|(_, entry)| !self.is_done(now, entry, goal)).map(|it| self.view(it)).collect()
+    pub fn short_of(&self, goal: Goal) -> Vec<Receiver> {
+        self.entries.iter().filter(|(_, entry)| !entry.is_done(goal)).map(|it| self.view(it)).collect()
     }
 
     /// Whether there are receivers, and each has consumed the first object or is being fed.

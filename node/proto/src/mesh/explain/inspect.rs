@@ -102,7 +102,7 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
     let table = mesh.table_with_census(&Question::Tracks);
     let counted = mesh.census_member_counts();
     for row in table.iter_live().filter(|row| row.peer != mesh.me()) {
-        let is_counted = counted.is_some() && is_partial(&table, row);
+        let is_counted = counted.is_some() && is_partial(row);
         for (track, entry) in row.tracks.iter().filter(|(_, entry)| !is_counted || entry.role != Role::Member) {
             entries.entry(track).or_default().push((row.peer, entry));
         }

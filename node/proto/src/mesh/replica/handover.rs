@@ -106,7 +106,7 @@ impl Handover {
             if mesh.links.link(&peer).is_none() || self.tried.contains(&peer) {
                 continue;
             }
-            if mesh.serves_history(&peer) && mesh.may_read_history(name, &peer) {
+            if mesh.may_read_history(name, &peer) {
                 let role = row.tracks.get(name).map(|entry| entry.role);
                 candidates.push((matches!(role, Some(Role::Origin | Role::Ended)), role.is_some(), rng.u32(..), peer));
             }

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, RowExtension, TrackName, backoff};
+use banyan_gossip::{PeerId, Role, TrackName, backoff};
 use banyan_tree::{Right, State, Tree};
 
 pub use self::handover::Handed;
@@ -25,7 +25,7 @@ use self::{
     reports::Reports,
     search::{Circle, Member, Scope, Search, running_epoch},
 };
-use super::{Mesh, explain::inspect, extension::Extension};
+use super::{Control, Mesh, explain::inspect};
 use crate::relay::{
     Epochs, Track, TrackConfig,
     epochs::{Line, YOUNG},
@@ -146,7 +146,7 @@ impl Replica {
                     self.is_offered |= held.keep.is_some_and(|keep| !keep.is_stored()) && !held.spans.is_empty();
                     let Some(keep) = held.keep else { continue };
                     if Some(held.epoch) == running {
-                        // A parent of an earlier version does not tell what is kept.
+                        // The answer may come before the word of the parent.
                         self.promised = Some((held.epoch, keep));
                     } else if let Some(line) = epochs.stored(held.epoch) {
                         // A publication can be over before this node has learned its retention from a parent.
@@ -318,8 +318,8 @@ impl Replica {
             mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), Promise::new(keep)));
         }
         self.told = children;
-        // A child that is not linked, or whose row has not come yet, is told later.
-        self.told.retain(|(child, _)| mesh.speaks_extensions(child));
+        // A child that is not linked is told later.
+        self.told.retain(|(child, _)| mesh.links.link(child).is_some());
         true
     }
 
@@ -380,12 +380,6 @@ fn live_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
 }
 
 impl Mesh {
-    /// Whether `peer` answers questions about history, and serves fetches.
-    #[must_use]
-    pub fn serves_history(&self, peer: &PeerId) -> bool {
-        self.table().extension(peer).is_some_and(RowExtension::serves_history)
-    }
-
     /// Whether the rules let `peer` have the kept objects of `track`.
     #[must_use]
     pub fn may_read_history(&self, track: &TrackName, peer: &PeerId) -> bool {
@@ -393,8 +387,6 @@ impl Mesh {
     }
 
     fn send_history(&mut self, to: PeerId, track: &TrackName, message: HistoryMessage) {
-        if self.serves_history(&to) {
-            self.send_extension(to, Extension::Kept(track.clone(), message));
-        }
+        self.send(to, Control::Kept { track: track.clone(), message });
     }
 }

@@ -138,7 +138,7 @@ impl Search {
             } else {
                 is_linked && seeks_past
             };
-            if is_in_reach && mesh.serves_history(&peer) && is_trusted(mesh, name, epochs, &peer) {
+            if is_in_reach && is_trusted(mesh, name, epochs, &peer) {
                 candidates.push((!is_origin, parent != Some(peer), !is_member, !is_linked, peer));
             }
         }
@@ -352,7 +352,7 @@ impl Search {
         if let Some(member) = self.members.get(&origin) {
             return member.holdings.iter().flat_map(|holdings| &holdings.0).any(|held| held.epoch == epoch);
         }
-        let may_be_asked = mesh.serves_history(&origin) && is_trusted(mesh, name, epochs, &origin);
+        let may_be_asked = mesh.table().live(&origin).is_some() && is_trusted(mesh, name, epochs, &origin);
         tree.state() == State::Attached && inspect::has_origin(mesh, name) && !may_be_asked
     }
 

@@ -7,8 +7,7 @@
 //! - the node is its site's entry point (its parent is in another site), which the site's other members must find;
 //! - the node is an orphan (it has lost its parent) on a reliable track, so the origin must wait for it;
 //! - the node has found no place for seconds although the track is published, so that the origin can warn its publisher;
-//! - the origin makes a *roll call* (asks all members to list the track), to count the followers of a track that fills uplinks;
-//! - a node of version 0.1.0 takes part in the track.
+//! - the origin makes a *roll call* (asks all members to list the track), to count the followers of a track that fills uplinks.
 //!
 //! A few advertisers and orphans are enough. Each candidate waits for a random time, and is not listed if enough others are.
 
@@ -17,10 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Role, RowExtension, TrackEntry, TrackKey, TrackName, table::PeerTable};
+use banyan_gossip::{Role, TrackEntry, TrackKey, TrackName, table::PeerTable};
 use banyan_tree::{DOUBLING, Source, State, StuckReason, Tree, VOLUNTEER_SLOTS_MIN};
 
-use super::search::has_digest;
 use crate::{
     mesh::{CAPACITY_CEILING, Mesh},
     relay::Mode,
@@ -55,7 +53,7 @@ enum Reason {
     Orphan,
     /// Every slot that this node could take is taken.
     Unplaced,
-    /// Required by the origin's roll call (all members must list the track), or by a node of version 0.1.0.
+    /// Required by the origin's roll call (all members must list the track).
     Demanded,
 }
 
@@ -72,8 +70,8 @@ pub(in crate::mesh) struct Budget {
     roll_calls: BTreeMap<TrackName, (Source, Instant)>,
     /// The number of free slots that the row advertises.
     free: u16,
-    /// Whether the row was sparse, and the numbers of all live peers and of those of version 0.1.0, when `listed` was computed.
-    basis: (bool, usize, usize),
+    /// Whether the row was sparse, and the number of live peers, when `listed` was computed.
+    basis: (bool, usize),
 }
 
 impl Budget {
@@ -91,8 +89,9 @@ impl Budget {
         self.sparse && self.roll_calls.is_empty() && !self.listed.values().any(|reason| *reason == Reason::Demanded)
     }
 
-    pub(in crate::mesh) fn extension(&self) -> RowExtension {
-        RowExtension::new(self.sparse, self.roll_calls.keys().map(TrackKey::of))
+    /// The tracks that all their members are to list.
+    pub(in crate::mesh) fn roll_call(&self) -> Vec<TrackKey> {
+        self.roll_calls.keys().map(TrackKey::of).collect()
     }
 
     /// The row's entry for `track`; `None` if it is not listed. An orphan's entry names its lost parent.
@@ -157,10 +156,9 @@ impl Mesh {
             .retain(|track, (source, _)| trees.get(track).is_some_and(|of| is_origin_of(of, *source)));
         let mut listed = BTreeMap::new();
         let mut pending = BTreeMap::new();
-        let basis = (self.budget.sparse, self.table().live_len(), self.table().legacy_len());
+        let basis = (self.budget.sparse, self.table().live_len());
         let has_same_basis = std::mem::replace(&mut self.budget.basis, basis) == basis;
-        let legacy = self.legacy_tracks();
-        let tracks: BTreeSet<&TrackName> = if has_same_basis && self.table().legacy_len() == 0 {
+        let tracks: BTreeSet<&TrackName> = if has_same_basis {
             stepped.iter().chain(self.budget.listed.keys()).chain(self.budget.pending.keys()).collect()
         } else {
             self.trees.keys().collect()
@@ -171,7 +169,7 @@ impl Mesh {
             if !self.budget.sparse || tree.state() == State::Origin {
                 continue;
             }
-            let Some(reason) = self.reason_to_list(track, key, tree, &legacy) else { continue };
+            let Some(reason) = self.reason_to_list(track, key, tree) else { continue };
             let due = match self.budget.pending.get(track) {
                 _ if matches!(reason, Reason::Demanded | Reason::Entry)
                     || self.budget.listed.get(track) == Some(&reason) =>
@@ -194,10 +192,10 @@ impl Mesh {
         self.budget.pending.values().map(|(_, due)| *due).min()
     }
 
-    fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree, legacy: &Legacy<'_>) -> Option<Reason> {
+    fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree) -> Option<Reason> {
         let table = self.table();
         let listed = self.budget.listed.get(track).copied();
-        if legacy.takes_part_in(track) || self.is_roll_called(key, tree) {
+        if self.is_roll_called(key, tree) {
             return Some(Reason::Demanded);
         }
         if tree.is_entry(table) {
@@ -252,17 +250,6 @@ impl Mesh {
         DOUBLING.mul_f64((1.0 + rng.f64() * candidates).log2() + levels_above)
     }
 
-    fn legacy_tracks(&self) -> Legacy<'_> {
-        let table = self.table();
-        let rows = table.iter_live().filter(|row| table.extension(&row.peer).is_none()).take(table.legacy_len());
-        let mut legacy = Legacy::default();
-        for row in rows {
-            legacy.listed.extend(row.tracks.keys());
-            legacy.has_digest |= has_digest(row);
-        }
-        legacy
-    }
-
     /// Whether the rows list all members of `track`: no row is sparse, or the origin has made a roll call.
     pub(in crate::mesh) fn are_members_listed(&self, track: &TrackName) -> bool {
         self.table().sparse_len() == 0
@@ -271,7 +258,9 @@ impl Mesh {
 
     /// Whether the origin of `tree` asks all members to list the track with `key`.
     fn is_roll_called(&self, key: TrackKey, tree: &Tree) -> bool {
-        tree.source().and_then(|source| self.table().extension(&source.origin)).is_some_and(|of| of.calls_roll(key))
+        tree.source()
+            .and_then(|source| self.table().live(&source.origin))
+            .is_some_and(|row| row.roll_call.contains(&key))
     }
 
     /// Asks all members of `track`, which this node publishes, to list it in their rows.
@@ -317,21 +306,6 @@ impl Mesh {
 /// Whether this node publishes `source` in `tree`.
 fn is_origin_of(tree: &Tree, source: Source) -> bool {
     tree.state() == State::Origin && tree.source() == Some(source)
-}
-
-/// The tracks in which nodes of version 0.1.0 take part. Those nodes find parents only through rows and digests.
-#[derive(Debug, Default)]
-struct Legacy<'a> {
-    listed: BTreeSet<&'a TrackName>,
-    /// Whether a 0.1.0 node has more tracks than its row lists. Such a node may be waiting for any track, because a digest
-    /// omits the tracks that have no parent yet.
-    has_digest: bool,
-}
-
-impl Legacy<'_> {
-    fn takes_part_in(&self, track: &TrackName) -> bool {
-        self.has_digest || self.listed.contains(track)
-    }
 }
 
 fn listed_orphans(table: &PeerTable, track: &TrackName) -> usize {

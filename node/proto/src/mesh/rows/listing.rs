@@ -41,14 +41,9 @@ impl Listing {
         self.recent.push_back(track.clone());
     }
 
-    /// Returns the entries to list and the digest. The order of priority is: tracks `needed` by peers of older versions, recent
-    /// publications, other published tracks, tracks with a parent, all others. Within each class, tracks already listed come
-    /// first, so that the row changes little.
-    pub(in crate::mesh) fn choose(
-        &mut self,
-        parts: Vec<Part>,
-        needed: impl Fn(&TrackName) -> bool,
-    ) -> (BTreeMap<TrackName, TrackEntry>, TrackDigest) {
+    /// Returns the entries to list and the digest. The order of priority is: recent publications, other published tracks, tracks
+    /// with a parent, all others. Within each class, tracks already listed come first, so that the row changes little.
+    pub(in crate::mesh) fn choose(&mut self, parts: Vec<Part>) -> (BTreeMap<TrackName, TrackEntry>, TrackDigest) {
         let bytes: usize = parts.iter().map(|(track, ..)| TrackEntry::budget(track)).sum();
         if bytes <= TRACKS_BUDGET_BYTES {
             self.listed = parts.iter().map(|(track, ..)| track.clone()).collect();
@@ -60,7 +55,7 @@ impl Listing {
         let placed = parts.iter().filter(|(.., entry)| entry.depth.is_some());
         let more = TrackDigest::new(placed.map(|(_, key, entry)| (*key, entry.role != Role::Member)));
         let mut ranked: Vec<(u8, bool, Part)> =
-            parts.into_iter().map(|part| (self.rank(&part, &needed), !self.listed.contains(&part.0), part)).collect();
+            parts.into_iter().map(|part| (self.rank(&part), !self.listed.contains(&part.0), part)).collect();
         sort::by(&mut ranked, |a, b| (a.0, a.1, &a.2.0).cmp(&(b.0, b.1, &b.2.0)));
         let mut left = TRACKS_BUDGET_BYTES;
         let mut listed = BTreeMap::new();
@@ -83,14 +78,12 @@ impl Listing {
     }
 
     /// The priority of a track for a place in the row; the least is listed first.
-    fn rank(&self, (track, _, entry): &Part, needed: impl Fn(&TrackName) -> bool) -> u8 {
+    fn rank(&self, (track, _, entry): &Part) -> u8 {
         match (entry.role, entry.depth) {
-            (Role::Origin, _) if needed(track) => 0,
-            (_, Some(_)) if needed(track) => 1,
-            (Role::Origin | Role::Ended, _) if self.recent.contains(track) => 2,
-            (Role::Origin, _) => 3,
-            (Role::Member, Some(_)) => 4,
-            (Role::Member | Role::Ended, _) => 5,
+            (Role::Origin | Role::Ended, _) if self.recent.contains(track) => 0,
+            (Role::Origin, _) => 1,
+            (Role::Member, Some(_)) => 2,
+            (Role::Member | Role::Ended, _) => 3,
         }
     }
 }
@@ -115,19 +108,18 @@ mod tests {
 
     #[test]
     fn few_tracks_are_listed_and_nothing_else_is_said() {
-        let (listed, more) = Listing::default().choose(published(0..12), |_| false);
+        let (listed, more) = Listing::default().choose(published(0..12));
         assert_eq!((listed.len(), more.is_empty()), (12, true));
     }
 
     #[test]
-    fn what_is_awaited_or_has_ended_gives_way_and_what_others_need_does_not() {
+    fn what_is_awaited_or_has_ended_gives_way() {
         let mut parts: Vec<Part> = (0..40).map(|number| part(number, Role::Member, None)).collect();
         parts.extend((40..50).map(|number| part(number, Role::Ended, Some(0))));
         parts.extend((50..60).map(|number| part(number, Role::Member, Some(1))));
         parts.extend(published(60..65));
-        let needed = parts[55].0.clone();
-        let (listed, more) = Listing::default().choose(parts.clone(), |track| *track == needed);
-        assert!(parts[60..].iter().all(|(track, ..)| listed.contains_key(track)) && listed.contains_key(&needed));
+        let (listed, more) = Listing::default().choose(parts.clone());
+        assert!(parts[60..].iter().all(|(track, ..)| listed.contains_key(track)));
         assert!(listed.keys().all(|track| *track >= parts[50].0), "{:?}", listed.keys());
         let said = |part: &Part, said| more.may_say(part.1, said);
         assert!(parts[40..].iter().all(|part| said(part, Said::Here)));
@@ -137,9 +129,9 @@ mod tests {
     #[test]
     fn each_publication_that_is_not_listed_is_news_once() {
         let mut listing = Listing::default();
-        drop(listing.choose(published(0..12), |_| false));
+        drop(listing.choose(published(0..12)));
         for (count, news) in [(13, 1), (13, 1), (20, 2), (14, 2)] {
-            drop(listing.choose(published(0..count), |_| false));
+            drop(listing.choose(published(0..count)));
             assert_eq!(listing.news, news, "{count}");
         }
     }
@@ -148,10 +140,10 @@ mod tests {
         #[test]
         fn a_row_keeps_its_tracks_while_others_of_their_kind_come_and_go(coming in proptest::collection::vec(0_usize..90, 1..60)) {
             let mut listing = Listing::default();
-            let (before, _) = listing.choose(published(100..150), |_| false);
+            let (before, _) = listing.choose(published(100..150));
             for number in coming {
                 let parts = published(100..150).into_iter().chain(published(number..number + 9)).collect();
-                let (listed, more) = listing.choose(parts, |_| false);
+                let (listed, more) = listing.choose(parts);
                 prop_assert_eq!(&listed, &before);
                 prop_assert!(listed.keys().map(TrackEntry::budget).sum::<usize>() <= TRACKS_BUDGET_BYTES);
                 prop_assert!(!more.is_empty());

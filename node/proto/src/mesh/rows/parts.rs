@@ -16,7 +16,6 @@ use std::{
 use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackKey, TrackName, sort, table::PeerTable};
 use banyan_tree::{Directive, Offers, State, Tree};
 
-use super::search::has_digest;
 use crate::mesh::{Control, Mesh, TRACKS_MAX};
 
 /// Minimum interval between rounds of queries and responses; changes in between are batched.
@@ -28,8 +27,6 @@ const TREES_PER_INTERVAL: usize = 1024;
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Maximum number of tracks that one linked peer may ask about. Storing that many takes roughly 1.6 MiB.
 const QUERIED_TRACKS_MAX: usize = TRACKS_MAX;
-/// That limit at a node of version 0.4.0 or older, which ignores further queries.
-const QUERIED_TRACKS_MAX_OLD: usize = 2048;
 /// Maximum number of tracks in a message. With the longest names, such a message takes roughly 150 KiB.
 pub(in crate::mesh) const MESSAGE_TRACKS: usize = 512;
 /// Number of linked peers that are asked about a track that needs [`Offers::Few`]. The oldest links are used, because they are
@@ -62,8 +59,6 @@ pub(in crate::mesh) struct Parts {
 /// The track queries on one link, in both directions.
 #[derive(Debug, Default)]
 struct Exchange {
-    /// Whether the peer's greeting says that it does not support track queries.
-    lacks_query_support: bool,
     /// The tracks that this node has asked about, each with the last response if one has arrived.
     own_queries: BTreeMap<TrackName, Option<Option<TrackEntry>>>,
     /// The tracks that the peer has asked about.
@@ -102,11 +97,9 @@ impl Parts {
         self.schedule_round(now);
     }
 
-    /// Whether `peer` has answered the query about `track`, or does not support queries.
+    /// Whether `peer` has answered the query about `track`.
     pub(in crate::mesh) fn has_answered(&self, peer: &PeerId, track: &TrackName) -> bool {
-        self.links
-            .get(peer)
-            .is_some_and(|link| link.lacks_query_support || link.own_queries.get(track).is_some_and(Option::is_some))
+        self.links.get(peer).is_some_and(|link| link.own_queries.get(track).is_some_and(Option::is_some))
     }
 
     fn askers<'a>(&'a self, track: &'a TrackName) -> impl Iterator<Item = &'a PeerId> {
@@ -131,15 +124,9 @@ fn is_same_offer(one: Option<&TrackEntry>, other: Option<&TrackEntry>) -> bool {
 }
 
 impl Mesh {
-    /// Records that `peer` does not support track queries.
-    pub(in crate::mesh) fn on_mute(&mut self, peer: PeerId) {
-        self.parts.links.entry(peer).or_default().lacks_query_support = true;
-    }
-
     pub(in crate::mesh) fn on_parts_link_up(&mut self, now: Instant, peer: PeerId) {
         // Reset the queries: the peer may have lost the previous connection without this node noticing.
         let link = self.parts.links.entry(peer).or_default();
-        link.lacks_query_support = false;
         link.own_queries = BTreeMap::new();
         link.query_inputs = None;
         if self.needs_queries() {
@@ -185,8 +172,6 @@ impl Mesh {
         });
         self.update_queries(now, &stepped);
         self.parts.seen_revisions = (self.table().revision(), self.trees.revision());
-        // A peer of an older version may now need a track that the row does not list.
-        self.row_changed |= !self.listing.is_complete() && self.table().iter_live().any(|row| row.more.is_none());
         let listing_at = self.update_listed_tracks(now, &stepped);
         for at in [listing_at, self.search(now), self.request_slot(now)].into_iter().flatten() {
             self.parts.schedule_round(at);
@@ -367,8 +352,8 @@ impl Mesh {
         let table = self.gossip.table();
         let Some(link) = self.parts.links.get_mut(&peer) else { return };
         let is_sparse = table.is_sparse(&peer);
-        let row = table.live(&peer).filter(|row| is_sparse || has_digest(row) || !link.own_queries.is_empty());
-        let (Some(row), false) = (row, link.lacks_query_support) else {
+        let row = table.live(&peer).filter(|row| is_sparse || row.has_digest() || !link.own_queries.is_empty());
+        let Some(row) = row else {
             link.query_inputs = None;
             return;
         };
@@ -395,9 +380,7 @@ impl Mesh {
             link.own_queries.remove(track);
         }
         let mut more: Vec<_> = wanted.into_iter().filter(|(track, _)| !link.own_queries.contains_key(*track)).collect();
-        let takes_many = table.extension(&peer).is_some_and(|of| of.publications().is_some());
-        let most = if takes_many { QUERIED_TRACKS_MAX } else { QUERIED_TRACKS_MAX_OLD };
-        let room = most.saturating_sub(link.own_queries.len());
+        let room = QUERIED_TRACKS_MAX.saturating_sub(link.own_queries.len());
         link.is_full = more.len() > room;
         if link.is_full {
             sort::by_key(&mut more, |(_, key)| !row.may_say(*key, Said::Published));

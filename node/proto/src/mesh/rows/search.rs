@@ -46,7 +46,7 @@ struct Search {
 impl Search {
     /// Whether the present digest of `row` has already matched the track in error.
     fn is_false_positive(&self, row: &Row) -> bool {
-        row.more.as_ref().map(|more| more.mark()) == self.false_positives.get(&row.peer).copied()
+        self.false_positives.get(&row.peer) == Some(&row.more.mark())
     }
 }
 
@@ -57,10 +57,10 @@ impl Searches {
 
     /// Records that the peer of `row` has reported that it is not in `track`, although its digest may match.
     pub(in crate::mesh) fn note_absent(&mut self, track: &TrackName, row: &Row) {
-        if let (Some(search), Some(more)) = (self.tracks.get_mut(track), &row.more)
+        if let Some(search) = self.tracks.get_mut(track)
             && (search.false_positives.len() < FALSE_POSITIVES_MAX || search.false_positives.contains_key(&row.peer))
         {
-            search.false_positives.insert(row.peer, more.mark());
+            search.false_positives.insert(row.peer, row.more.mark());
         }
     }
 }
@@ -140,7 +140,7 @@ impl Mesh {
         // In a large mesh, delay dialling the origin at random. Most nodes learn of the origin from a linked peer first.
         let turn = DOUBLING.mul_f64(-(1.0 - self.rng.f64()).log2());
         let dial_at = now + self.crowd_delay().saturating_sub(turn);
-        let rows: Vec<&Row> = table.iter_live().filter(|row| row.peer != self.me && has_digest(row)).collect();
+        let rows: Vec<&Row> = table.iter_live().filter(|row| row.peer != self.me && row.has_digest()).collect();
         let mut dialled: BTreeMap<PeerId, TrackName> = BTreeMap::new();
         let mut next: Option<Instant> = None;
         let trees = trees.keyed().map(|(track, key, tree)| (track, key, Some(tree)));
@@ -219,10 +219,6 @@ fn seeks_peers(tree: &Tree) -> bool {
 /// The earlier of `at` and a deadline that may be unset.
 fn earlier(deadline: Option<Instant>, at: Instant) -> Instant {
     deadline.unwrap_or(at).min(at)
-}
-
-pub(in crate::mesh) fn has_digest(row: &Row) -> bool {
-    row.more.as_ref().is_some_and(|more| !more.is_empty())
 }
 
 fn matching_peers(rows: &[&Row], key: TrackKey, said: Said, counts: impl Fn(&Row) -> bool) -> Vec<PeerId> {

@@ -12,7 +12,7 @@ use super::{
     survey::{Distance, Report, Survey, indicates_queue, peers_at, with_stall},
     vote::{self, Ballot},
 };
-use crate::mesh::{Links, extension::Extension, trees::Trees};
+use crate::mesh::{Control, Links, trees::Trees};
 
 /// Hop limit of a survey (a round-trip measurement). Nodes at the last hop only report their least round-trip times.
 const SURVEY_HOPS_MAX: u8 = 2;
@@ -55,7 +55,7 @@ impl Context<'_> {
 /// An action that the node carries out after a step.
 #[derive(Debug)]
 pub(super) enum Action {
-    Send(PeerId, Extension),
+    Send(PeerId, Control),
     Dial(PeerId),
     /// Put the learned site into the row.
     Announce,
@@ -99,7 +99,7 @@ impl Sites {
 
     fn begin_survey(&mut self, now: Instant, cx: &mut Context<'_>, reach: Reach) {
         let mut peers: Vec<PeerId> = cx.links.iter().map(|(peer, _)| *peer).collect();
-        peers.retain(|peer| cx.table.extension(peer).is_some());
+        peers.retain(|peer| cx.table.live(peer).is_some());
         cx.rng.shuffle(&mut peers);
         let watched = std::mem::take(&mut self.watched);
         sort::by_key(&mut peers, |peer| !watched.contains(peer));
@@ -134,9 +134,9 @@ impl Sites {
         let recent = self.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
         let floor = with_stall(current.or(recent), self.stalls.watch(now));
         let idle = if cx.table.is_far(&cx.me, &from) { cx.idle_rtt_to_site_of(&from) } else { None };
-        let [floor, idle] =
+        let [floor_us, idle_us] =
             [floor, idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
-        self.actions.push(Action::Send(from, Extension::Echoed(round, floor, idle, None)));
+        self.actions.push(Action::Send(from, Control::Echoed { round, floor_us, idle_us }));
         let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.may_join(now) {
             return;
@@ -194,7 +194,7 @@ impl Sites {
             _ => 0,
         };
         let Some((round, peers)) = survey.next_round(now, cx.rng) else { return self.end_survey(now, cx, &survey) };
-        self.actions.extend(peers.into_iter().map(|peer| Action::Send(peer, Extension::Echo(round, hops))));
+        self.actions.extend(peers.into_iter().map(|peer| Action::Send(peer, Control::Echo { round, hops })));
         self.survey = Some((survey, reach));
     }
 

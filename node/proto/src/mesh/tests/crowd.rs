@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use banyan_gossip::{PeerId, RowBody, TrackEntry};
+use banyan_gossip::PeerId;
 use banyan_testkit::fresh_seeds;
 use banyan_tree::State;
 
 use super::{
     LIVE, World, address,
     many_tracks::{fed, name, publish, subscribe},
-    track,
+    take_census_requests, track,
 };
 use crate::mesh::{
-    Control, Extension, Input,
+    Control, Input,
     census::{CENSUSES_MAX, Question},
     explain::{inspect, why},
     rows::budget::ENTRIES_MAX,
@@ -190,43 +190,6 @@ fn silent_tracks_cost_nothing_and_still_tell_that_the_origin_is_gone() {
     assert!(world.mesh(2).trees().all(|(_, tree)| tree.state() == State::Stalled));
 }
 
-#[test]
-fn members_list_their_places_for_a_node_of_the_former_version() {
-    let nodes = ENTRIES_MAX + 4;
-    let mut world = formed(0, nodes);
-    world.follow(2..nodes);
-    world.begin(1);
-    world.run(2 * SECOND);
-    let listed = |world: &mut World| {
-        let table = world.mesh(0).table();
-        table.iter_live().filter(|row| table.lists(&row.peer, &track())).count()
-    };
-    assert!(listed(&mut world) < 12);
-    let entry = world.mesh(2).tree(&track()).and_then(banyan_tree::Tree::entry).expect("it follows");
-    let body = RowBody { tracks: [(track(), TrackEntry { depth: None, ..entry })].into(), ..RowBody::default() };
-    let message = former_row(&mut world, body);
-    // The sender is taken to have the row. So it must not be the lowest id, through which the bootstrap node passes news on.
-    let from = world.mesh(0).links().iter().map(|(peer, _)| *peer).max().expect("a link");
-    world.input(world.order[0], Input::Message { from, message });
-    world.run(SECOND);
-    assert_eq!(listed(&mut world), nodes);
-}
-
-/// The first row of a node that knows no extension.
-pub(super) fn former_row(world: &mut World, body: RowBody) -> Control {
-    use banyan_gossip::{Ed25519Keys, Gossip, LocalPeer};
-    let (keys, config) = (Ed25519Keys::from_seed(&[255; 32]), world.mesh(0).config().gossip.clone());
-    let me = LocalPeer { peer: keys.peer_id(), incarnation: 1 };
-    let mut gossip = Gossip::new(me, config, std::sync::Arc::new(keys), fastrand::Rng::with_seed(0), world.now);
-    gossip.handle_input(world.now, banyan_gossip::Input::Update(body));
-    gossip.handle_input(world.now, banyan_gossip::Input::LinkUp { peer: world.order[0] });
-    let rows = std::iter::from_fn(|| gossip.poll_output()).find_map(|output| match output {
-        banyan_gossip::Output::Send { message: message @ banyan_gossip::Message::Ops(_), .. } => Some(message),
-        _ => None,
-    });
-    Control::Gossip(rows.expect("it introduces itself"))
-}
-
 /// All children of the origin lag for five seconds. A chain would hold the whole mesh, so nobody need be counted.
 #[test]
 fn lagging_children_cause_no_roll_call() {
@@ -265,8 +228,8 @@ fn a_node_takes_part_in_a_bounded_number_of_censuses() {
     let mesh = world.mesh(0);
     let mut passed_on = 0;
     for id in 0..=CENSUSES_MAX as u64 {
-        mesh.handle_extension(now, from, Extension::Census(id, Question::Tracks));
-        passed_on += std::iter::from_fn(|| mesh.poll_extension()).filter(|(to, _)| *to != from).count();
+        mesh.handle_input(now, Input::Message { from, message: Control::Census { id, question: Question::Tracks } });
+        passed_on += take_census_requests(mesh);
     }
     assert_eq!(passed_on, CENSUSES_MAX);
 }

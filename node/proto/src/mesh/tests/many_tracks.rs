@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_gossip::{PeerId, RelayPolicy, TrackName};
+use banyan_gossip::{RelayPolicy, TrackName};
 use banyan_testkit::fresh_seeds;
 
 use super::{LIVE, World};
@@ -70,7 +70,7 @@ fn a_change_of_the_table_concerns_only_the_tracks_that_it_is_about() {
 }
 
 #[test]
-fn more_tracks_of_one_node_are_followed_than_an_old_node_would_answer_for() {
+fn thousands_of_tracks_of_one_node_are_followed() {
     let mut world = World::new(2, |_| {});
     world.run(Duration::from_secs(2));
     publish(&mut world, 0, 0..2500);
@@ -244,23 +244,14 @@ fn what_has_ended_makes_room_for_what_begins() {
 }
 
 #[test]
-fn only_what_was_asked_is_taken_and_who_knows_no_questions_is_asked_none() {
+fn only_what_was_asked_is_taken() {
     let mut world = World::new(2, |_| {});
     world.run(Duration::from_secs(2));
-    let (other, now) = (world.order[1], world.now);
-    let forged = Control::Parts(vec![(name(7), None), (name(8), None)]);
-    world.mesh(0).handle_input(now, Input::Message { from: other, message: forged });
-    world.mesh(0).handle_input(now, Input::Mute { peer: other });
-    publish(&mut world, 1, 0..40);
-    subscribe(&mut world, 0, 0..40);
-    let mut asked = 0;
-    let me: PeerId = world.order[0];
-    for _ in 0..2_000 {
-        world.run(Duration::from_millis(1));
-        asked += world.queue.values().filter(|what| is_question(what, &me)).count();
-    }
-    assert_eq!(asked, 0);
-    assert!(fed(&mut world, 0, 0..40) < 40);
+    publish(&mut world, 1, 0..1);
+    let entry = world.mesh(1).tree(&name(0)).and_then(banyan_tree::Tree::entry);
+    let (from, now) = (world.order[1], world.now);
+    world.mesh(0).handle_input(now, Input::Message { from, message: Control::Parts(vec![(name(7), entry)]) });
+    assert!(!inspect::has_origin(world.mesh(0), &name(7)));
 }
 
 #[test]
@@ -281,9 +272,4 @@ fn questions_about_tracks_are_bounded() {
         }
     }
     assert_eq!(answered, TRACKS_MAX);
-}
-
-fn is_question(what: &super::Do, by: &PeerId) -> bool {
-    let super::Do::Input(_, input) = what else { return false };
-    matches!(&**input, Input::Message { from, message: Control::Ask { .. } } if from == by)
 }

@@ -20,7 +20,7 @@ use std::{
 use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 
 use super::{
-    Config, Control, Event, Extension, Input, Mesh, Output, Statement,
+    Config, Control, Event, Input, Mesh, Output, Question, Statement,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 use crate::relay::{Integrity, Mode, Terms};
@@ -31,11 +31,6 @@ const LATENCY: Duration = Duration::from_millis(1);
 
 enum Do {
     Input(PeerId, Box<Input>),
-    Extension {
-        from: PeerId,
-        to: PeerId,
-        message: Extension,
-    },
     Dial {
         from: PeerId,
         to: PeerId,
@@ -62,7 +57,7 @@ pub(super) struct World {
     cut: BTreeSet<PeerId>,
     /// What waits for them; a link loses nothing while it lives.
     held: Vec<(PeerId, PeerId, Control)>,
-    /// Hosts whose extension messages wait in a queue for this long.
+    /// Hosts whose census messages wait in a queue for this long.
     delays: BTreeMap<PeerId, Duration>,
     /// Parent, child, ticket, the track, whether the child knows that it is open.
     streams: BTreeMap<(PeerId, PeerId, u64), (TrackName, bool)>,
@@ -88,6 +83,12 @@ fn pair(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
 
 fn address(machine: usize) -> String {
     format!("/ip4/10.0.0.{machine}/tcp/1")
+}
+
+/// Takes all outputs of `mesh`, and counts the census requests among them.
+fn take_census_requests(mesh: &mut Mesh) -> usize {
+    let outputs = std::iter::from_fn(|| mesh.poll_output());
+    outputs.filter(|output| matches!(output, Output::Send { message: Control::Census { .. }, .. })).count()
 }
 
 impl World {
@@ -148,14 +149,31 @@ impl World {
 
     fn later(&mut self, what: Do) {
         self.sequence += 1;
-        let delay = if let Do::Extension { from, .. } = &what { self.delays.get(from).copied() } else { None };
+        let delay = if let Do::Input(_, input) = &what
+            && let Input::Message { from, message: Control::Census { .. } | Control::Returns { .. } } = &**input
+        {
+            self.delays.get(from).copied()
+        } else {
+            None
+        };
         self.queue.insert((self.now + LATENCY + delay.unwrap_or_default(), self.sequence), what);
     }
 
     fn input(&mut self, peer: PeerId, input: Input) {
         let now = self.now;
         if let Some(mesh) = self.nodes.get_mut(&peer) {
-            mesh.handle_input(now, input);
+            match input {
+                Input::Message { from, message: Control::Census { id, question: question @ Question::Inquiry(_) } } => {
+                    mesh.handle_census(
+                        now,
+                        from,
+                        id,
+                        question,
+                        self.statements.get(&peer).cloned().unwrap_or_default(),
+                    );
+                }
+                input => mesh.handle_input(now, input),
+            }
         }
         self.collect();
     }
@@ -203,12 +221,6 @@ impl World {
         for peer in self.nodes.keys().copied().collect::<Vec<_>>() {
             while let Some(output) = self.nodes.get_mut(&peer).and_then(Mesh::poll_output) {
                 self.carry_out(peer, output);
-            }
-            while let Some((to, message)) = self.nodes.get_mut(&peer).and_then(Mesh::poll_extension) {
-                let message = Extension::decode(&message.encode()).expect("it is one").expect("it can be read");
-                if self.links.contains(&pair(peer, to)) && !self.cut.contains(&peer) && !self.cut.contains(&to) {
-                    self.later(Do::Extension { from: peer, to, message });
-                }
             }
         }
     }
@@ -307,13 +319,6 @@ impl World {
             if queued == Some(next) {
                 match self.queue.pop_first().expect("there is one").1 {
                     Do::Input(peer, input) => self.input(peer, *input),
-                    Do::Extension { from, to, message } => {
-                        if let Some(mesh) = self.nodes.get_mut(&to) {
-                            let own = self.statements.get(&to).cloned().unwrap_or_default();
-                            mesh.answer_inquiry(self.now, from, message, own);
-                        }
-                        self.collect();
-                    }
                     Do::Dial { from, to, bootstrap } => self.dial(from, to, bootstrap),
                     Do::WrongPeer { from, expected, found, addresses } => {
                         self.input(from, Input::DialFailed { peer: expected, unreachable: false });

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use banyan_gossip::RowBody;
 use banyan_testkit::fresh_seeds;
 
-use super::{LIVE, World, crowd::former_row, track};
+use super::{LIVE, World, take_census_requests, track};
 use crate::{
     mesh::{
-        Answers, Extension, Goal, Input, Inquiry, Output, Receipt, SUBJECTS_MAX, Statement, Subject, Tally,
+        Answers, Goal, Input, Inquiry, Output, Receipt, SUBJECTS_MAX, Statement, Subject, Tally,
         census::{BUSY_MESH, INQUIRIES_MAX, Question},
         rows::budget::ENTRIES_MAX,
     },
@@ -75,7 +74,7 @@ fn the_origin_names_the_fate_of_every_receiver_in_small_meshes_and_in_crowds() {
         let found: BTreeMap<_, _> = tally.delivery().receivers.into_iter().map(|it| (it.peer_id, it.state)).collect();
         assert_eq!(found, expected, "seed {seed}");
         let has_stalled = expected.values().any(|fate| *fate == ReceiverState::Stalled);
-        assert_eq!(tally.is_settled(world.now, Goal::Consumed), !has_stalled, "seed {seed}");
+        assert_eq!(tally.is_settled(Goal::Consumed), !has_stalled, "seed {seed}");
     }
 }
 
@@ -130,8 +129,8 @@ fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
         let mesh = world.mesh(1);
         let from = *mesh.links().iter().next().expect("a link").0;
         let mut is_passed_on = |id: usize, question: Question| {
-            mesh.handle_extension(now, from, Extension::Census(id as u64, question));
-            std::iter::from_fn(|| mesh.poll_extension()).filter(|(to, _)| *to != from).count() > 0
+            mesh.handle_census(now, from, id as u64, question, Statement::default());
+            take_census_requests(mesh) > 0
         };
         let receipts = |subjects| Question::Inquiry(Inquiry::Receipts(vec![subject(None); subjects]));
         assert!(!is_passed_on(0, receipts(SUBJECTS_MAX + 1)));
@@ -151,7 +150,7 @@ fn a_tally_is_unsettled_while_any_node_refuses_the_inquiry() {
         for _ in 0..8 * INQUIRIES_MAX {
             mesh.inquire(now, Inquiry::Newest(vec![track()]), Statement::default());
         }
-        while mesh.poll_extension().is_some() {}
+        take_census_requests(mesh);
         let mut tally = Tally::new(now);
         let id = world.mesh(0).inquire(now, Inquiry::Receipts(vec![subject(Some(1))]), Statement::default());
         world.collect();
@@ -159,27 +158,8 @@ fn a_tally_is_unsettled_while_any_node_refuses_the_inquiry() {
         let (now, mesh) = (world.now, world.mesh(0));
         let results: BTreeMap<_, _> = std::iter::from_fn(|| mesh.poll_statements()).collect();
         tally.update(now, mesh, (0, &subject(Some(1))), &results[&id]);
-        assert!(!tally.is_settled(now, Goal::Begun), "node {busy} has refused");
+        assert!(!tally.is_settled(Goal::Begun), "node {busy} has refused");
         world.canvass(&mut tally, &subject(Some(1)));
-        assert!(tally.is_settled(world.now, Goal::Begun), "node {busy} has room again");
+        assert!(tally.is_settled(Goal::Begun), "node {busy} has room again");
     }
-}
-
-#[test]
-fn a_receiver_of_the_former_version_counts_is_waited_for_and_never_has_all() {
-    let mut world = World::new(2, |_| {});
-    world.run(Duration::from_secs(10));
-    let now = world.now;
-    world.mesh(1).subscribe(now, &track()).expect("subscribes");
-    let entry = world.mesh(1).tree(&track()).and_then(banyan_tree::Tree::entry).expect("it follows");
-    let message = former_row(&mut world, RowBody { tracks: [(track(), entry)].into(), ..RowBody::default() });
-    world.input(world.order[0], Input::Message { from: world.order[1], message });
-    let mut tally = Tally::new(now);
-    world.canvass(&mut tally, &subject(Some(1)));
-    let states: Vec<_> = tally.delivery().receivers.iter().map(|receiver| receiver.state).collect();
-    assert_eq!((states, tally.keep_waiting()), (vec![ReceiverState::Unconfirmed], 1));
-    let later = world.now + Duration::from_secs(1);
-    assert!(!tally.is_settled(later, Goal::Held));
-    tally.note_ring(world.now, OBJECTS, true);
-    assert!(tally.is_settled(later, Goal::Held) && !tally.delivery().is_complete());
 }

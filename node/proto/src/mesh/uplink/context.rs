@@ -8,9 +8,8 @@ use banyan_tree::{Input, Tree};
 use super::{Flow, Traffic, gauge::SlowPath};
 use crate::{
     mesh::{
-        Event, Links,
+        Control, Event, Links,
         deeds::{DatedDeed, Deeds, signed_terms},
-        extension::Extension,
         sites::{Notice, Paths},
         trees::Trees,
     },
@@ -63,7 +62,7 @@ impl Context<'_> {
 #[derive(Debug)]
 pub(super) enum Action {
     Dial(PeerId),
-    Extension(PeerId, Extension),
+    Send(PeerId, Control),
     Event(Event),
     Notice(Notice),
     /// Look for a saturated link between sites.

@@ -281,7 +281,7 @@ impl Mesh {
     fn carry_out(&mut self, now: Instant, action: Action) {
         match action {
             Action::Dial(peer) => self.dial_briefly(now, peer),
-            Action::Extension(to, message) => self.send_extension(to, message),
+            Action::Send(to, message) => self.send(to, message),
             Action::Event(event) => self.outputs.push_back(Output::Event(event)),
             Action::Notice(notice) => self.sites.notify(notice),
             Action::Survey => self.survey_sites(now),

@@ -40,7 +40,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, RowExtension, TrackName};
+use banyan_gossip::{PeerId, Row, TrackName};
 use banyan_tree::{Input, LIGHT_BYTES_PER_S, Load, SHARE_ALONE, State, Tree};
 use bottleneck::Bottleneck;
 use congestion::Congestion;
@@ -165,16 +165,18 @@ impl Uplink {
         self.capacity.downlink().filter(|_| !self.is_downlink_doubtful)
     }
 
-    /// Adds what this node knows of its link to the `extension` of its row.
-    pub(super) fn describe(&self, extension: RowExtension) -> RowExtension {
-        extension
-            .with_unwired(self.capacity.card.is_unwired)
-            .with_tunnel(self.capacity.card.is_tunnel)
-            .with_probes(self.prober.is_on)
-            .with_uplink_bound(self.capacity.bound())
-            .with_downlink(self.published_downlink())
-            .with_egress(self.egress.limit())
-            .with_prefers_leaf(self.bottleneck.is_confirmed())
+    /// A row that has only what this node knows of its link.
+    pub(super) fn describe(&self) -> Row {
+        Row {
+            is_unwired: self.capacity.card.is_unwired,
+            is_tunnel: self.capacity.card.is_tunnel,
+            accepts_probes: self.prober.is_on,
+            uplink_bound: self.capacity.bound(),
+            downlink: self.published_downlink(),
+            egress: self.egress.limit(),
+            prefers_leaf: self.bottleneck.is_confirmed(),
+            ..Row::default()
+        }
     }
 
     /// The findings that the row shows.

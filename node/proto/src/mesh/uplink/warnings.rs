@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName};
 use banyan_tree::{Load, SHARE, State, Tree};
 
 use super::{Action, Context, Uplink};
-use crate::mesh::{Event, extension::Extension, sites::Notice};
+use crate::mesh::{Control, Event, sites::Notice};
 
 /// Interval between two scans of the table for an overload.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ impl Uplink {
         }
         reported.insert(key, now);
         if let Some(parent) = tree.parent() {
-            self.actions.push(Action::Extension(parent, Extension::Narrow(track, ends, carries)));
+            self.actions.push(Action::Send(parent, Control::Narrow { track, ends, carries }));
         } else if tree.state() == State::Origin {
             self.actions.push(Action::Notice(Notice::NarrowLink { track, from, to, carries, needs: tree.load().rate }));
         }

@@ -77,9 +77,9 @@ impl Core {
         }
     }
 
-    /// Whether `peer` has a direct link, and knows circuits.
+    /// Whether `peer` has a direct link.
     fn carries_circuits(&self, peer: &PeerId) -> bool {
-        self.links.get(peer).is_some_and(|link| link.knows_circuits && link.forwarding.is_none())
+        self.links.get(peer).is_some_and(|link| link.forwarding.is_none())
     }
 }
 

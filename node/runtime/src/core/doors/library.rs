@@ -51,7 +51,7 @@ impl Core {
                 library: row.library.clone(),
                 label: row.label.as_ref().map(ToString::to_string),
                 site: table.site(&row.peer).map(str::to_owned),
-                records: table.extension(&row.peer).and_then(|extension| extension.records()),
+                records: row.records,
             });
             let without_library =
                 table.iter().filter(|(_, row)| row.library.is_none()).map(|(_, row)| row.peer).collect();

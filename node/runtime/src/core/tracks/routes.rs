@@ -113,14 +113,13 @@ impl Core {
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
         // `may_skip_beginning` reads the whole table, and matters only for a young publication.
         let skips_beginning = age.is_some_and(|age| age < epochs::YOUNG) && self.mesh.may_skip_beginning(&track, epoch);
-        let may_fetch = self.mesh.serves_history(&parent) && publication.terms.integrity == Integrity::None;
+        let may_fetch = publication.terms.integrity == Integrity::None;
         let mut state = self.local_track(&track).shared.lock();
         state.epochs.set_may_fetch(may_fetch);
         state.epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
         state.epochs.set_skips_beginning(skips_beginning);
         drop(state);
-        // Use the link's connection only if the parent can move the stream off it later. A parent of version 0.1.0 cannot.
-        let on_link = self.mesh.is_light_in_crowd(&track) && self.mesh.table().extension(&parent).is_some();
+        let on_link = self.mesh.is_light_in_crowd(&track);
         self.spawn_pull(&track, (parent, ticket), publication, on_link);
     }
 

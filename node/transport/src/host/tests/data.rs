@@ -16,13 +16,13 @@ async fn data_streams_have_a_connection_of_their_own() {
     let mut first_at_b = pass_new(&mut first, &mut b).await;
     // Another link takes over: the streams went on neither.
     let (newer, _newer_at_b) = linked(&mut a, &mut b).await;
-    assert!(a.host.close_link(b.id(), at_a.connection));
+    assert!(a.host.close_link(at_a.connection));
     a.link_closed().await;
     let mut second = within(a.host.open_data(b.id(), vec![])).await.expect("on the data connection");
     pass_new(&mut second, &mut b).await;
     pass(&mut first_at_b, &mut first, b"still there").await;
     // Without a link nobody would notice that the connection is dead.
-    assert!(a.host.close_link(b.id(), newer.connection));
+    assert!(a.host.close_link(newer.connection));
     for stream in [&mut first, &mut second, &mut first_at_b] {
         assert!(!matches!(within(stream.read(&mut [0])).await, Ok(1..)), "it ends");
     }

@@ -44,7 +44,7 @@ async fn an_unknown_peer_is_linked_by_address_name_and_peer_id_suffix() {
         a.dial(None, &[parse_address(&address).expect("address")]);
         let (at_a, _at_b) = futures::join!(a.link(), b.link());
         assert_eq!(at_a.peer, b.id());
-        assert!(a.host.close_link(at_a.peer, at_a.connection));
+        assert!(a.host.close_link(at_a.connection));
         a.link_closed().await;
         b.link_closed().await;
     }

@@ -27,7 +27,7 @@ use series::{Partner, Prior, Series, capacity_of};
 use train::Train;
 
 use super::{Action, Context, estimate::Capacity, recent::Recent};
-use crate::mesh::{Link, extension::Extension};
+use crate::mesh::{Control, Link};
 
 /// The mean pause before a query.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -81,7 +81,7 @@ pub(super) struct Step<'s, 'c> {
 
 impl Step<'_, '_> {
     fn send(&mut self, to: PeerId, message: ProbeMessage) {
-        self.actions.push(Action::Extension(to, Extension::Probe(message)));
+        self.actions.push(Action::Send(to, Control::LinkProbe(message)));
     }
 
     /// A time about [`PAUSE`] from now. It is random, so that nodes which start together take turns.
@@ -430,7 +430,7 @@ fn rtt(cx: &Context<'_>, peers: &[PeerId]) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::tests::World;
+    use crate::mesh::{Output, tests::World};
 
     #[test]
     fn a_node_whose_mesh_is_forming_is_no_partner() {
@@ -440,10 +440,12 @@ mod tests {
         for (wait_ms, is_free) in [(100, false), (2_000, true)] {
             world.run(Duration::from_millis(wait_ms));
             let (now, mesh) = (world.now, world.mesh(0));
-            let asker = mesh.links().iter().map(|(peer, _)| *peer).find(|peer| mesh.speaks_extensions(peer));
+            let asker = mesh.links().iter().map(|(peer, _)| *peer).next();
             mesh.on_probe_message(now, asker.expect("it has peers"), ProbeMessage::Query(7));
-            let offer = mesh.poll_extension().map(|(_, message)| message);
-            assert_eq!(offer, Some(Extension::Probe(ProbeMessage::Offer(7, Offer { is_free, ..Offer::default() }))));
+            let Some(Output::Send { message: Control::LinkProbe(offer), .. }) = mesh.poll_output() else {
+                panic!("no offer")
+            };
+            assert_eq!(offer, ProbeMessage::Offer(7, Offer { is_free, ..Offer::default() }));
         }
     }
 

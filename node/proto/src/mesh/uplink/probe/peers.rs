@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use banyan_gossip::{PeerId, Row, RowExtension, sort};
+use banyan_gossip::{PeerId, Row, sort};
 
 use crate::mesh::uplink::Context;
 
@@ -10,11 +10,8 @@ use crate::mesh::uplink::Context;
 /// to a node on this machine the processor.
 pub(super) fn possible<'a>(cx: &Context<'a>) -> Vec<&'a Row> {
     let Some(own) = cx.table.live(&cx.me).and_then(host_of) else { return Vec::new() };
-    let is_possible = |row: &&Row| {
-        cx.table.extension(&row.peer).is_some_and(RowExtension::accepts_probes)
-            && host_of(row).is_some_and(|host| host != own)
-            && !cx.paths.is_far(&row.peer)
-    };
+    let is_possible =
+        |row: &&Row| row.accepts_probes && host_of(row).is_some_and(|host| host != own) && !cx.paths.is_far(&row.peer);
     cx.table.iter_live().filter(is_possible).collect()
 }
 
