@@ -14,6 +14,7 @@ pub mod ending;
 mod event_log;
 mod follower;
 pub mod handle;
+mod legacy;
 pub mod logfile;
 pub mod meters;
 pub mod publisher;

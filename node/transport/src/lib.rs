@@ -7,5 +7,6 @@
 mod crypto;
 pub mod host;
 pub mod keys;
+mod legacy;
 pub mod link;
 pub mod tls;

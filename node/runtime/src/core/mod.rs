@@ -440,8 +440,7 @@ pub(crate) async fn run(parts: Parts) {
         core.roster.forget(&verdict.peer);
     }
     core.share_forgotten();
-    // Version 0.4.0 has not stored whether it had joined. Its address book shows that it had peers.
-    if saved.saved_ms == 0 && core.mesh.config().address_book.contacts().next().is_some() {
+    if crate::legacy::had_joined(&saved, &core.mesh.config().address_book) {
         core.note_joined();
     }
     core.save_members(true);

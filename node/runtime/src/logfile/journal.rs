@@ -10,6 +10,7 @@ use super::{
     lines::{self, Next},
     note::{Found, Notes},
 };
+use crate::legacy;
 
 /// Maximum number of stretches, of about 100 bytes each. Beyond it, old ones are merged, and then forgotten.
 const STRETCHES_MAX: usize = 4096;
@@ -27,57 +28,57 @@ pub struct Publication {
 
 /// The content of the position file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Journal {
-    pub(super) publication: Option<Publication>,
+pub(crate) struct Journal {
+    pub(crate) publication: Option<Publication>,
     /// The epoch of the publication that was given up, and the id in it of this one's first line.
-    pub(super) repeats: Option<(u64, u64)>,
+    pub(crate) repeats: Option<(u64, u64)>,
     /// The id of the next line.
-    pub(super) next: u64,
+    pub(crate) next: u64,
     /// Whether lines were lost unread, and no id has been [skipped](Journal::skip_id) for them yet.
     #[serde(default)]
-    pub(super) has_gap: bool,
+    pub(crate) has_gap: bool,
     /// The file that last had the log's own name.
-    pub(super) current: Option<FileId>,
+    pub(crate) current: Option<FileId>,
     /// Until the folder was first surveyed: the files that were last written by this time precede the publication.
-    pub(super) earlier_until_ns: Option<u64>,
+    pub(crate) earlier_until_ns: Option<u64>,
     /// The date of the newest rotated file that preceded the publication. Nobody need be told if such a file cannot be read.
-    pub(super) earlier_ns: u64,
+    pub(crate) earlier_ns: u64,
     /// The date of the newest rotated file at the last survey.
-    pub(super) rotated_ns: u64,
+    pub(crate) rotated_ns: u64,
     /// The paths beside which the log's files have been found, apart from its own: a link's target, or logrotate's `olddir`.
-    pub(super) places: Vec<String>,
+    pub(crate) places: Vec<String>,
     /// The [shapes](super::names::shape) of the names under which they have been found.
-    pub(super) shapes: Vec<String>,
+    pub(crate) shapes: Vec<String>,
     /// The number of files that were ever entered.
-    pub(super) entered: u64,
+    pub(crate) entered: u64,
     /// The files that exist, the oldest first.
-    pub(super) files: Vec<Known>,
+    pub(crate) files: Vec<Known>,
     /// The lines that can be read again, the oldest first. The last one has the id before `next`.
-    pub(super) stretches: Vec<Stretch>,
+    pub(crate) stretches: Vec<Stretch>,
 }
 
 /// A file of the log. It stays the same entry when it is renamed, copied away or compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Known {
-    pub(super) key: u64,
-    pub(super) role: Role,
+pub(crate) struct Known {
+    pub(crate) key: u64,
+    pub(crate) role: Role,
     /// The file that last had this content.
-    pub(super) id: FileId,
+    pub(crate) id: FileId,
     /// The print after the first line.
-    pub(super) head: Print,
+    pub(crate) head: Print,
     /// A print of what the file had when it was entered, which tells unread files with equal headers apart.
-    pub(super) sample: Print,
+    pub(crate) sample: Print,
     /// The offset up to which the file is read.
-    pub(super) end: Print,
+    pub(crate) end: Print,
     /// The file's modification time while only its first line is known. It tells files with equal content apart.
     #[serde(default)]
-    pub(super) modified_ns: u64,
+    pub(crate) modified_ns: u64,
     /// Whether the file has been read to its end since it lost the log's name.
-    pub(super) is_done: bool,
+    pub(crate) is_done: bool,
     /// Whether the log was truncated after this content, so that its last line may continue in the next file.
-    pub(super) is_cut: bool,
+    pub(crate) is_cut: bool,
     /// Whether the user knows that its last line is incomplete.
-    pub(super) is_torn: bool,
+    pub(crate) is_torn: bool,
 }
 
 impl Known {
@@ -107,7 +108,7 @@ impl Known {
 /// What a file is to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Role {
+pub(crate) enum Role {
     /// It is read for as long as it grows.
     Part,
     /// It was there before the publication, and is not read.
@@ -118,14 +119,14 @@ pub(super) enum Role {
 
 /// Consecutive lines of one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stretch {
+pub(crate) struct Stretch {
     /// The [`Known::key`] of the file; 0 if no file has the lines.
-    pub(super) file: u64,
-    pub(super) lines: u64,
-    pub(super) start: u64,
-    pub(super) end: Print,
+    pub(crate) file: u64,
+    pub(crate) lines: u64,
+    pub(crate) start: u64,
+    pub(crate) end: Print,
     /// Whether the first line began in the stretch before: a truncation has come in the middle of it.
-    pub(super) joins: bool,
+    pub(crate) joins: bool,
 }
 
 impl Stretch {
@@ -136,7 +137,7 @@ impl Stretch {
 
 impl Journal {
     /// Makes the entry for a file that was not known. The caller puts it into `files`.
-    pub(super) const fn new_entry(&mut self, role: Role, id: FileId, [head, sample, end]: [Print; 3]) -> Known {
+    pub(crate) const fn new_entry(&mut self, role: Role, id: FileId, [head, sample, end]: [Print; 3]) -> Known {
         self.entered += 1;
         let key = self.entered;
         Known { key, role, id, head, sample, end, modified_ns: 0, is_done: false, is_cut: false, is_torn: false }
@@ -204,54 +205,12 @@ fn append(stretches: &mut Vec<Stretch>, next: Stretch, bytes_max: u64) {
 #[serde(untagged)]
 enum Note {
     /// What changes with every line. The rest of the [`Journal`] is the note's attachment.
-    Recent { next: u64, files: Vec<Known>, stretches: Vec<Stretch> },
-    /// The whole position of version 0.4.
-    Former(Former),
-}
-
-/// Version 0.4 had no entries for files, and took the rotated files up to a date for read.
-#[derive(Debug, Serialize, Deserialize)]
-struct Former {
-    publication: Option<Publication>,
-    repeats: Option<(u64, u64)>,
-    next: u64,
-    inode: u64,
-    modified_ns: u64,
-    stretches: Vec<FormerStretch>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct FormerStretch {
-    lines: u64,
-    inode: u64,
-    head: Print,
-    start: u64,
-    end: Print,
-    joins: bool,
-}
-
-impl From<Former> for Journal {
-    fn from(Former { publication, repeats, next, inode, modified_ns, stretches }: Former) -> Self {
-        let current = Some(FileId { inode, born_ns: 0 });
-        let mut journal =
-            Self { publication, repeats, next, current, earlier_until_ns: Some(modified_ns), ..Self::default() };
-        for FormerStretch { lines, inode, head, start, end, joins } in stretches {
-            match journal.files.last_mut() {
-                Some(last) if last.head == head && last.end.end() == start => last.end = end,
-                last => {
-                    if let Some(last) = last {
-                        last.is_done = true;
-                        // That version has warned of an incomplete line when it left the file.
-                        last.is_torn = true;
-                    }
-                    let entry = journal.new_entry(Role::Part, FileId { inode, born_ns: 0 }, [head, head, end]);
-                    journal.files.push(entry);
-                }
-            }
-            journal.stretches.push(Stretch { file: journal.entered, lines, start, end, joins });
-        }
-        journal
-    }
+    Recent {
+        next: u64,
+        files: Vec<Known>,
+        stretches: Vec<Stretch>,
+    },
+    Legacy(legacy::Position),
 }
 
 /// An open position file of a publisher.
@@ -259,11 +218,11 @@ impl From<Former> for Journal {
 pub(super) struct JournalFile<F>(Notes<F>);
 
 impl<F: File> JournalFile<F> {
-    /// Reads the file, which may be of version 0.4.
+    /// Reads the file.
     pub(super) fn open(file: F, track: &TrackName) -> io::Result<(Self, Found<Journal>)> {
         let (notes, found) = Notes::open(file, track)?;
         let found = match found {
-            Found::Note(Note::Former(former)) => Found::Note(former.into()),
+            Found::Note(Note::Legacy(position)) => Found::Note(position.into()),
             Found::Note(Note::Recent { next, files, stretches }) => {
                 let mut journal: Journal = serde_json::from_slice(notes.attachment())?;
                 journal.next = next;

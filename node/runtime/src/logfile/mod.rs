@@ -11,7 +11,7 @@
 mod disk;
 mod drift;
 mod history;
-mod journal;
+pub(crate) mod journal;
 mod lines;
 mod names;
 mod note;
@@ -108,7 +108,7 @@ const PRINT_BYTES: u64 = 1024;
 
 /// A fingerprint of a file: an offset, and the hash of the bytes just before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Print(u64, u64);
+pub(crate) struct Print(u64, u64);
 
 impl Print {
     /// The print at `end`, from bytes that end there and cover it.
@@ -120,7 +120,7 @@ impl Print {
         Ok(Self::new(end, &file.read_at(end - covered(end) as u64, covered(end))?))
     }
 
-    const fn end(self) -> u64 {
+    pub(crate) const fn end(self) -> u64 {
         self.0
     }
 

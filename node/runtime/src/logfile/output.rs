@@ -26,7 +26,7 @@ const AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 struct Note {
     /// `None` before the feed has told one.
     position: Option<String>,
-    /// The digest of the objects before the position. Earlier versions have none.
+    /// The digest of the objects before the position. `None` if it is unknown, as in [legacy](crate::legacy) files.
     digest: Option<Digest>,
     inode: u64,
     end: Print,

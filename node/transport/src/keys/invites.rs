@@ -7,6 +7,7 @@ use banyan_system::logging;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyFileError, read, write};
+use crate::legacy;
 
 /// Maximum size of the file, in bytes. The largest valid one has 80 KiB.
 const BYTES_MAX: u64 = 128 * 1024;
@@ -17,7 +18,7 @@ const FILE_NAME: &str = "invites";
 struct StoredInvite {
     #[serde(flatten)]
     invite: Invite,
-    /// The fingerprints of the node's keys when the file was written. Files from before version 0.5.0 have none.
+    /// The fingerprints of the node's keys when the file was written. `None` in [legacy] files.
     keys: Option<Vec<String>>,
 }
 
@@ -34,7 +35,7 @@ pub(super) fn load(data_dir: &Path, keyring: &mut Keyring) -> Result<(), KeyFile
             keys.map(|keys| keys.iter().map(|key| key.parse()).collect()).transpose();
         let keys = keys.map_err(|()| bad(&"a fingerprint is malformed"))?;
         is_outdated |= keys.as_ref() != Some(&current);
-        if keys.is_none_or(|keys| keyring.honours_invites_from(&keys)) {
+        if legacy::honours_invite(keyring, keys.as_deref()) {
             keyring.invite(id, invite, 0).map_err(|error| bad(&error))?;
         }
     }
