@@ -95,8 +95,8 @@ async fn copy(mib: u64, files: Option<(&Path, &Path)>) -> Result<(Duration, f64)
         limits: Limits::default(),
         door: host::Door::default(),
     };
-    let (reading, mut events) = host::start(config(vec!["/ip4/127.0.0.1/tcp/0".parse()?])).await?;
-    let (writing, mut own_events) = host::start(config(Vec::new())).await?;
+    let (reading, mut events) = host::start(config(vec!["/ip4/127.0.0.1/tcp/0".parse()?]), 0)?;
+    let (writing, mut own_events) = host::start(config(Vec::new()), 0)?;
     tokio::spawn(async move { while own_events.recv().await.is_some() {} });
     let (streams, mut came) = mpsc::channel(1);
     let (addresses, mut address) = mpsc::channel(1);

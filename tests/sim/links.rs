@@ -282,6 +282,8 @@ impl World {
             | mesh::Event::Liar(..)
             | mesh::Event::UplinkFull(..)
             | mesh::Event::SlowChild(..)
+            | mesh::Event::SiteLearned(_)
+            | mesh::Event::NarrowLink { .. }
             | mesh::Event::TooMuch(..) => {}
             mesh::Event::LinkUp(peer) => self.lie_input(host, banyan_gossip::Input::LinkUp { peer }),
             mesh::Event::LinkDown(peer, _) => {

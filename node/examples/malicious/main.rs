@@ -103,7 +103,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         limits: Limits { data_streams: STREAMS, ..Limits::default() },
         door: Door::default(),
     };
-    let (host, mut events) = host::start(config).await?;
+    let (host, mut events) = host::start(config, 0)?;
     for (number, other) in (0..).zip(&args.others) {
         let _ = host.try_dial(number, None, vec![host::parse_address(other)?]);
     }

@@ -30,7 +30,9 @@ impl Mesh {
             }
             Input::BootstrapFailed { index, to_self: true } => self.connector.bootstrap_is_me(index),
             Input::BootstrapFailed { index, to_self: false } => self.connector.bootstrap_failed(now, index),
-            Input::Discovered { peer, addresses } => self.connector.on_discovered(now, peer, addresses, false),
+            Input::Discovered { peer, addresses, is_multicast } => {
+                self.connector.on_discovered(now, peer, addresses, is_multicast)
+            }
             Input::Addresses(addresses) => {
                 self.row_changed |= self.addresses != addresses;
                 self.addresses = addresses;
@@ -71,18 +73,13 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Like [`Input::Discovered`], for a multicast announcement. All members receive it, so the dial is delayed at random.
-    pub fn handle_announcement(&mut self, now: Instant, peer: PeerId, addresses: Vec<String>) {
-        self.connector.on_discovered(now, peer, addresses, true);
-    }
-
     /// Handles the answer of `found` at `addresses`, where another peer was expected. Returns whether this node knows
     /// `found` from its table or its address book, and so dials it: a router may have reassigned the members' addresses.
     /// An unknown node may belong to another mesh of the same name, which a link would merge with this one.
     pub fn handle_wrong_peer(&mut self, now: Instant, found: PeerId, addresses: Vec<String>) -> bool {
         let is_known = self.table().row(&found).is_some() || self.connector.is_redialled(&found);
         if is_known {
-            self.handle_input(now, Input::Discovered { peer: found, addresses });
+            self.handle_input(now, Input::Discovered { peer: found, addresses, is_multicast: false });
         }
         is_known
     }

@@ -24,6 +24,8 @@ pub struct Config {
     pub mesh: MeshName,
     /// The node's human-readable name.
     pub label: Option<Label>,
+    /// The version of the node's program, for its row.
+    pub program_version: Option<&'static str>,
     /// The tags in the node's row.
     pub tags: BTreeMap<String, String>,
     /// Number of slots (peers that this node may feed) over all tracks; `None` stands for [`CAPACITY_CEILING`].
@@ -58,6 +60,7 @@ impl Config {
             gossip: banyan_gossip::Config::new(mesh.clone()),
             mesh,
             label: None,
+            program_version: None,
             tags: BTreeMap::new(),
             capacity: None,
             relay: RelayPolicy::default(),
@@ -126,6 +129,8 @@ pub enum Input {
         peer: PeerId,
         /// The peer's addresses.
         addresses: Vec<String>,
+        /// Whether the peer has announced itself by multicast. All members receive that, so the dial is delayed at random.
+        is_multicast: bool,
     },
     /// The addresses at which others reach this node.
     Addresses(Vec<String>),
@@ -322,6 +327,21 @@ pub enum Event {
     /// A track that this node publishes needs more bandwidth than the mesh has. Fields: the track, its rate, and the rate that
     /// the mesh's uplinks can deliver to all subscribers, in bytes a second.
     TooMuch(TrackName, u64, u64),
+    /// This node has learned from delays that it is in this site.
+    SiteLearned(String),
+    /// The path between two sites does not carry a track that this node publishes.
+    NarrowLink {
+        /// The track.
+        track: TrackName,
+        /// The site that sends.
+        from: String,
+        /// The site that receives.
+        to: String,
+        /// Bytes a second that arrive.
+        carries: u64,
+        /// Bytes a second of the track.
+        needs: u64,
+    },
     /// A link is up.
     LinkUp(PeerId),
     /// A link is gone.

@@ -68,7 +68,6 @@ use prefixes::Prefixes;
 pub use prefixes::WatchId;
 pub use replica::{Handed, Replica, Tended};
 use rows::{budget::Budget, listing::Listing, parts::Parts, search::Searches};
-pub use sites::Notice;
 use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
@@ -120,8 +119,6 @@ pub struct Mesh {
     topics: Vec<u8>,
     /// The digest of this node's transfer records, for its row.
     records: Option<u64>,
-    /// The version of this node's program, for its row.
-    version: Option<&'static str>,
     /// The fingerprints of the mesh keys that this node accepts, for its row.
     mesh_keys: Vec<u32>,
     close_reasons: BTreeMap<PeerId, &'static str>,
@@ -191,7 +188,6 @@ impl Mesh {
             held: BTreeSet::new(),
             topics: Vec::new(),
             records: None,
-            version: None,
             mesh_keys: Vec::new(),
             close_reasons: BTreeMap::new(),
             seen_table_revision: 0,

@@ -333,13 +333,6 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Puts the version of this node's program into its row.
-    pub fn set_version(&mut self, now: Instant, version: &'static str) {
-        self.version = Some(version);
-        self.row_changed = true;
-        self.settle(now);
-    }
-
     /// Puts the fingerprints of the mesh keys that this node accepts into its row.
     pub fn set_mesh_keys(&mut self, now: Instant, keys: &[crate::admission::Fingerprint]) {
         let keys: Vec<u32> = keys.iter().map(|key| key.0).collect();

@@ -202,7 +202,7 @@ impl Mesh {
             topics: self.topics.clone(),
             records: self.records,
             mesh_keys: self.mesh_keys.clone(),
-            program_version: self.version.map(str::to_owned),
+            program_version: self.config.program_version.map(str::to_owned),
             ..self.uplink.describe()
         }
     }

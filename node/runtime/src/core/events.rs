@@ -53,6 +53,10 @@ impl Core {
                 );
                 self.emit(Event::TooMuch { track: track.to_string(), bytes_per_s, fits_bytes_per_s });
             }
+            mesh::Event::SiteLearned(site) => logging::info!(site, "learned this node's site from round-trip times"),
+            mesh::Event::NarrowLink { track, from, to, carries, needs } => {
+                self.on_narrow_link(&track, (from, to), carries, needs)
+            }
             mesh::Event::LinkUp(peer) => {
                 self.offer_history(peer);
                 self.emit(Event::LinkUp { peer_id: peer.to_string() });

@@ -120,7 +120,8 @@ impl Core {
                 }
             }
             HostEvent::Discovered { peer, addresses, heard } => {
-                self.mesh.handle_announcement(now, peer, addresses.iter().map(ToString::to_string).collect());
+                let addresses = addresses.iter().map(ToString::to_string).collect();
+                self.mesh.handle_input(now, mesh::Input::Discovered { peer, addresses, is_multicast: true });
                 self.unreached.heard(&peer, heard);
             }
             HostEvent::InterfacesChanged => self.advertise_addresses(now),
@@ -131,7 +132,7 @@ impl Core {
 
     pub(super) fn on_discovered(&mut self, peer: PeerId, addresses: &[Multiaddr]) {
         let addresses = addresses.iter().map(ToString::to_string).collect();
-        self.mesh.handle_input(Instant::now(), mesh::Input::Discovered { peer, addresses });
+        self.mesh.handle_input(Instant::now(), mesh::Input::Discovered { peer, addresses, is_multicast: false });
     }
 
     fn note_failed_dial(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr], reason: &DialFailure) {

@@ -689,9 +689,6 @@ impl Core {
         if let Some(accuser) = self.mesh.take_accuser() {
             self.dial_on_trial(accuser);
         }
-        while let Some(notice) = self.mesh.poll_notice() {
-            self.on_notice(notice);
-        }
         self.pass_found_tracks();
         self.reply_to_finished_censuses();
         self.silences.clear();

@@ -8,13 +8,12 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use banyan_library::Position;
 use banyan_proto::{
-    mesh::{Notice, inspect},
+    mesh::inspect,
     views::{
         Event,
         sites::{NarrowLink, Sites},
     },
 };
-use banyan_system::logging;
 
 use super::Core;
 use crate::types::NodeError;
@@ -61,16 +60,12 @@ impl Core {
         }
     }
 
-    pub(super) fn on_notice(&mut self, notice: Notice) {
-        match notice {
-            Notice::SiteLearned(site) => logging::info!(site, "learned this node's site from round-trip times"),
-            Notice::NarrowLink { track, from, to, carries, needs } => {
-                self.note_overload(&track, &format!("the link from {from} to {to} is too slow"), needs, carries);
-                let track = track.to_string();
-                self.site.note(Instant::now(), NarrowLink::new(track.clone(), (from, to), carries, needs));
-                self.emit(Event::TooMuch { track, bytes_per_s: needs, fits_bytes_per_s: carries });
-            }
-        }
+    /// Reports that the path between two `sites` carries fewer bytes a second than `track` needs.
+    pub(super) fn on_narrow_link(&mut self, track: &TrackName, sites: (String, String), carries: u64, needs: u64) {
+        self.note_overload(track, &format!("the link from {} to {} is too slow", sites.0, sites.1), needs, carries);
+        let track = track.to_string();
+        self.site.note(Instant::now(), NarrowLink::new(track.clone(), sites, carries, needs));
+        self.emit(Event::TooMuch { track, bytes_per_s: needs, fits_bytes_per_s: carries });
     }
 
     pub(super) fn site_views(&self, only: Option<&TrackName>) -> Sites {

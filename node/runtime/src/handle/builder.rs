@@ -416,11 +416,12 @@ impl Builder {
             limits: Limits::default(),
             door: admission.door.clone(),
         };
-        let (host, host_events) = host::start_near(host_config, next_ports).map_err(|error| match error {
+        let (host, host_events) = host::start(host_config, next_ports).map_err(|error| match error {
             HostError::Listen { address, reason } => BuildError::Listen { address: address.to_string(), reason },
             other => BuildError::Listen { address: "any address".to_owned(), reason: other.to_string() },
         })?;
         let mut config = self.mesh_config(bootstraps.len());
+        config.program_version = Some(env!("CARGO_PKG_VERSION"));
         let book_keeper = data_dir.as_ref().map(|dir| {
             config.address_book = dir.address_book(&self.mesh);
             BookKeeper::new(config.address_book.clone(), dir.address_book_file(), Instant::now())
@@ -428,7 +429,6 @@ impl Builder {
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
         mesh.begin_trees_narrow();
-        mesh.set_version(Instant::now(), env!("CARGO_PKG_VERSION"));
         mesh.set_mesh_keys(Instant::now(), &admission.fingerprints());
         if let Some(rate) = self.uplink {
             mesh.set_uplink(Instant::now(), rate.get());

@@ -342,15 +342,11 @@ pub struct Host {
 /// commands, accepts no connections and negotiates no streams. No event is lost. So the task that reads the events must
 /// not await [`Host::open_data`]. When the receiver is dropped, the host stops.
 ///
+/// If a port is taken and `next_ports` is above 0, all addresses try that many next ports, and then any free port.
+///
 /// # Errors
 /// [`HostError::Listen`] if addresses were given and none can be listened on.
-pub async fn start(config: HostConfig) -> Result<(Host, mpsc::Receiver<HostEvent>), HostError> {
-    start_near(config, 0)
-}
-
-/// Like [`start`], but if a port is taken, all addresses try the next port. After `next_ports` such retries, any free
-/// port is used.
-pub fn start_near(config: HostConfig, next_ports: u16) -> Result<(Host, mpsc::Receiver<HostEvent>), HostError> {
+pub fn start(config: HostConfig, next_ports: u16) -> Result<(Host, mpsc::Receiver<HostEvent>), HostError> {
     let (commands, commands_in) = mpsc::channel(COMMANDS_MAX);
     let (stop, stop_in) = mpsc::channel(1);
     let (events, events_out) = mpsc::channel(EVENTS_MAX);

@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::{PeerId, sort, table::PeerTable};
 
 use super::{
-    NEAR_MIN, Notice, Sites, SurveyResult,
+    NEAR_MIN, Sites, SurveyResult,
     survey::{Distance, Report, Survey, indicates_queue, peers_at, with_stall},
     vote::{self, Ballot},
 };
@@ -56,6 +56,8 @@ impl Context<'_> {
 #[derive(Debug)]
 pub(super) enum Action {
     Send(PeerId, Control),
+    /// Tell the user of this new site.
+    Learned(String),
     Dial(PeerId),
     /// Put the learned site into the row.
     Announce,
@@ -251,7 +253,7 @@ impl Sites {
     }
 
     pub(super) fn learn(&mut self, now: Instant, site: String) {
-        self.notify(Notice::SiteLearned(site.clone()));
+        self.actions.push(Action::Learned(site.clone()));
         self.learned = Some(site);
         self.used_at = Some(now);
         self.actions.push(Action::Announce);

@@ -15,11 +15,11 @@ mod tests;
 mod vote;
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeSet,
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{Backoff, PeerId, TrackName, table::PeerTable};
+use banyan_gossip::{Backoff, PeerId, table::PeerTable};
 use far::FarPeers;
 use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
 pub(super) use paths::Paths;
@@ -28,7 +28,7 @@ pub(super) use payoff::Throughput;
 use stalls::Stalls;
 use survey::{Distance, Findings, Survey};
 
-use super::Mesh;
+use super::{Event, Mesh, Output};
 
 /// A late answer counts for this long, so that the answer outlasts the vote after its survey.
 const LATE_FOR: Duration = VOTE_DURATION.saturating_mul(2);
@@ -36,28 +36,6 @@ const LATE_FOR: Duration = VOTE_DURATION.saturating_mul(2);
 const NEAR_MIN: usize = 2;
 /// A learned site is forgotten after this long without heavy traffic. The next saturated link shows it again within seconds.
 const LEARNED_FOR: Duration = Duration::from_secs(600);
-/// Maximum number of notices queued for [`Mesh::poll_notice`]. When the queue is full, the oldest is dropped.
-const NOTICES_MAX: usize = 64;
-
-/// News about sites, for logs and users.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Notice {
-    /// This node has learned from delays that it is in this site.
-    SiteLearned(String),
-    /// The path between two sites does not carry a track that this node publishes.
-    NarrowLink {
-        /// The track.
-        track: TrackName,
-        /// The site that sends.
-        from: String,
-        /// The site that receives.
-        to: String,
-        /// Bytes a second that arrive.
-        carries: u64,
-        /// Bytes a second of the track.
-        needs: u64,
-    },
-}
 
 /// The result of a survey.
 #[derive(Debug)]
@@ -94,7 +72,6 @@ pub(super) struct Sites {
     join_pause: Backoff,
     /// The time of the last survey request.
     last_request: Option<Instant>,
-    notices: VecDeque<Notice>,
     /// The actions of the current step.
     actions: Vec<Action>,
 }
@@ -118,7 +95,6 @@ impl Default for Sites {
             pause: Backoff::new(SURVEY_PAUSE),
             join_pause: Backoff::new(JOIN_PAUSE),
             last_request: None,
-            notices: VecDeque::new(),
             actions: Vec::new(),
         }
     }
@@ -157,13 +133,6 @@ impl Sites {
     /// Whether `peer` was found far, and the vote that will put it into another site has not ended.
     fn is_voted_far(&self, peer: &PeerId) -> bool {
         self.vote.is_some() && self.is_found_far(peer)
-    }
-
-    pub(super) fn notify(&mut self, notice: Notice) {
-        if self.notices.len() == NOTICES_MAX {
-            self.notices.pop_front();
-        }
-        self.notices.push_back(notice);
     }
 }
 
@@ -211,11 +180,6 @@ impl Mesh {
         let (asked, others): (Vec<PeerId>, Vec<PeerId>) = in_site.partition(|peer| peers.contains(peer));
         if self.sites.vote.is_none() && others.len() < NEAR_MIN { asked } else { Vec::new() }
     }
-
-    /// The next notice. Poll it along with [`Mesh::poll_output`].
-    pub fn poll_notice(&mut self) -> Option<Notice> {
-        self.sites.notices.pop_front()
-    }
 }
 
 impl Mesh {
@@ -245,6 +209,7 @@ impl Mesh {
             match action {
                 Action::Send(to, message) => self.send(to, message),
                 Action::Dial(peer) => self.dial_briefly(now, peer),
+                Action::Learned(site) => self.outputs.push_back(Output::Event(Event::SiteLearned(site))),
                 Action::Announce => {
                     self.row_changed = true;
                     self.uplink.on_site_changed();

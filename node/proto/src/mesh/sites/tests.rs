@@ -236,13 +236,10 @@ fn a_newcomer_joins_the_learned_site_of_its_near_peers() {
 }
 
 #[test]
-fn surveys_and_notices_are_bounded() {
+fn surveys_are_bounded() {
     let mut survey = Survey::new(0, (0..100).map(peer));
     let round = survey.next_round(Instant::now(), &mut fastrand::Rng::with_seed(0));
     assert_eq!(round.map(|(_, peers)| peers.len()), Some(super::survey::PEERS_MAX));
-    let mut sites = super::Sites::default();
-    (0..100).for_each(|number| sites.notify(super::Notice::SiteLearned(number.to_string())));
-    assert_eq!(sites.notices.len(), super::NOTICES_MAX);
 }
 
 /// A survey by a node with the floor `own`, of peers that all report the floor `theirs` and answer `delays_ms` after `own`.

@@ -82,7 +82,11 @@ fn a_newcomer_that_all_discover_at_once_is_dialled_by_few() {
         world.start(nodes, 1, |config| config.bootstraps = 0);
         let (peer, dials) = (world.order[nodes], world.dials.len());
         let now = world.now;
-        (0..nodes).for_each(|member| world.mesh(member).handle_announcement(now, peer, vec![address(nodes)]));
+        for member in 0..nodes {
+            world
+                .mesh(member)
+                .handle_input(now, Input::Discovered { peer, addresses: vec![address(nodes)], is_multicast: true });
+        }
         world.run(30 * SECOND);
         assert!(world.nodes.values().all(|mesh| mesh.table().live_len() == nodes + 1), "seed {seed}");
         let dials = world.dials[dials..].iter().filter(|(_, to)| *to == peer).count();

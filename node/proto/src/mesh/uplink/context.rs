@@ -10,7 +10,7 @@ use crate::{
     mesh::{
         Control, Event, Links,
         deeds::{DatedDeed, Deeds, signed_terms},
-        sites::{Notice, Paths},
+        sites::Paths,
         trees::Trees,
     },
     relay::Mode,
@@ -64,7 +64,6 @@ pub(super) enum Action {
     Dial(PeerId),
     Send(PeerId, Control),
     Event(Event),
-    Notice(Notice),
     /// Look for a saturated link between sites.
     Survey,
     /// Ask all members of a track to list it in their rows.

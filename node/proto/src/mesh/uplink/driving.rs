@@ -283,7 +283,6 @@ impl Mesh {
             Action::Dial(peer) => self.dial_briefly(now, peer),
             Action::Send(to, message) => self.send(to, message),
             Action::Event(event) => self.outputs.push_back(Output::Event(event)),
-            Action::Notice(notice) => self.sites.notify(notice),
             Action::Survey => self.survey_sites(now),
             Action::CallRoll(track) => self.call_roll(now, &track),
             Action::Tree(track, input) => self.tree_input(now, &track, input),

@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName};
 use banyan_tree::{Load, SHARE, State, Tree};
 
 use super::{Action, Context, Uplink};
-use crate::mesh::{Control, Event, sites::Notice};
+use crate::mesh::{Control, Event};
 
 /// Interval between two scans of the table for an overload.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ impl Uplink {
         if let Some(parent) = tree.parent() {
             self.actions.push(Action::Send(parent, Control::Narrow { track, ends, carries }));
         } else if tree.state() == State::Origin {
-            self.actions.push(Action::Notice(Notice::NarrowLink { track, from, to, carries, needs: tree.load().rate }));
+            self.actions.push(Action::Event(Event::NarrowLink { track, from, to, carries, needs: tree.load().rate }));
         }
     }
 

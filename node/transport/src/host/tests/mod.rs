@@ -42,7 +42,7 @@ impl Test {
             limits,
             door,
         };
-        let (host, events) = start(config).await.expect("the host starts");
+        let (host, events) = start(config, 0).expect("the host starts");
         let mut test = Self { host, events, addresses: Vec::new() };
         for _ in listen {
             let HostEvent::Listening { address } = test.next().await else { panic!("it listens first") };
