@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     client::{
         Client,
-        below::{Below, News, name_below},
+        below::{Below, News},
     },
     exit::{Exit, Failure, Outcome},
     follow::{Follower, Stops},
@@ -41,8 +41,6 @@ use super::{
 
 /// Maximum number of tracks. The node needs room for those of its other users.
 const TRACKS_MAX: usize = banyan_proto::mesh::TRACKS_MAX / 4 * 3;
-/// That limit at an old node, where each track takes one of the connections of the socket.
-const TRACKS_MAX_OLD: usize = 1024;
 /// The pause before the files of a refused track are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The user is told after this time if the prefix has no tracks.
@@ -105,7 +103,6 @@ struct Collector<'a> {
     shared: &'a Shared<'a>,
     /// The tracks that are being opened or followed.
     taken: BTreeSet<TrackName>,
-    tracks_max: usize,
     /// The tracks whose last opening has failed, and when they are tried again.
     refused: BTreeSet<TrackName>,
     retry_at: Option<Instant>,
@@ -118,7 +115,6 @@ impl<'a> Collector<'a> {
         Self {
             shared,
             taken: BTreeSet::new(),
-            tracks_max: TRACKS_MAX,
             refused: BTreeSet::new(),
             retry_at: None,
             openings: FuturesUnordered::new(),
@@ -139,11 +135,10 @@ impl<'a> Collector<'a> {
                 Some(outcome) = self.followers.next() => return outcome,
                 Some((track, opened)) = self.openings.next() => self.on_opened(track, opened)?,
                 Some(news) = news.recv() => match news {
-                    News::Connected { is_old } => {
+                    News::Connected => {
                         absence.end();
-                        self.tracks_max = if is_old { TRACKS_MAX_OLD } else { TRACKS_MAX };
                         // Retired machines must leave room for new ones.
-                        for track in std::mem::take(&mut remembered).into_iter().take(self.tracks_max / 2) {
+                        for track in std::mem::take(&mut remembered).into_iter().take(TRACKS_MAX / 2) {
                             self.open(track);
                         }
                     }
@@ -172,8 +167,8 @@ impl<'a> Collector<'a> {
         if self.taken.contains(&track) {
             return;
         }
-        if self.taken.len() >= self.tracks_max {
-            let message = format!("a subscriber follows at most {} tracks", self.tracks_max);
+        if self.taken.len() >= TRACKS_MAX {
+            let message = format!("a subscriber follows at most {TRACKS_MAX} tracks");
             return self.refuse(track, &Failure::usage(message, "use longer prefixes"));
         }
         self.taken.insert(track.clone());
@@ -214,7 +209,7 @@ impl Shared<'_> {
     /// Opens the files of `track`.
     async fn open(&self, track: &TrackName) -> Outcome<Follower<'_>> {
         let Self { args, troubles, pool, .. } = self;
-        let stem = file_stem(name_below(self.prefix, track.as_str()).unwrap_or(track.as_str()));
+        let stem = file_stem(track.as_str().trim_prefix(&format!("{}/", self.prefix)));
         let position = args.position.as_ref().map(|folder| folder.join(format!("{stem}.position")));
         let (output, position) = match args.output.clone() {
             Some(folder) => {

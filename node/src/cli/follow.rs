@@ -248,7 +248,7 @@ impl Follower<'_> {
         let connection = match self.below {
             Some(below) => loop {
                 tokio::select! {
-                    connection = below.connection() => break connection,
+                    connection = below.connection() => break Some(connection),
                     () = self.notices.say_when_due() => {}
                     () = self.output.failed() => return Ok(()),
                 }

@@ -1,14 +1,12 @@
 //! Finds and follows the tracks below a prefix, on one node after the other.
 //!
-//! All tracks share [one request](banyan_api::below). A node of version 0.4.0 or older knows no such request. It is polled for
-//! its tracks, and each track then needs a connection of its own.
+//! All tracks share [one request](banyan_api::below).
 
 use std::{
     collections::BTreeMap,
     convert::Infallible,
     io,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use banyan_api::{
@@ -22,16 +20,12 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use tokio::{
     sync::{mpsc, watch},
-    time::{Instant, sleep},
+    time::sleep,
 };
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Client, Exit, Failure, Outcome};
-use crate::views::Tracks;
 
-/// The interval at which an old node's list of tracks is read, and at which it asks the mesh for those that no row lists.
-const LOOK_INTERVAL: Duration = Duration::from_millis(400);
-const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of commands that may wait for the connection, and of news that may wait for the caller.
 const QUEUED_MAX: usize = 1024;
 /// Maximum number of records that wait for the reader of a channel. The node sends only a few batches until they are written.
@@ -40,8 +34,8 @@ const CHANNEL_RECORDS_MAX: usize = 65_536;
 /// What the search for tracks has to tell.
 #[derive(Debug)]
 pub(crate) enum News {
-    /// A node answers. `is_old` means that each track takes one of its connections.
-    Connected { is_old: bool },
+    /// A node answers.
+    Connected,
     /// A track has a publisher. This may be said more than once.
     Track(TrackName),
     /// The node is away, and is waited for.
@@ -50,18 +44,11 @@ pub(crate) enum News {
     Failed(Failure),
 }
 
-/// How tracks are followed at the present node.
-#[derive(Debug, Clone)]
-enum Way {
-    NoNode,
-    Shared(Arc<Connection>),
-    Separate,
-}
-
 /// The search for the tracks below a prefix, and the connection that they share. Dropping it ends both.
 #[derive(Debug)]
 pub(crate) struct Below {
-    way: watch::Receiver<Way>,
+    /// `None` while no node answers.
+    connection: watch::Receiver<Option<Arc<Connection>>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -69,21 +56,19 @@ impl Below {
     /// The caller must keep taking the news, or no track makes progress.
     pub(crate) fn start(client: &Client, prefix: &TrackName) -> (Self, mpsc::Receiver<News>) {
         let (news, queue) = mpsc::channel(QUEUED_MAX);
-        let (set_way, way) = watch::channel(Way::NoNode);
-        let search = Search { client: client.clone(), prefix: prefix.clone(), way: set_way, news };
-        (Self { way, _task: AbortOnDropHandle::new(banyan_system::spawn(search.run())) }, queue)
+        let (set_connection, connection) = watch::channel(None);
+        let search = Search { client: client.clone(), prefix: prefix.clone(), connection: set_connection, news };
+        (Self { connection, _task: AbortOnDropHandle::new(banyan_system::spawn(search.run())) }, queue)
     }
 
-    /// Waits for a node. Returns the connection to it; `None` if the node is old. Cancel-safe.
-    pub(crate) async fn connection(&self) -> Option<Arc<Connection>> {
-        let mut way = self.way.clone();
+    /// Waits for a node, and returns the connection to it. Cancel-safe.
+    pub(crate) async fn connection(&self) -> Arc<Connection> {
+        let mut current = self.connection.clone();
         loop {
-            match &*way.borrow_and_update() {
-                Way::Shared(connection) => return Some(Arc::clone(connection)),
-                Way::Separate => return None,
-                Way::NoNode => {}
+            if let Some(connection) = &*current.borrow_and_update() {
+                return Arc::clone(connection);
             }
-            if way.changed().await.is_err() {
+            if current.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }
@@ -169,7 +154,7 @@ impl Connection {
 struct Search {
     client: Client,
     prefix: TrackName,
-    way: watch::Sender<Way>,
+    connection: watch::Sender<Option<Arc<Connection>>>,
     news: mpsc::Sender<News>,
 }
 
@@ -177,7 +162,7 @@ impl Search {
     async fn run(self) {
         loop {
             let Err(failure) = self.search_node().await;
-            if let Way::Shared(connection) = self.way.send_replace(Way::NoNode) {
+            if let Some(connection) = self.connection.send_replace(None) {
                 connection.close();
             }
             if !matches!(failure.exit, Exit::Unreachable | Exit::Timeout) {
@@ -195,13 +180,10 @@ impl Search {
     async fn search_node(&self) -> Outcome<Infallible> {
         let (commands, body) = mpsc::channel(QUEUED_MAX);
         let path = format!("/v1/tracks/{}/follow?below=true", self.prefix);
-        let mut response = match self.client.converse(&path, body).await {
-            Err(failure) if is_unknown_request(&failure) => return self.poll_old_node().await,
-            response => response?,
-        };
+        let mut response = self.client.converse(&path, body).await?;
         let connection = Arc::new(Connection { commands, channels: Mutex::default() });
-        self.way.send_replace(Way::Shared(Arc::clone(&connection)));
-        self.tell(News::Connected { is_old: false }).await;
+        self.connection.send_replace(Some(Arc::clone(&connection)));
+        self.tell(News::Connected).await;
         let mut records = RecordReader::default();
         loop {
             let frame = response.body.frame().await;
@@ -226,36 +208,4 @@ impl Search {
         }
         Ok(())
     }
-
-    async fn poll_old_node(&self) -> Outcome<Infallible> {
-        self.way.send_replace(Way::Separate);
-        self.tell(News::Connected { is_old: true }).await;
-        let mut asked_at = Instant::now();
-        loop {
-            let known = if asked_at.elapsed() >= ASK_INTERVAL {
-                asked_at = Instant::now();
-                self.client.view::<Tracks>("/v1/tracks").await?
-            } else {
-                self.client.known_tracks().await?
-            };
-            // A name for which somebody merely waits may be a typing error.
-            for view in known.tracks.iter().filter(|view| view.state != "waiting") {
-                if name_below(&self.prefix, &view.track).is_some()
-                    && let Ok(track) = TrackName::new(&view.track)
-                {
-                    self.tell(News::Track(track)).await;
-                }
-            }
-            sleep(LOOK_INTERVAL).await;
-        }
-    }
-}
-
-fn is_unknown_request(failure: &Failure) -> bool {
-    matches!(failure.view.code.as_str(), "invalid_argument" | "unknown_route" | "method_not_allowed")
-}
-
-/// What `track` has after `prefix` and a slash.
-pub(crate) fn name_below<'a>(prefix: &TrackName, track: &'a str) -> Option<&'a str> {
-    track.strip_prefix(prefix.as_str())?.strip_prefix('/')
 }
