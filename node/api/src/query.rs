@@ -243,7 +243,7 @@ pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Opti
     Ok((position.map_or(FollowFrom::Start(from), FollowFrom::Position), name))
 }
 
-/// Parses a header, if present. An argument is a header if older nodes must ignore it: they refuse an unknown parameter.
+/// Parses a header, if present.
 pub(super) fn header<T: FromStr<Err: Display>>(headers: &HeaderMap, name: &HeaderName) -> Result<Option<T>, ApiError> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     match value.to_str().unwrap_or_default().parse() {

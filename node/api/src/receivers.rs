@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use super::{error::ApiError, query};
 
 /// The `Prefer` header (RFC 7240). A client uses it to request the list of receivers, so that it can check delivery itself.
-/// Nodes of version 0.1.0 ignore the header.
 pub const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// The value of [`PREFER`] that requests the list of receivers.
 pub const PREFER_RECEIVERS: &str = "receivers";

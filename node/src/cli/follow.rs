@@ -317,7 +317,7 @@ impl Follower<'_> {
         let progress = Progress::new(self.output.progress());
         tokio::select! {
             biased;
-            stream = self.client.stream_with_confirmations(method, &path, (self.digest, self.is_new_file), confirmations, progress) => stream.map_err(name_old_node),
+            stream = self.client.stream_with_confirmations(method, &path, (self.digest, self.is_new_file), confirmations, progress) => stream,
             () = sleep_until_deadline(self.deadline()), if !self.absence.is_away() => Err(nothing_came()),
         }
     }
@@ -376,12 +376,4 @@ impl Follower<'_> {
             self.output.set_position(position, self.digest);
         }
     }
-}
-
-/// Explains the refusal of a node that does not know the route.
-fn name_old_node(failure: Failure) -> Failure {
-    if !matches!(failure.view.code.as_str(), "unknown_route" | "method_not_allowed") {
-        return failure;
-    }
-    Failure::usage("the running node is too old for these flags", "restart it with this version of banyan")
 }

@@ -30,10 +30,10 @@ pub(super) fn path(track: &str) -> String {
     format!("/v1/tracks/{track}/lag")
 }
 
-/// Fetches the lag of the members of `track`. The result is empty if the track is gone, or the node is too old to measure lag.
+/// Fetches the lag of the members of `track`. The result is empty if the track is gone.
 pub(super) async fn lag(client: &Client, track: &str) -> Outcome<Lag> {
     match client.view(&path(track)).await {
-        Err(failure) if failure.view.code == "unknown_route" || failure.exit == Exit::NotFound => Ok(Lag::default()),
+        Err(failure) if failure.exit == Exit::NotFound => Ok(Lag::default()),
         answer => answer,
     }
 }

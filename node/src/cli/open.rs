@@ -60,12 +60,10 @@ pub(super) async fn open_page(at: &NodeSelector, route: &str, query: &str, only_
 }
 
 fn with_hint(mut failure: Failure) -> Failure {
-    let hint = match (failure.exit, failure.view.code.as_str()) {
-        (Exit::Unreachable, _) => "start a node with `banyan run`, leave it running, and try again in another terminal",
-        (_, "unknown_route") => "the node is older than this command: restart it with this version of banyan",
-        _ => return failure,
-    };
-    failure.view.hint = Some(hint.to_owned());
+    if failure.exit == Exit::Unreachable {
+        let hint = "start a node with `banyan run`, leave it running, and try again in another terminal";
+        failure.view.hint = Some(hint.to_owned());
+    }
     failure
 }
 

@@ -105,10 +105,10 @@ pub(crate) async fn status(args: Read) -> Outcome {
     read_with(&args, "/v1/status", loads, table, lines).await
 }
 
-/// Fetches the sites of the mesh, or of `track`. The result is empty for a node of version 0.1.0.
+/// Fetches the sites of the mesh, or of `track`. The result is empty if the track is gone.
 pub(super) async fn sites(client: &Client, track: Option<&str>) -> Outcome<Sites> {
     match client.view(&track.map_or("/v1/sites".to_owned(), |track| format!("/v1/tracks/{track}/sites"))).await {
-        Err(failure) if failure.view.code == "unknown_route" || failure.exit == Exit::NotFound => Ok(Sites::default()),
+        Err(failure) if failure.exit == Exit::NotFound => Ok(Sites::default()),
         answer => answer,
     }
 }

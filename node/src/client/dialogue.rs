@@ -3,7 +3,7 @@
 
 use std::{fs::File, sync::Arc};
 
-use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, Retire, Said, Strict, UNREAD, decode, encode, frame};
+use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, Retire, Said, UNREAD, decode, encode, frame};
 use banyan_files::library::{Listing, Order, Unread};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -15,15 +15,11 @@ use crate::views::library::JobView;
 /// Hands `order` to the node, and waits until it has read the files. Returns the job, and the task that goes on reading
 /// for the node.
 pub(crate) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, AbortOnDropHandle<Option<()>>)> {
-    let is_strict = order.standing || order.wishes.exact || order.listing.depends_on_neighbours();
-    let bytes = if is_strict { encode(&Strict { strict: &order }) } else { encode(&order) };
-    let bytes = bytes.ok_or_else(|| Failure::usage("its path is not UTF-8", "rename the folder that it is in"))?;
+    let bytes =
+        encode(&order).ok_or_else(|| Failure::usage("its path is not UTF-8", "rename the folder that it is in"))?;
     let (answers, body) = mpsc::channel(1);
     answers.try_send(frame(&[&bytes])).expect("the channel is new");
-    let response = client.converse("/v1/send", body).await.map_err(|failure| match &*failure.view.code {
-        "unknown_route" => Failure::internal("the node is older than this command", "restart the node"),
-        _ => failure,
-    })?;
+    let response = client.converse("/v1/send", body).await?;
     let (begun, job) = oneshot::channel();
     let reader =
         AbortOnDropHandle::new(banyan_system::spawn(answer(Arc::new(order.listing), response, answers, begun)));

@@ -65,13 +65,6 @@ pub enum Said {
     Refused(ErrorView),
 }
 
-/// An order that a node of version 0.4.0 or older would carry out only in part. In this form, such a node refuses it.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Strict<O> {
-    /// The order.
-    pub strict: O,
-}
-
 /// A request in place of an order: to forget the nodes that these choices select, and that are off.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Retire {
@@ -143,8 +136,7 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
         let bytes = frame(&[&encode(&said).unwrap_or_default()]);
         return Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response());
     }
-    let read = |bytes: &[u8]| decode::<Order>(bytes).or_else(|| Some(decode::<Strict<Order>>(bytes)?.strict));
-    let order = banyan_system::spawn_blocking(move || read(&order?)).await.ok().flatten();
+    let order = banyan_system::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
     let order = order.filter(|order| order.listing.source.is_absolute()).ok_or_else(|| {
         ApiError::bad_argument(
             "the transfer request is not understood, or too large",

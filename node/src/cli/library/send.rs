@@ -367,7 +367,7 @@ async fn send_one(
     *begun = Some(job.id);
     let job = wait::follow(client, job, output.format).await?;
     let report = report(client, job.id).await?;
-    let outcome = outcome(&report, args.expect);
+    let outcome = outcome(&report);
     output.show(report).and(outcome)
 }
 
@@ -411,20 +411,13 @@ impl Output {
 }
 
 /// The node's verdict on the ended job, as the command's outcome.
-fn outcome(JobReport { job, verdict, .. }: &JobReport, expected: Option<usize>) -> Outcome {
+fn outcome(JobReport { job, verdict, .. }: &JobReport) -> Outcome {
     match verdict {
         Some(verdict) if verdict.result == "complete" => Ok(()),
         Some(VerdictView { result, message, hint }) => {
             let exit = if result == "timeout" { Exit::Timeout } else { Exit::Partial };
             Err(Failure::new(exit, message, hint.clone().unwrap_or_default()))
         }
-        // A node of version 0.3.0 gives none, and does not know what is expected.
-        None if job.state == "done" && job.sources.len() >= expected.unwrap_or(0) => Ok(()),
-        None => {
-            let exit =
-                if job.error.as_ref().is_some_and(|it| it.code == "timeout") { Exit::Timeout } else { Exit::Partial };
-            let message = job.error.as_ref().map_or("too few nodes have it", |error| &error.message);
-            Err(Failure::new(exit, message, "restart the node, which is older than this command"))
-        }
+        None => Err(Failure::internal(format!("job {} has ended without a result", job.id), "see the node's log")),
     }
 }

@@ -61,8 +61,7 @@ pub(super) struct Snapshot {
     pub(super) lag: Lag,
     /// The sites of the selected track, or of the mesh if no track is selected.
     pub(super) sites: Sites,
-    /// `None` if the node is too old to have topics.
-    pub(super) topics: Option<TopicsView>,
+    pub(super) topics: TopicsView,
 }
 
 /// The pane that has the keyboard focus.

@@ -29,7 +29,7 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let area = frame.area();
     let wide = area.width >= WIDE;
     let events = (area.height / 4).clamp(4, 14);
-    let used = app.snapshot.as_ref().and_then(|snapshot| snapshot.topics.clone()).filter(are_topics_used);
+    let used = app.snapshot.as_ref().map(|snapshot| snapshot.topics.clone()).filter(are_topics_used);
     let problems = app.snapshot.as_ref().map_or(0, |snapshot| snapshot.status.problem_list.len());
     // Each problem gets a second line for its remedy, while that leaves most of the screen to the rest.
     let problem_lines = u16::try_from(2 * problems).unwrap_or(u16::MAX).min(area.height / 4);

@@ -115,7 +115,7 @@ pub(super) async fn top(args: Args) -> Outcome {
 async fn fetch_snapshot(client: &Client, track: Option<&str>) -> Outcome<Snapshot> {
     let (status, peers, tracks) =
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;
-    let topics = client.view("/v1/status/topics").await.ok();
+    let topics = client.view("/v1/status/topics").await?;
     let sites = sites(client, track).await?;
     let mut snapshot =
         Snapshot { status, peers, tracks, tree: None, offload: None, lag: Lag::default(), sites, topics };

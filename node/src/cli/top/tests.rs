@@ -114,7 +114,7 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
         sites: Default::default(),
         lag: Default::default(),
         status,
-        topics: Some(Default::default()),
+        topics: Default::default(),
         peers: Peers {
             peers: vec![peer("porch", "dead"), peer("cellar", "alive"), peer("attic", "alive")],
             unreachable: Vec::new(),
@@ -159,7 +159,7 @@ fn screen(app: &mut App, now: Instant, columns: u16, lines: u16) -> String {
 fn topics_get_a_line_once_they_are_used() {
     let (now, mut app) = (Instant::now(), started(Instant::now()));
     assert!(!screen(&mut app, now, 80, 24).contains("topics"));
-    let topics = app.snapshot.as_mut().and_then(|snapshot| snapshot.topics.as_mut()).expect("the node has them");
+    let topics = &mut app.snapshot.as_mut().expect("it has started").topics;
     (topics.written, topics.received, topics.gaps, topics.mqtt_clients) = (12_345, 7, 1, 3);
     let line = screen(&mut app, now, 80, 24).lines().nth(1).map(str::to_owned);
     assert_eq!(

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{Log, News, READ_ATTEMPTS};
-use crate::client::{Exit, Outcome};
+use crate::client::Outcome;
 
 /// Maximum number of places at which reading can go on. A compressed file would otherwise be read from its start each time.
 const CURSORS_MAX: usize = 8;
@@ -24,9 +24,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 type Cursor = (u64, History<DiskFile>);
 
 impl Log {
-    /// Answers the node's questions for lines of the publication `epoch`. Returns if the node is too old to have any.
+    /// Answers the node's questions for lines of the publication `epoch`. Never returns.
     pub(super) async fn serve_store(&self, epoch: u64) {
-        while !self.answer_questions(epoch).await.is_err_and(|failure| failure.exit == Exit::Usage) {
+        loop {
+            // The publication's own request reports a lost node.
+            let _ = self.answer_questions(epoch).await;
             sleep(RETRY_PAUSE).await;
         }
     }
