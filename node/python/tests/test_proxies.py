@@ -1,6 +1,5 @@
 """The package behind real proxies."""
 
-import contextlib
 import itertools
 import os
 import random
@@ -9,12 +8,10 @@ import ssl
 import subprocess
 import threading
 import time
-from typing import Any
 
 import aiohttp
 import banyan
 import pytest
-from banyan._connection import Connection
 from lab import FULL, PATIENCE_S, Mesh, Process, example, needs, until
 
 MIB = 2**20
@@ -130,24 +127,3 @@ def test_a_proxy_that_holds_streams_back_is_named(mesh: Mesh) -> None:
     url = mesh.proxy("nginx", a, "proxy_ignore_headers X-Accel-Buffering;").url
     with banyan.Node(url, token=FULL) as node, pytest.raises(banyan.Error, match="proxy_buffering off"):
         node.follow("t")
-
-
-@pytest.mark.parametrize("is_proxied", [False, True])
-def test_a_node_without_parts_gets_one_request(mesh: Mesh, monkeypatch: pytest.MonkeyPatch, is_proxied: bool) -> None:
-    a = mesh.add("a")
-    real = Connection.open
-
-    def open_as_older(self: Connection, method: str, path: str, query: Any = (), *rest: Any, **more: Any) -> Any:
-        # The node refuses this name as an older one refuses `parts`.
-        return real(
-            self, method, path, [(key.replace("parts", "parts0"), value) for key, value in query], *rest, **more
-        )
-
-    monkeypatch.setattr(Connection, "open", open_as_older)
-    url = mesh.proxy("nginx", a).url if is_proxied else f"http://127.0.0.1:{a.port}"
-    outcome = (
-        pytest.raises(banyan.Error, match="proxy_request_buffering off") if is_proxied else contextlib.nullcontext()
-    )
-    with banyan.Node(url, token=FULL) as node, node.follow("t") as objects, outcome, node.publish("t") as publisher:
-        publisher.send("1")
-        assert objects.next(PATIENCE_S).text == "1"

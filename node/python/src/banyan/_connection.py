@@ -39,7 +39,7 @@ HELD_BACK_S = 2.0
 # A node whose machine has vanished closes no connection. TCP notices after 10 s of silence and three probes.
 KEEPALIVE = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 3, "TCP_KEEPCNT": 3}
 
-RESPONSE_BUFFERING = "set `proxy_buffering off` in nginx or `flush_interval -1` in Caddy, or upgrade the node"
+RESPONSE_BUFFERING = "set `proxy_buffering off` in nginx or `flush_interval -1` in Caddy"
 BODY_SIZE = "raise `client_max_body_size` in nginx, or `request_body max_size` in Caddy"
 
 
@@ -155,8 +155,8 @@ class Connection:
         self._has_given_up = False
         # A node sends neither of the headers by which proxies name themselves. None until the first response.
         self.is_proxied: bool | None = None if address.is_url else False
-        # The hints of the kinds of stream that have come through.
-        self._passed: set[str] = set()
+        # Whether a stream has come through, so that no proxy holds them back.
+        self._passes_streams = False
         # The paths of the publications that this client has lately given up, each with the time.
         self.abandoned: dict[str, float] = {}
         self._is_closed = False
@@ -222,20 +222,19 @@ class Connection:
         query: Query = (),
         body: Any = None,
         headers: dict[str, str] | None = None,
-        hint: str = RESPONSE_BUFFERING,
     ) -> aiohttp.ClientResponse:
-        """As `open`, for a response that the node begins at once. Fails with `hint` if a proxy holds it back."""
+        """As `open`, for a response that the node begins at once. Fails if a proxy holds it back."""
 
         async def held_back() -> Error:
             await asyncio.sleep(HELD_BACK_S)
             await self.retry(self.probe)
             await asyncio.sleep(HELD_BACK_S)
-            if hint in self._passed or not self.is_proxied:
+            if self._passes_streams or not self.is_proxied:
                 await asyncio.Future()
-            return Error("proxy", f"a proxy at {self.address} holds back the stream of {path}", hint)
+            return Error("proxy", f"a proxy at {self.address} holds back the stream of {path}", RESPONSE_BUFFERING)
 
         response = await _unless(self.open(method, path, query, body, headers), None, held_back)
-        self._passed.add(hint)
+        self._passes_streams = True
         return response
 
     async def call(

@@ -150,7 +150,7 @@ class Sending:
             return await self._connection.call("POST", "/v1/library/send", body=json.dumps(request).encode())
         except Error as error:
             if error.code == "unknown_route":
-                hint = "only the node's owner can send, on its socket; an older node needs `banyan send`"
+                hint = "only the node's owner can send, on its socket"
                 raise Error(error.code, "this node takes no files from this program", hint) from None
             raise type(error)(error.code, error.message, _for_python(error.hint), error.details) from None
 

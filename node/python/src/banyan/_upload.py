@@ -25,11 +25,6 @@ Body = AsyncIterator[bytes | End]
 # The lengths in a body only carry the objects to the node, so a subscriber does not write them.
 OBJECTS = (("framing", "length"), ("source_framing", "none"))
 
-REQUEST_BUFFERING = (
-    "upgrade the node; or set `proxy_request_buffering off`, `proxy_buffering off` and `proxy_http_version 1.1` in nginx, "
-    "or `enable_full_duplex` in Caddy"
-)
-
 
 class _Stream(aiohttp.Payload):
     """A chunked body with a trailer, which aiohttp cannot write by itself."""
@@ -84,33 +79,22 @@ class Upload:
             raise
 
     async def _run(self, body: Body) -> Json:
-        if self._connection.address.is_url:
-            query = [*self._query, ("parts", "true")]
-            try:
-                response = await self._connection.open_stream("POST", self._path, query, headers=self._headers)
-            except Error as error:
-                # An older node does not know the parameter.
-                if error.code != "invalid_argument" or "parts" not in error.message:
-                    raise
-            else:
-                with contextlib.closing(response):
-                    return await self._run_in_parts(response, body)
-        return await self._run_as_stream(body)
+        if not self._connection.address.is_url:
+            return await self._run_as_stream(body)
+        query = [*self._query, ("parts", "true")]
+        response = await self._connection.open_stream("POST", self._path, query, headers=self._headers)
+        with contextlib.closing(response):
+            return await self._run_in_parts(response, body)
 
     async def _run_as_stream(self, body: Body) -> Json:
-        given = dict(self._query)
-        # aiohttp would repeat a PUT by itself, with the rest of the body.
-        request = ("POST", self._path, self._query, _Stream(body), self._headers)
-        if "reconnect" not in given:
+        is_resumable = "reconnect" in dict(self._query)
+        if not is_resumable:
             # The answer begins only after the body.
             self._on_accepted("")
-            response = await self._connection.open(*request)
-        elif "resume" in given:
-            response = await self._connection.open(*request)
-        else:
-            response = await self._connection.open_stream(*request, hint=REQUEST_BUFFERING)
+        # aiohttp would repeat a PUT by itself, with the rest of the body.
+        response = await self._connection.open("POST", self._path, self._query, _Stream(body), self._headers)
         with contextlib.closing(response), losses():
-            if "reconnect" in given:
+            if is_resumable:
                 self._on_accepted(response.headers["banyan-epoch"])
             return unwrap(await response.read())
 
