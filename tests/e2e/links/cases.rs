@@ -19,8 +19,6 @@ pub(super) struct Case {
     pub(super) flow: Flow,
     pub(super) seconds: Duration,
     pub(super) trouble: Option<Trouble>,
-    /// Whether the odd or the even hosts run the old binary.
-    pub(super) old_hosts: Option<bool>,
     pub(super) run_args: String,
     pub(super) must: Must,
 }
@@ -85,8 +83,6 @@ pub(super) const HELP: &str = "CASES:
   drop       12 hosts of 20 Mbit/s, live, 4 Mbit/s; after 15 s the link of a relay falls to 1
   shared     5 stations of one Wi-Fi of 20 Mbit/s, the publisher on its cable; live, 3 Mbit/s
   star       the same, and the publisher feeds everybody
-  upgrade, upgrade-origin
-             live20 with --old on the even hosts, or on the odd ones, of which one publishes
   free       12 hosts of 20 Mbit/s, live, 4 Mbit/s, and no demands: for --hosts, --link and --rate
 
 The options change every chosen case; only safety is then judged.
@@ -98,7 +94,7 @@ EXAMPLES:
 EXIT CODES:
   0 everything held, 1 something did not, 77 it may not make namespaces here";
 
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 13] = [
     "flat12",
     "flat24x50",
     "flat24x20",
@@ -111,8 +107,6 @@ const NAMES: [&str; 15] = [
     "drop",
     "shared",
     "star",
-    "upgrade",
-    "upgrade-origin",
     "free",
 ];
 
@@ -141,15 +135,12 @@ impl Case {
 /// The cases that were asked for, as the options change them.
 pub(super) fn chosen(args: &Args) -> Done<Vec<Case>> {
     let names: Vec<&str> = match args.cases.is_empty() {
-        true => NAMES.into_iter().filter(|name| *name != "free" && !name.starts_with("upgrade")).collect(),
+        true => NAMES.into_iter().filter(|name| *name != "free").collect(),
         false => args.cases.iter().map(String::as_str).collect(),
     };
     let cases = names.into_iter().map(|name| named(name).ok_or_else(|| format!("there is no case {name}")));
     let mut cases = cases.collect::<Result<Vec<_>, _>>()?;
     for case in &mut cases {
-        if case.old_hosts.is_some() && args.old.is_none() {
-            return Err(format!("{} needs --old", case.name).into());
-        }
         if args.hosts.is_some() || args.link.is_some() || args.rate.is_some() || !args.run_args.is_empty() {
             case.must = Must::default();
         }
@@ -190,7 +181,6 @@ fn named(name: &str) -> Option<Case> {
         flow: Flow::Full,
         seconds: Duration::from_secs(20),
         trouble: None,
-        old_hosts: None,
         run_args: String::new(),
         must,
     };
@@ -236,10 +226,6 @@ fn named(name: &str) -> Option<Case> {
         },
         "shared" => Case { links: vec![20.0; 6], shared: true, ..live(3.0) },
         "star" => Case { links: vec![20.0; 6], shared: true, run_args: "--root-slots 5".to_owned(), ..live(3.0) },
-        "upgrade" => Case { old_hosts: Some(false), must: Must { lossless: true, ..Must::default() }, ..live(4.0) },
-        "upgrade-origin" => {
-            Case { old_hosts: Some(true), must: Must { lossless: true, ..Must::default() }, ..live(4.0) }
-        }
         "free" => Case { must: Must::default(), ..live(4.0) },
         _ => return None,
     })

@@ -36,9 +36,6 @@ use crate::{
 pub(crate) struct Args {
     /// Cases by name; all if there are none
     cases: Vec<String>,
-    /// Another binary, for every second host of `upgrade` and `upgrade-origin`
-    #[arg(long, value_name = "PATH")]
-    old: Option<PathBuf>,
     /// How long to publish
     #[arg(long, value_name = "S")]
     seconds: Option<f64>,
@@ -121,7 +118,7 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
     let _stations = if case.shared { Some(Stations::new(case.links.len(), case.links[0])?) } else { None };
     let network = if case.shared { None } else { Some(Network::new(&case.links, case.flow.burst())?) };
     network::choose_congestion_control(case.links.len(), args.tcp.as_deref(), case.flow.burst())?;
-    let nodes = start(banyan, case, args, &folder)?;
+    let nodes = start(banyan, case, &folder)?;
     let epoch = Instant::now();
     let receivers: Vec<Receiver> =
         nodes[1..].iter().map(|node| Receiver::start(&node.spec.socket, TRACK, "oldest", epoch)).collect();
@@ -164,13 +161,9 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
 }
 
 /// Starts the nodes and waits until they know one another.
-fn start(banyan: &Path, case: &Case, args: &Args, folder: &Path) -> Done<Vec<Node>> {
+fn start(banyan: &Path, case: &Case, folder: &Path) -> Done<Vec<Node>> {
     let mut nodes = Vec::new();
     for host in 1..=case.links.len() {
-        let banyan = match &args.old {
-            Some(old) if case.old_hosts.is_some_and(|odd| host % 2 == usize::from(odd)) => &old.canonicalize()?,
-            _ => banyan,
-        };
         let mut spec = Spec::on_host(banyan, host, &format!("h{host}"), folder);
         spec.args(&case.run_args.split_whitespace().collect::<Vec<_>>());
         nodes.push(Node::new(spec));

@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
 use super::{
-    Common, Kind,
+    Common,
     figures::Figures,
     lines::{Mode, Sink, Source, System},
 };
@@ -26,8 +26,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Fleet {
     nodes: Vec<Node>,
-    /// The hosts that may publish.
-    publishers: Vec<usize>,
+    /// How many hosts take turns to publish, from the first on.
+    publishers: usize,
     _folder: TempDir,
     _network: Network,
 }
@@ -39,21 +39,18 @@ impl Fleet {
         let most = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })?;
         let (network, folder) = (Network::unlimited(hosts)?, tempfile::tempdir_in(network::FOLDER)?);
-        let old = |host: usize| common.old.as_deref().filter(|_| host.is_multiple_of(2));
         let mut nodes = Vec::new();
         for host in 1..=hosts {
             let name = network::namespace(host);
             let (data_dir, socket) = (folder.path().join(&name), folder.path().join(format!("{name}.sock")));
-            let mut spec = Spec::with_defaults(old(host).unwrap_or(banyan), &name, data_dir, socket);
+            let mut spec = Spec::with_defaults(banyan, &name, data_dir, socket);
             spec.before = inside(host).to_vec();
             if !mdns {
                 spec.args(&["--no-mdns", "--bootstrap", &network::address(1)]);
             }
             // Link probes cost megabytes once, at a moment that depends on the machine's load. They would count as whatever is
             // being measured then.
-            if old(host).is_none() {
-                spec.args(&["--no-probes"]);
-            }
+            spec.args(&["--no-probes"]);
             spec.args(&common.run_args.split_whitespace().collect::<Vec<_>>());
             let mut node = Node::new(spec);
             node.start()?;
@@ -65,14 +62,12 @@ impl Fleet {
                 format!("{error}; its log ends with: {}", log.lines().last().unwrap_or_default())
             })?;
         }
-        let may_publish =
-            |host: &usize| common.publisher.is_none_or(|kind| (kind == Kind::Old) == old(*host).is_some());
-        Ok(Self { nodes, publishers: (1..=hosts).filter(may_publish).collect(), _folder: folder, _network: network })
+        Ok(Self { nodes, publishers: hosts, _folder: folder, _network: network })
     }
 
-    /// Leaves all tracks to the first host that may publish.
+    /// Leaves all tracks to the first host.
     pub(super) fn keep_one_publisher(&mut self) {
-        self.publishers.truncate(1);
+        self.publishers = 1;
     }
 
     pub(super) fn kill(&mut self, host: usize) {
@@ -99,7 +94,7 @@ impl System for Fleet {
     }
 
     fn origin(&self, track: usize) -> usize {
-        self.publishers[track % self.publishers.len()]
+        1 + track % self.publishers
     }
 
     fn pids(&self) -> Vec<u32> {

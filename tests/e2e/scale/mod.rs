@@ -13,32 +13,15 @@ pub(crate) mod overload;
 pub(crate) mod quiet;
 pub(crate) mod short;
 
-use std::path::PathBuf;
-
 /// Options of all these measurements.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct Common {
-    /// Another binary, for every second host
-    #[arg(long, value_name = "PATH")]
-    old: Option<PathBuf>,
-    /// With --old: only nodes of this kind publish. Otherwise hosts take turns, and the first is a new one
-    #[arg(long, value_enum, requires = "old")]
-    publisher: Option<Kind>,
     /// More arguments for `banyan run` on every host, such as "--root-slots 2"
     #[arg(long, value_name = "ARGUMENTS", allow_hyphen_values = true, default_value = "")]
     run_args: String,
     /// Print one line of JSON for each system instead of a table
     #[arg(long)]
     json: bool,
-}
-
-/// Which binary a node runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Kind {
-    /// That of --banyan
-    New,
-    /// That of --old
-    Old,
 }
 
 /// Parses a count of hosts; one subnet has addresses for 250.

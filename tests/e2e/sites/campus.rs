@@ -2,7 +2,6 @@
 
 use std::{
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
@@ -42,16 +41,13 @@ impl<'a> Campus<'a> {
             }
         })?;
         network::choose_congestion_control(hosts.len(), args.tcp.as_deref(), burst)?;
-        let old = args.old.as_deref().map(Path::canonicalize).transpose()?;
-        let programs = [banyan, old.as_deref().unwrap_or(banyan)];
-        let takes_names = [takes_site_name(programs[0])?, takes_site_name(programs[1])?];
         let nodes = plan.hosts.iter().enumerate().map(|(index, host)| {
-            let mut spec = Spec::on_host(programs[index % 2], index + 1, &format!("h{index}"), &folder);
+            let mut spec = Spec::on_host(banyan, index + 1, &format!("h{index}"), &folder);
             if plan.routed && index > 0 {
                 // Multicast DNS does not pass a router.
                 spec.args(&["--bootstrap", &format!("{}:{PORT}", network::address_in(plan.subnet(0), 1))]);
             }
-            if let Some(name) = host.name.as_ref().filter(|_| takes_names[index % 2]) {
+            if let Some(name) = &host.name {
                 spec.args(&["--site", name]);
             }
             if let Some(capacity) = host.capacity {
@@ -81,10 +77,4 @@ impl<'a> Campus<'a> {
     pub(super) fn save(&self) -> Done {
         self.nodes.iter().try_for_each(Node::save)
     }
-}
-
-/// Whether a program has `--site`, which older releases do not.
-fn takes_site_name(banyan: &Path) -> Done<bool> {
-    let help = Command::new(banyan).args(["run", "--help"]).output()?;
-    Ok(String::from_utf8_lossy(&help.stdout).contains("--site "))
 }

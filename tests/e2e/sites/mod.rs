@@ -36,9 +36,6 @@ pub(crate) struct Args {
     /// Multiply all rates by this, for a debug build or a small machine; below 1, times are not judged
     #[arg(long, value_name = "FACTOR", value_parser = parse_scale, default_value_t = 1.0)]
     scale: f64,
-    /// Another binary, for every second host; then only the loss of reliable objects and packages is judged
-    #[arg(long, value_name = "PATH")]
-    old: Option<PathBuf>,
     /// Run each named network of tracks also with `--capacity` 1, 2, 3 and 30 on all hosts
     #[arg(long)]
     fixed: bool,
@@ -100,7 +97,7 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
         };
         let (verdict, share) = measure(banyan, args, &name, &job);
         kept &= verdict.holds();
-        if args.old.is_none() && !verdict.is_saturated() {
+        if !verdict.is_saturated() {
             tallies.entry(draw).or_default().add(share);
         }
     }
@@ -119,17 +116,15 @@ fn measure(banyan: &Path, args: &Args, name: &str, job: &Job) -> (Verdict, f64) 
         Job::Package(case) => (case.plan)(),
     }
     .scaled(args.scale);
-    for must in [&mut plan.must, &mut plan.must_settled] {
-        if args.old.is_some() {
-            *must = Must::default();
-        } else if args.scale < 1.0 {
+    if args.scale < 1.0 {
+        for must in [&mut plan.must, &mut plan.must_settled] {
             *must = Must { late_percent: None, p50_ms: None, p99_ms: None, pause_ms: None, ..*must };
         }
     }
     let (mut share, mut verdict) = (0.0, Verdict::new("e2e", name));
     let cells = Campus::new(banyan, name, &plan, args).and_then(|mut campus| {
         let cells = match job {
-            Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none(), &mut verdict),
+            Job::Package(case) => packages::measure(&mut campus, case, &mut verdict),
             _ => tracks::measure(&mut campus, args.timeline).map(|(judged, cpu)| {
                 share = if name.starts_with("drawn-settled") { &judged.settled } else { &judged.whole }.share;
                 verdict.set_processor_share(cpu.shares()[0]);

@@ -59,8 +59,8 @@ fn four() -> Plan {
     Plan::new(&[3, 3, 3, 3], 100.0, 20.0)
 }
 
-/// Spreads the package. Copies and time are judged only if `bounds` is set.
-pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool, verdict: &mut Verdict) -> Done<Cells> {
+/// Spreads the package.
+pub(super) fn measure(campus: &mut Campus, case: &Case, verdict: &mut Verdict) -> Done<Cells> {
     let trunk_mbit = campus.plan.trunks[0].mbit[0];
     let content = share(campus, (trunk_mbit * 125_000.0 * ONE_COPY_S) as usize)?;
     let (cpu, before, began) = (Cpu::now(&campus.nodes), campus.network.trunk_bytes()?, Instant::now());
@@ -88,8 +88,8 @@ pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool, verdict: &
         verdict.violate(format!("{failed} commands failed, and {without} hosts lack the package"));
     }
     verdict.set_processor_share(cpu.shares()[0]);
-    verdict.at_most("copies", most, bounds.then_some(COPIES_MAX));
-    verdict.at_most("times-one-copy", times, bounds.then_some(TIMES_MAX));
+    verdict.at_most("copies", most, Some(COPIES_MAX));
+    verdict.at_most("times-one-copy", times, Some(TIMES_MAX));
     let rate = format!("{:.1}, {} ({times:.2} × one copy)", trunk_mbit / times, percent(1.0 / times / PAYLOAD));
     let (load, none) = (percent(most / PAYLOAD / times), String::new);
     Ok([rate, without.to_string(), none(), none(), none(), copies(&of_trunks), load, none(), cpu.text()])
