@@ -16,8 +16,6 @@ from ._types import Error, File, Gap, Json, Object, Start
 
 HEAD = struct.Struct(">QI")
 NOTICE_ID = 2**64 - 1
-# The notices that are gaps even if a node gives them no severity.
-GAPS = ("gap", "broken_off", "forgotten", "passed_over")
 # The interval at which a follower with a backlog asks how far a live track has come: half of a node's default `max-delay`.
 LOOK_INTERVAL_S = 1.0
 # The objects that are queued wait no longer than this for the answer.
@@ -86,7 +84,7 @@ class Follower(Reader[Object]):
         kind, severity = notice["notice"], notice.get("severity")
         self.is_placed = True
         # A lost origin may come back with all that it had.
-        is_gap = kind != "origin_lost" and (severity is not None or kind in GAPS)
+        is_gap = kind != "origin_lost" and severity is not None
         # The position must pass a gap, or each start would meet it again.
         self._awaits_oldest &= not is_gap
         if position := notice.get("position"):
