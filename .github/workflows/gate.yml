@@ -18,12 +18,12 @@ jobs:
     timeout-minutes: 120
     container:
       # A fixed compiler, because each new one brings lints of its own.
-      image: rust:1.100-bookworm
+      image: rust:1.100-trixie
       # The tests with several hosts make network namespaces, and need an init that reaps their processes.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
