@@ -21,7 +21,11 @@ use axum::{
 };
 use banyan_runtime::settings_file::note_reading;
 use banyan_system::{
-    lock, logging, platform::files::open_secret, problems::Problems, spawn_blocking, text::percent_decode,
+    lock, logging,
+    platform::files::open_secret,
+    problems::Problems,
+    spawn_blocking,
+    text::{self, percent_decode},
 };
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
@@ -158,14 +162,14 @@ fn read(path: &Path) -> Listed {
         return Err("it is not a file of at most 64 KiB".to_owned());
     }
     let file = open_secret(path, false)?.ok_or("it is gone")?;
-    let mut text = String::new();
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| error.to_string())?;
-    parse(&text)
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    parse(&text::decode(&bytes).ok_or("it is not text")?)
 }
 
 fn parse(text: &str) -> Listed {
     let mut tokens = Vec::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
         let (token, right) = match words[..] {
             [] => continue,

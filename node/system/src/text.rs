@@ -5,19 +5,21 @@ use std::{borrow::Cow, time::Duration};
 /// Maximum edit distance between a misspelt word and the suggested one.
 const TYPOS_MAX: usize = 3;
 
+/// Removes a file's byte-order mark, and converts the file to UTF-8 if that mark says UTF-16. Other bytes stay as they are.
+/// `None` if the UTF-16 is invalid.
+pub fn to_utf8(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest),
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => return Some(rest.into()),
+    };
+    Some(text.ok()?.into_bytes().into())
+}
+
 /// Decodes a text file in UTF-8 or UTF-16. A byte-order mark is optional for UTF-8, and required for UTF-16; editors and
 /// shells on Windows write one. Returns `None` for any other encoding.
 pub fn decode(bytes: &[u8]) -> Option<String> {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes[2..].as_chunks::<2>();
-        let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok();
-        text.filter(|_| rest.is_empty())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => str::from_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)).ok().map(str::to_owned),
-    }?;
+    let text = String::from_utf8(to_utf8(bytes)?.into_owned()).ok()?;
     // Normalise bare CR line endings (old Macs) and non-breaking spaces (text copied from web pages).
     let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     Some(text.replace('\u{a0}', " "))

@@ -10,6 +10,7 @@ use std::io;
 
 use banyan_gossip::TrackName;
 use banyan_proto::history::Position;
+use banyan_system::text::to_utf8;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{File, hash};
@@ -154,8 +155,9 @@ pub fn track_of_position(bytes: &[u8]) -> Option<TrackName> {
 /// Reads the plain form of a position file: the line `TRACK POSITION`. The end of a longer line may follow it, if its writer was
 /// killed before it cut the file.
 pub fn parse_plain_position(bytes: &[u8]) -> Option<(TrackName, Position)> {
-    let text = String::from_utf8_lossy(bytes);
-    let line = text.trim_start_matches('\u{feff}').trim_start().lines().next()?;
+    let bytes = to_utf8(bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let line = text.trim_start().lines().next()?;
     let (track, position) = line.trim().split_once(' ')?;
     Some((track.parse().ok()?, position.trim().parse().ok()?))
 }

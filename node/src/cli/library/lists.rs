@@ -8,6 +8,7 @@ use std::{
 };
 
 use banyan_library::{Excludes, TooManyRules, raw_names::escape};
+use banyan_system::text::to_utf8;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -116,22 +117,14 @@ fn read(file: &Path) -> Outcome<String> {
     };
     let hint = "give a text file with one entry per line";
     match read {
-        Ok(read) if read as u64 <= LIST_BYTES_MAX => Ok(decode(&bytes)),
+        Ok(read) if read as u64 <= LIST_BYTES_MAX => match to_utf8(&bytes) {
+            Some(text) => Ok(escape(&text)),
+            None => Err(Failure::usage(format!("{} is not valid UTF-16", file.display()), hint)),
+        },
         Ok(_) => Err(Failure::usage(format!("{} is larger than {LIST_BYTES_MAX} bytes", file.display()), hint)),
         Err(error) => {
             let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
             Err(Failure::new(exit, format!("{}: {error}", file.display()), hint))
         }
-    }
-}
-
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(number).collect::<Vec<u16>>())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => escape(rest),
     }
 }

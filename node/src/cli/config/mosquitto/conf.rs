@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::sort;
+use banyan_system::text::to_utf8;
 
 use super::options::{Fate, Reach, classify};
 
@@ -106,7 +107,7 @@ impl Conf {
 
     fn read_file(&mut self, path: &Path, is_main: bool) -> Result<(), String> {
         let mut listener = None;
-        for (text, number) in text_of(path)?.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
+        for (text, number) in text_of(path)?.lines().map(str::trim).zip(1..) {
             if text.is_empty() || text.starts_with('#') {
                 continue;
             }
@@ -187,7 +188,8 @@ pub(super) fn text_of(path: &Path) -> Result<String, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("{} is larger than 4 MiB", path.display()));
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    let text = to_utf8(&bytes).ok_or_else(|| format!("{} is not valid UTF-16", path.display()))?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// The files `*.conf` in `folder`, in the order of mosquitto: that of the alphabet, with a capital before its small letter.
