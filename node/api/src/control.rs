@@ -127,7 +127,6 @@ async fn forget(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
         }
         ForgetError::Node(error) => error.into(),
     })?;
-    // Revocation and forgetting came with the same version.
     Ok(json_view(ForgottenPeers { peers }))
 }
 
