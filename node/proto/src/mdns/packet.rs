@@ -1,4 +1,6 @@
 //! DNS messages (RFC 1035) with the record types of service discovery.
+//!
+//! A malformed record is skipped. The crate `simple-dns` would reject the whole packet, with the good records in it.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

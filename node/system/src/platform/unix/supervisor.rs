@@ -1,4 +1,6 @@
 //! Notifies a supervisor such as systemd that the node is ready and alive, using the sd_notify(3) protocol.
+//!
+//! The crate `sd-notify` sends on a blocking socket, so a supervisor that does not read would stop the node.
 
 use std::{
     env, io,
