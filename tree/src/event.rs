@@ -92,14 +92,11 @@ pub enum MoveReason {
     Loop,
     /// The node's depth exceeded the limit.
     TooDeep,
-    /// Another node invited this node to a planned place. Only nodes up to version 0.3.0 move for this reason.
-    Called,
 }
 
 impl fmt::Display for MoveReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Called => "called",
             Self::Joined => "joined",
             Self::ParentLost => "parent_lost",
             Self::ParentSilent => "parent_silent",

@@ -56,7 +56,6 @@ mod io;
 mod load;
 mod machine;
 mod message;
-mod retired;
 mod rules;
 mod slots;
 mod source;
@@ -74,9 +73,7 @@ pub use machine::{
     notice_delay,
 };
 pub use message::path_max_of;
-pub use message::{BACKUPS_MAX, CALLED_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
-#[expect(deprecated, reason = "they are released")]
-pub use retired::{LENDER_SLOTS, LENDERS_MAX, Stripes};
+pub use message::{BACKUPS_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;

@@ -2,7 +2,6 @@
 //!
 //! The origin measures the track's rate, and pulses pass it down the tree. Each node decides for itself how many
 //! children fit, by the state of its own connections ([`Input::Fit`](crate::Input::Fit)).
-#![expect(deprecated, reason = "the field `stripes` is released")]
 
 use serde::{Deserialize, Serialize};
 
@@ -20,13 +19,9 @@ pub struct Load {
     /// assumes this value for itself. The maximum is used because one slow relay says nothing about the nodes below it.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// Whether the publisher's uplink carries only one child of this paced track, and a chain holds all followers. Origins before
-    /// version 0.2.0 set the flag whenever their uplink seems to be full.
+    /// Whether the publisher's uplink carries only one child of this paced track, and a chain holds all followers.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
-    /// Only origins up to version 0.3.0 set this field. A tree passes on `None`.
-    #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
-    pub stripes: Option<crate::Stripes>,
 }
 
 impl Load {

@@ -17,8 +17,6 @@ const SHORT_PATH_MAX: usize = 32;
 pub const BACKUPS_MAX: usize = 4;
 /// Maximum number of peers that a refusal suggests.
 pub const TRY_INSTEAD_MAX: usize = 3;
-/// Maximum number of peers that a call names.
-pub const CALLED_MAX: usize = 4096;
 
 /// The longest root path that `peer` is known to accept.
 #[must_use]
@@ -119,17 +117,6 @@ pub enum Message {
         /// The reason for a refusal. `None` if the peer relays the track; its row will show when it has a free slot.
         refused: Option<Unwilling>,
     },
-    /// An invitation to a planned place. Only nodes up to version 0.3.0 send it, and the answer is `NotComing`.
-    Call {
-        /// The publication that the sender follows.
-        source: Source,
-        /// The load that the sender's pulses will carry.
-        load: Load,
-        /// The peers that belong below the recipient. The recipient must call them in turn.
-        below: Vec<PeerId>,
-    },
-    /// The negative answer to a `Call`.
-    NotComing,
 }
 
 /// Why a node does not become a volunteer.
@@ -228,9 +215,7 @@ impl Message {
                 check_list(backups, BACKUPS_MAX)
             }
             Self::Refuse { try_instead, .. } | Self::Shed { try_instead } => check_list(try_instead, TRY_INSTEAD_MAX),
-            Self::Call { below, .. } => check_list(below, CALLED_MAX),
             Self::Join { .. }
-            | Self::NotComing
             | Self::Pulse { .. }
             | Self::Height { .. }
             | Self::Detach { .. }
@@ -247,7 +232,6 @@ impl Message {
                 Some(Self::Refuse { request: *request, reason: RefuseReason::NotHere, try_instead: Vec::new() })
             }
             Self::Accept { ticket, .. } => Some(Self::Detach { ticket: *ticket, reason: DetachReason::Cancelled }),
-            Self::Call { .. } => Some(Self::NotComing),
             _ => None,
         }
     }

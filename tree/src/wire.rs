@@ -32,22 +32,6 @@ impl Dismissal {
     }
 }
 
-/// The lender count with which an origin up to version 0.3.0 says that it is putting an unstriped chain in order.
-const NO_FORKS: u8 = u8::MAX;
-
-impl Load {
-    /// This load for a node that neither borrows nor lends. An older origin stripes an unpaced track if a chain does not hold
-    /// all followers, so such a node feeds two children.
-    #[expect(deprecated, reason = "older origins send stripes")]
-    pub(crate) fn without_stripes(self) -> Self {
-        let children_max = match self.stripes {
-            Some(stripes) if stripes.lenders != NO_FORKS && self.takes_all() => self.children_max.max(Some(2)),
-            _ => self.children_max,
-        };
-        Self { children_max, stripes: None, ..self }
-    }
-}
-
 /// The meaning of [`Load::children_max`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChildLimit {
@@ -106,18 +90,6 @@ mod tests {
         assert_eq!(Dismissal::decode(sender, vec![peer(2), sender]), Dismissal::Redirect(peer(2)));
         for named in [vec![], vec![sender], vec![sender, peer(2)], vec![peer(2), peer(3), sender]] {
             assert_eq!(Dismissal::decode(sender, named.clone()), Dismissal::Shed(named));
-        }
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "older origins send stripes")]
-    fn the_stripes_of_an_older_origin_mean_two_children() {
-        for (lenders, limit, expected) in
-            [(3, Some(1), Some(2)), (NO_FORKS, Some(1), Some(1)), (3, None, None), (3, Some(0), Some(0))]
-        {
-            let stripes = Some(crate::Stripes { lenders, ..Default::default() });
-            let load = Load { children_max: limit, stripes, ..Load::default() }.without_stripes();
-            assert_eq!((load.children_max, load.stripes), (expected, None));
         }
     }
 }

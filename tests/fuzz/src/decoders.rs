@@ -47,8 +47,6 @@ fn frames(mut decoder: Decoder, data: &[u8], step: usize) -> Vec<BytesMut> {
                     assert_eq!(bytes.len(), frame.wire_bytes());
                     match frame {
                         Frame::Chunk(run) => frames.extend(run.singles().map(|chunk| BytesMut::from(&chunk.wire[..]))),
-                        // Only a decoder of runs takes the stub of several objects.
-                        Frame::Stub(_) if bytes[17..21] != 1_u32.to_be_bytes() => return frames,
                         _ => frames.push(bytes),
                     }
                 }

@@ -115,6 +115,6 @@ impl World {
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();
-        Some(Carried { track, arrived, held: sampled.held.take(now), flows, lent: 0 })
+        Some(Carried { track, arrived, held: sampled.held.take(now), flows })
     }
 }

@@ -201,8 +201,6 @@ impl Tree {
                 Dismissal::Shed(named) => self.on_shed(now, cx, from, named),
                 Dismissal::Redirect(to) => self.on_redirect(now, cx, from, to),
             },
-            Message::Call { .. } => self.send(from, Message::NotComing),
-            Message::NotComing => {}
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
         }

@@ -92,14 +92,6 @@ fn a_relay_without_an_estimate_follows_the_origin_into_a_chain_at_once() {
 }
 
 #[test]
-fn the_call_of_an_older_node_is_declined() {
-    let mut solo = in_chain();
-    solo.message(peer(30), Message::Call { source: SOURCE, load: load(), below: vec![peer(20)] });
-    assert!(solo.sent(peer(30), Message::NotComing));
-    assert_eq!((solo.all_asked(), solo.tree.parent()), (vec![], Some(peer(100))));
-}
-
-#[test]
 fn a_site_that_is_narrow_outwards_sends_the_next_site_to_its_own_feeder() {
     for is_narrow in [false, true] {
         let mut solo = in_chain();

@@ -30,14 +30,13 @@ fn number() -> impl Strategy<Value = u64> {
     prop_oneof![4 => Just(OWN), 1 => any::<u64>()]
 }
 
-#[expect(deprecated, reason = "older origins send stripes")]
 fn load() -> impl Strategy<Value = Load> {
-    let stripes =
-        (height(), any::<[bool; 2]>(), height(), height()).prop_map(|(lenders, [live, calling], spare, borrow)| {
-            banyan_tree::Stripes { lenders, live, calling, spare, borrow }
-        });
-    (number(), prop::option::of(0..3_u16), prop::option::of(number()), prop::option::of(stripes))
-        .prop_map(|(rate, children_max, uplink, stripes)| Load { rate, children_max, uplink, full: false, stripes })
+    (number(), prop::option::of(0..3_u16), prop::option::of(number())).prop_map(|(rate, children_max, uplink)| Load {
+        rate,
+        children_max,
+        uplink,
+        full: false,
+    })
 }
 
 fn message() -> impl Strategy<Value = Message> {
@@ -69,12 +68,6 @@ fn message() -> impl Strategy<Value = Message> {
             backups
         }),
         (number(), prop::option::of(load())).prop_map(|(origin_age_ms, load)| Message::Pulse { origin_age_ms, load }),
-        (source(), load(), vec(any_peer(), 0..5)).prop_map(|(source, load, below)| Message::Call {
-            source,
-            load,
-            below
-        }),
-        Just(Message::NotComing),
         (height(), prop::option::of(any_peer())).prop_map(|(height, last)| Message::Height { height, last }),
         (number(), detach).prop_map(|(ticket, reason)| Message::Detach { ticket, reason }),
         vec(any_peer(), 0..4).prop_map(|try_instead| Message::Shed { try_instead }),

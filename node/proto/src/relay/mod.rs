@@ -19,7 +19,6 @@ pub mod opening;
 pub mod pull;
 pub mod ring;
 pub mod seal;
-pub mod stripes;
 pub mod track;
 pub mod window;
 

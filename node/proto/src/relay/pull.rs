@@ -211,13 +211,7 @@ impl Pull {
             Frame::Mark(start) => track.take_start(start),
             Frame::Pause(_) => track.set_paused(),
             Frame::CutOff => return Err(PullError::CutOff),
-            Frame::Start { .. }
-            | Frame::Ack(_)
-            | Frame::Leave
-            | Frame::Lenders(_)
-            | Frame::Stub(_)
-            | Frame::Borrow(_)
-            | Frame::Lent(_) => return Err(PullError::Unexpected),
+            Frame::Start { .. } | Frame::Ack(_) | Frame::Leave => return Err(PullError::Unexpected),
         }
         Ok(None)
     }

@@ -14,7 +14,7 @@ const SLOW_AFTER_MOVE: Duration = Duration::from_secs(4);
 impl Tree {
     /// Applies a new load, which this node has measured as the origin or received from its parent.
     pub(crate) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
-        let load = self.carry_over_ban(now, cx, load.without_stripes());
+        let load = self.carry_over_ban(now, cx, load);
         let limit_before = self.children_max();
         let before = std::mem::replace(&mut self.shape.load, load);
         // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.

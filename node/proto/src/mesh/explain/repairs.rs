@@ -102,7 +102,7 @@ impl RepairLog {
         let began = now.checked_sub(found.took).unwrap_or(now);
         if self.current(track).is_none_or(|entry| entry.found.is_some()) {
             let by = match found.reason {
-                MoveReason::Joined | MoveReason::MovedUp | MoveReason::Called | MoveReason::OriginChanged => return,
+                MoveReason::Joined | MoveReason::MovedUp | MoveReason::OriginChanged => return,
                 MoveReason::ParentLost | MoveReason::ParentSilent => "silence",
                 MoveReason::Withheld => "objects",
                 MoveReason::ParentGone => "table",

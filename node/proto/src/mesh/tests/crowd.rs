@@ -208,7 +208,7 @@ fn lagging_children_cause_no_roll_call() {
             let flow = |child| Flow { child, bytes: rate / 20, behind: SECOND * tenth / 10, reach: None };
             let children = world.mesh(0).tree(&track()).expect("it publishes").children().map(|(child, _)| flow(child));
             let (flows, held) = (children.collect(), Duration::ZERO);
-            let tracks = vec![Carried { track: track(), arrived: rate / 10, held, flows, lent: 0 }];
+            let tracks = vec![Carried { track: track(), arrived: rate / 10, held, flows }];
             world.input(origin, Input::Traffic(Traffic { tracks, packages: 0 }));
             world.run(SECOND / 10);
             let now = world.now;

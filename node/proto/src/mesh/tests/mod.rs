@@ -357,7 +357,7 @@ impl World {
         while self.now < end {
             self.run(SAMPLE_EVERY);
             let flows = vec![Flow { child: self.order[1], bytes, behind: Duration::ZERO, reach: None }];
-            let carried = Carried { track: track(), arrived: bytes, held: SAMPLE_EVERY, flows, lent: 0 };
+            let carried = Carried { track: track(), arrived: bytes, held: SAMPLE_EVERY, flows };
             self.input(self.order[0], Input::Traffic(Traffic { tracks: vec![carried], packages: 0 }));
         }
     }

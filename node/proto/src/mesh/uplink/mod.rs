@@ -77,8 +77,6 @@ pub struct Carried {
     pub held: Duration,
     /// The traffic to each child.
     pub flows: Vec<Flow>,
-    /// Ignored: tracks are not striped.
-    pub lent: u64,
 }
 
 /// One child's traffic since the last sample.

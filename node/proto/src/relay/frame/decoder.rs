@@ -3,10 +3,10 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
-    BORROW, CHUNK_BYTES_MAX, CHUNKS_MAX, CONTROL, Chunk, FIRST, Frame, HEADER, HEADER_BYTES, LAST, LENT, RUN_BYTES_MAX,
-    SEAL_BYTES, STUB, read_header,
+    CHUNK_BYTES_MAX, CHUNKS_MAX, CONTROL, Chunk, FIRST, Frame, HEADER, HEADER_BYTES, LAST, RUN_BYTES_MAX, SEAL_BYTES,
+    read_header,
 };
-use crate::relay::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal, stripes::Stub};
+use crate::relay::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal};
 
 /// Largest payload of a control frame, in bytes.
 const CONTROL_BYTES_MAX: usize = 96;
@@ -71,7 +71,7 @@ impl Decoder {
             return Ok(None);
         };
         let limit = match flags {
-            HEADER | LENT => HEADER_BYTES + CHUNK_BYTES_MAX,
+            HEADER => HEADER_BYTES + CHUNK_BYTES_MAX,
             _ if flags & CONTROL == 0 => CHUNK_BYTES_MAX,
             _ => CONTROL_BYTES_MAX,
         };
@@ -94,12 +94,6 @@ impl Decoder {
                 Frame::Retract(place) => {
                     self.open =
                         (place.chunk > 0).then_some((place.id, place.chunk, place.chunk as usize * CHUNK_BYTES_MAX));
-                }
-                Frame::Stub(stub) if stub.count > 1 && !self.runs => {
-                    return Err(FrameError::BadControl { flags, length });
-                }
-                Frame::Stub(stub) => {
-                    self.check_order(id, stub.position.chunk == 0, stub.last, stub.bytes as usize - HEADER_BYTES)?;
                 }
                 _ => {}
             }
@@ -187,13 +181,7 @@ impl Frame {
             }
             (0x8A, 16) => Self::Mark(StartPoint { id, header: (payload.get_u64(), payload.get_u64()) }),
             (0x8B, 0) => Self::Pause(id),
-            (0x8C, 0) => Self::Lenders(u8::try_from(id).unwrap_or(u8::MAX)),
-            (STUB | BORROW, length @ Stub::BYTES) => {
-                let stub = Stub::decode(id, payload).ok_or(FrameError::BadControl { flags, length })?;
-                if flags == STUB { Self::Stub(stub) } else { Self::Borrow(stub) }
-            }
-            (LENT, _) => Self::Lent(payload),
-            (0x80..=BORROW, length) => return Err(FrameError::BadControl { flags, length }),
+            (0x80..=0x8B, length) => return Err(FrameError::BadControl { flags, length }),
             _ => return Err(FrameError::UnknownFlags(flags)),
         };
         Ok(frame)

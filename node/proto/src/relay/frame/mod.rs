@@ -12,7 +12,7 @@ mod decoder;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use self::decoder::{Decoder, FrameError};
-use super::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal, stripes::Stub};
+use super::{OBJECT_BYTES_MAX, marks::StartPoint, ring::Position, seal::Seal};
 
 /// Bytes before the payload.
 pub const HEADER_BYTES: usize = 13;
@@ -26,11 +26,8 @@ pub const CHUNKS_MAX: u32 = (OBJECT_BYTES_MAX / CHUNK_BYTES_MAX) as u32;
 const FIRST: u8 = 0x01;
 const LAST: u8 = 0x02;
 const CONTROL: u8 = 0x80;
-/// `HEADER` and `LENT` are the only control frames that may be as long as a chunk.
+/// The only control frame that may be as long as a chunk.
 const HEADER: u8 = CONTROL | 9;
-const LENT: u8 = CONTROL | 15;
-const STUB: u8 = CONTROL | 13;
-const BORROW: u8 = CONTROL | 14;
 
 /// Payload bytes of a seal.
 const SEAL_BYTES: usize = 81;
@@ -81,15 +78,6 @@ pub enum Frame {
     Mark(StartPoint),
     /// Parent to child: the end at this id is only a pause; the source may come back.
     Pause(u64),
-    /// Child to parent: the number of the child's lenders. This frame and the next three belong to
-    /// [stripes](super::stripes), and only nodes up to version 0.3.0 exchange them.
-    Lenders(u8),
-    /// Parent to child: get the next chunk from a lender. Sent only to a child that has reported lenders.
-    Stub(Stub),
-    /// Borrower to lender: send this chunk.
-    Borrow(Stub),
-    /// Lender to borrower: the frames of the next requested chunk; empty if the lender lacks it.
-    Lent(Bytes),
 }
 
 /// A piece of an object, or a run of single-chunk objects, in wire format.
@@ -151,16 +139,6 @@ impl Chunk {
             offset += single.wire.len();
             single
         })
-    }
-
-    /// Whether `wire` matches the other fields. Always true for chunks from a [`Decoder`].
-    pub(super) fn is_well_formed(&self) -> bool {
-        let flags = if self.first { FIRST } else { 0 } | if self.last { LAST } else { 0 };
-        let rest = (self.id..self.end()).try_fold(&self.wire[..], |rest, id| {
-            let (.., length) = read_header(rest).filter(|header| (header.0, header.1) == (id, flags))?;
-            rest[HEADER_BYTES..].get(length..)
-        });
-        rest.is_some_and(<[u8]>::is_empty)
     }
 
     /// The object whose frame begins at this offset.
@@ -276,16 +254,6 @@ impl Frame {
                 out.put_u64(start.header.1);
             }
             Self::Pause(id) => write_header(out, *id, CONTROL | 11, 0),
-            Self::Lenders(lenders) => write_header(out, (*lenders).into(), CONTROL | 12, 0),
-            Self::Stub(stub) | Self::Borrow(stub) => {
-                let flags = if matches!(self, Self::Stub(_)) { STUB } else { BORROW };
-                write_header(out, stub.position.id, flags, Stub::BYTES as u32);
-                stub.encode(out);
-            }
-            Self::Lent(wire) => {
-                write_header(out, 0, LENT, u32::try_from(wire.len()).expect("a chunk is at most 64 KiB"));
-                out.put_slice(wire);
-            }
         }
     }
 
@@ -300,15 +268,7 @@ impl Frame {
             Self::Retract(_) => HEADER_BYTES + 4,
             Self::Header(chunk) => HEADER_BYTES + chunk.wire.len(),
             Self::Mark(_) => HEADER_BYTES + 16,
-            Self::Stub(_) | Self::Borrow(_) => HEADER_BYTES + Stub::BYTES,
-            Self::Lent(wire) => HEADER_BYTES + wire.len(),
-            Self::Lenders(_)
-            | Self::Stable(_)
-            | Self::End(_)
-            | Self::CutOff
-            | Self::Ack(_)
-            | Self::Leave
-            | Self::Pause(_) => HEADER_BYTES,
+            Self::Stable(_) | Self::End(_) | Self::CutOff | Self::Ack(_) | Self::Leave | Self::Pause(_) => HEADER_BYTES,
         }
     }
 }

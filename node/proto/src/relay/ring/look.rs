@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Content, Cursor, Position, Ring};
+use super::{Content, Cursor, Ring};
 use crate::relay::frame::{self, Chunk};
 
 impl Cursor {
@@ -43,21 +43,6 @@ impl Ring {
             }
         }
         Some(found)
-    }
-
-    /// The encoded frames of the chunk at `position`, or of `count` whole objects from there on. Returns `None` unless the
-    /// frames are stored and total `bytes` bytes. The objects may span several entries, because each node forms its own runs.
-    #[must_use]
-    pub fn wire_at(&self, position: Position, count: u32, bytes: usize) -> Option<Bytes> {
-        let entry = self.entries.get(self.index_of(position.id) + position.chunk as usize)?;
-        if let Content::Chunk(chunk) = &entry.content
-            && (entry.position(), chunk.count) == (position, count)
-        {
-            return (chunk.wire.len() == bytes).then(|| chunk.wire.clone());
-        }
-        let objects = self.objects(position.id, position.id.checked_add(count.into())?)?;
-        let frames: Vec<&[u8]> = objects.iter().map(|object| &object.wire[..]).collect();
-        (frames.iter().map(|frame| frame.len()).sum::<usize>() == bytes).then(|| frames.concat().into())
     }
 
     /// Whether entries were evicted before `cursor` read them.

@@ -121,6 +121,6 @@ impl LocalTrack {
             (arrived, held) = (0, Duration::ZERO);
             flows.iter_mut().for_each(|flow| flow.behind = Duration::ZERO);
         }
-        Carried { track: track.clone(), arrived, held, flows, lent: 0 }
+        Carried { track: track.clone(), arrived, held, flows }
     }
 }
