@@ -6,7 +6,7 @@ use banyan_gossip::{
     Config, Deed, Gossip, Input, LocalPeer, Message, Output, PeerId, Role, Row, TrackEntry, TrackName,
 };
 use banyan_node::mesh::Control;
-use banyan_tree::{LinkSettings, RefuseReason, Source};
+use banyan_tree::{RefuseReason, Source};
 
 use crate::{keys::SimKeys, world::World};
 
@@ -179,7 +179,6 @@ impl Liar {
             source: Source { epoch, origin: self.origin },
             origin_age_ms: 0,
             backups: Vec::new(),
-            settings: LinkSettings::default(),
         }
     }
 }

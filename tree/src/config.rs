@@ -2,31 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize};
-
 use crate::{PATH_MAX, Rules};
-
-/// The settings that a parent sends when it accepts a child. They are binding for that session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LinkSettings {
-    /// Minimum number of objects that the child's ring keeps.
-    pub ring_objects: u32,
-    /// Least time for which the child's ring keeps objects, in milliseconds.
-    pub ring_ms: u32,
-    /// Maximum number of payload bytes that the child's ring keeps.
-    pub ring_bytes: u32,
-    /// Interval between the parent's pulses (heartbeats), in milliseconds. A parent sends 0 if each pulse is valid until
-    /// the next.
-    pub heartbeat_ms: u32,
-    /// Number of backup parents that the child chooses in advance.
-    pub backups: u8,
-}
-
-impl Default for LinkSettings {
-    fn default() -> Self {
-        Self { ring_objects: 256, ring_ms: 5_000, ring_bytes: 8 << 20, heartbeat_ms: 100, backups: 3 }
-    }
-}
 
 /// The settings of a tree, such as its limits and timeouts.
 ///
@@ -41,8 +17,10 @@ pub struct Config {
     pub repair_slots: u16,
     /// A peer's free slots count only up to this number, whatever its row claims.
     pub capacity_ceiling: u16,
-    /// The settings that this node sends to its children.
-    pub settings: LinkSettings,
+    /// Interval between the pulses (heartbeats) to the children of a track that is not light. It must be above zero.
+    pub heartbeat: Duration,
+    /// Number of backup parents that a node chooses in advance.
+    pub backups: u8,
     /// Time for which a reserved slot waits for the child's data stream.
     pub reserve: Duration,
     /// Timeout for opening a data stream.
@@ -96,7 +74,8 @@ impl Default for Config {
             max_depth: PATH_MAX as u8,
             repair_slots: 2,
             capacity_ceiling: 32,
-            settings: LinkSettings::default(),
+            heartbeat: Duration::from_millis(100),
+            backups: 3,
             reserve: Duration::from_secs(2),
             open_timeout: Duration::from_secs(2),
             connect_timeout: Duration::from_secs(2),

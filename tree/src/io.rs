@@ -8,7 +8,7 @@ use std::{
 
 use banyan_gossip::{PeerId, table::PeerTable};
 
-use crate::{Event, LinkSettings, Load, Message, Rules, SlotPool};
+use crate::{Event, Load, Message, Rules, SlotPool};
 
 /// The state of the node that a tree reads or changes.
 pub struct Context<'a> {
@@ -206,8 +206,6 @@ pub enum Output {
         origin: PeerId,
         /// The depth that this node will have as a child of this parent.
         depth: u8,
-        /// The parent's settings for this session.
-        settings: LinkSettings,
     },
     /// Close the data stream from a parent. No input is expected in response.
     Close {

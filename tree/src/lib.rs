@@ -59,20 +59,17 @@ mod message;
 mod rules;
 mod slots;
 mod source;
-mod wire;
 
-pub use config::{Config, LinkSettings};
+pub use config::Config;
 pub use directive::{Directive, Effect};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
 pub use io::{Context, Input, Links, Output};
-pub use load::{LIGHT_BYTES_PER_S, SHARE_OF_TWO};
-pub use load::{Load, SHARE, SHARE_ALONE};
-pub use machine::{CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict};
+pub use load::{ChildLimit, LIGHT_BYTES_PER_S, Load, SHARE, SHARE_ALONE, SHARE_OF_TWO};
 pub use machine::{
+    CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict,
     crowd::{DOUBLING, Offers},
     notice_delay,
 };
-pub use message::path_max_of;
 pub use message::{BACKUPS_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;

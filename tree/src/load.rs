@@ -11,10 +11,9 @@ pub struct Load {
     /// Bytes a second that are sent to each child; 0 while unknown.
     #[serde(rename = "r", default)]
     pub rate: u64,
-    /// Limit on each node's children, whatever its bandwidth. It is small for a track that is published at full speed. It
-    /// is 0 if the link of the receiving node is too slow.
+    /// The limit on the receiver's children, whatever its bandwidth.
     #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
-    pub children_max: Option<u16>,
+    pub child_limit: Option<ChildLimit>,
     /// The fastest uplink measured at the sender or any of its ancestors, in bytes a second. A node without a measurement
     /// assumes this value for itself. The maximum is used because one slow relay says nothing about the nodes below it.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
@@ -24,16 +23,39 @@ pub struct Load {
     pub full: bool,
 }
 
+/// A limit on a node's children that does not follow from its uplink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChildLimit {
+    /// The track is unpaced, and every node feeds at most so many children.
+    #[serde(rename = "e")]
+    Everywhere(u16),
+    /// The receiver may not relay, because its own link is too slow.
+    #[serde(rename = "b")]
+    Banned,
+}
+
 impl Load {
     /// Whether the track is unpaced: published at full speed, so that it uses all the bandwidth of a link.
     #[must_use]
-    pub fn takes_all(&self) -> bool {
-        self.children_max.is_some_and(|most| most > 0)
+    pub const fn takes_all(&self) -> bool {
+        matches!(self.child_limit, Some(ChildLimit::Everywhere(_)))
+    }
+
+    /// Whether the tree is the chain of an unpaced track.
+    #[must_use]
+    pub fn is_unpaced_chain(&self) -> bool {
+        self.child_limit == Some(ChildLimit::Everywhere(1))
+    }
+
+    /// Whether the parent has found the receiver's link too slow, and forbids it to relay.
+    #[must_use]
+    pub fn is_banned(&self) -> bool {
+        self.child_limit == Some(ChildLimit::Banned)
     }
 
     /// Whether the track's rate is too low to load a link noticeably.
     #[must_use]
-    pub fn is_light(&self) -> bool {
+    pub const fn is_light(&self) -> bool {
         self.rate < LIGHT_BYTES_PER_S && !self.takes_all()
     }
 

@@ -4,25 +4,17 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use banyan_gossip::{PeerId, table::PeerTable};
+use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
-use crate::{DetachReason, LinkSettings, Load, Source};
+use crate::{DetachReason, Load, Source};
 
 /// Longest root path.
 pub const PATH_MAX: usize = 250;
-/// Longest root path that a node up to version 0.3.0 accepts.
-const SHORT_PATH_MAX: usize = 32;
 /// Maximum number of backups that a parent names.
 pub const BACKUPS_MAX: usize = 4;
 /// Maximum number of peers that a refusal suggests.
 pub const TRY_INSTEAD_MAX: usize = 3;
-
-/// The longest root path that `peer` is known to accept.
-#[must_use]
-pub fn path_max_of(peers: &PeerTable, peer: &PeerId) -> usize {
-    if peers.live(peer).is_some() { PATH_MAX } else { SHORT_PATH_MAX }
-}
 
 /// One message about one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +49,6 @@ pub enum Message {
         origin_age_ms: u64,
         /// Other children of the sender.
         backups: Vec<PeerId>,
-        /// The parent's settings, which are binding for this session.
-        settings: LinkSettings,
     },
     /// The negative answer to a `Join`.
     Refuse {
@@ -79,7 +69,7 @@ pub enum Message {
         /// Other children of the sender.
         backups: Vec<PeerId>,
     },
-    /// A heartbeat to a child, sent at intervals or when its content changes ([`LinkSettings::heartbeat_ms`]).
+    /// A heartbeat to a child, valid until the next. On a light track it is sent only when its content changes.
     Pulse {
         /// Time since the sender last heard of the origin, in milliseconds.
         origin_age_ms: u64,
@@ -106,6 +96,11 @@ pub enum Message {
     Shed {
         /// Peers that may have room.
         try_instead: Vec<PeerId>,
+    },
+    /// A request to a child to move into another site. The child stays if it finds no place there.
+    Redirect {
+        /// The peer in that site that the child asks first.
+        to: PeerId,
     },
     /// A request to a peer outside of the track to relay it, because every slot is taken.
     Summon {
@@ -219,6 +214,7 @@ impl Message {
             | Self::Pulse { .. }
             | Self::Height { .. }
             | Self::Detach { .. }
+            | Self::Redirect { .. }
             | Self::Summon { .. }
             | Self::Summoned { .. } => Ok(()),
         }

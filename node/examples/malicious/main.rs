@@ -20,7 +20,7 @@ use banyan_node::{
     net::host::{self, ConnectionId, Door, Host, HostConfig, HostEvent, Limits, Multiaddr, Stream},
     relay::{Opening, OpeningFrom},
 };
-use banyan_tree::{DetachReason, LinkSettings, RefuseReason, Source};
+use banyan_tree::{DetachReason, RefuseReason, Source};
 use clap::Parser;
 use futures::{AsyncReadExt, AsyncWriteExt, io::WriteHalf};
 use serde::Serialize;
@@ -358,7 +358,6 @@ impl Member {
             source,
             origin_age_ms: 0,
             backups: Vec::new(),
-            settings: LinkSettings::default(),
         })
     }
 

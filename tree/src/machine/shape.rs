@@ -9,7 +9,7 @@
 
 use banyan_gossip::{PeerId, table::PeerTable};
 
-use crate::{Load, wire::ChildLimit};
+use crate::{ChildLimit, Load};
 
 /// The facts from which the shape of a tree follows.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,22 +26,22 @@ impl Shape {
     // --- The track ---------------------------------------------------------------------------
 
     /// Whether the track's rate is unknown, or too low to load a link.
-    pub(crate) fn is_light(&self) -> bool {
+    pub(crate) const fn is_light(&self) -> bool {
         self.load.is_light()
     }
 
     /// Whether the track is published at full speed, so that it takes all the bandwidth of a link.
-    pub(crate) fn is_unpaced(&self) -> bool {
+    pub(crate) const fn is_unpaced(&self) -> bool {
         self.load.takes_all()
     }
 
     /// Whether the track is paced and heavy, so that a node behind a full link can lag by seconds.
-    pub(crate) fn can_lag(&self) -> bool {
+    pub(crate) const fn can_lag(&self) -> bool {
         !self.is_light() && !self.is_unpaced()
     }
 
     /// Whether the track must not have gaps. An unpaced track is always reliable.
-    pub(crate) fn is_lossless(&self) -> bool {
+    pub(crate) const fn is_lossless(&self) -> bool {
         self.is_reliable || self.is_unpaced()
     }
 
@@ -54,11 +54,9 @@ impl Shape {
 
     /// Whether a node may feed only one child, so that the tree must be a chain.
     pub(crate) fn is_chain(&self) -> bool {
-        match self.child_limit() {
-            ChildLimit::Everywhere(most) => most == 1,
-            ChildLimit::None | ChildLimit::Banned => {
-                self.best_uplink().is_some_and(|uplink| self.load.fitting_into(uplink) <= 1)
-            }
+        match self.load.child_limit {
+            Some(ChildLimit::Everywhere(most)) => most == 1,
+            _ => self.best_uplink().is_some_and(|uplink| self.load.fitting_into(uplink) <= 1),
         }
     }
 
@@ -68,17 +66,7 @@ impl Shape {
         self.load.full && self.uplink.is_none() && self.is_chain()
     }
 
-    /// Whether the tree is the chain of an unpaced track.
-    pub(crate) fn is_unpaced_chain(&self) -> bool {
-        self.child_limit() == ChildLimit::Everywhere(1)
-    }
-
     // --- The nodes ---------------------------------------------------------------------------
-
-    /// The limit on this node's children that its parent has sent.
-    pub(crate) const fn child_limit(&self) -> ChildLimit {
-        ChildLimit::decode(&self.load)
-    }
 
     /// The fastest uplink that was measured at this node or its ancestors, in bytes a second.
     pub(crate) fn best_uplink(&self) -> Option<u64> {

@@ -13,7 +13,6 @@ use crate::{
     Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
     directive::{Directive, Effect},
     source::OriginAge,
-    wire::Dismissal,
 };
 
 impl Tree {
@@ -167,7 +166,7 @@ impl Tree {
             Message::Join { request, source, height, need, repair, lost } => {
                 self.on_join(now, cx, &Join { peer: from, request, source, height, need, repair, lost });
             }
-            Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings } => {
+            Message::Accept { request, ticket, path, source, origin_age_ms, backups } => {
                 let age = OriginAge::from_ms(now, origin_age_ms);
                 let deadline = now + self.config.open_timeout;
                 let opening = Opening {
@@ -177,7 +176,6 @@ impl Tree {
                     source,
                     age,
                     siblings: backups,
-                    settings,
                     deadline,
                     trial: None,
                     known: 0,
@@ -197,10 +195,8 @@ impl Tree {
             }
             Message::Height { height, last } => self.children.set_height(&from, height, last),
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
-            Message::Shed { try_instead } => match Dismissal::decode(from, try_instead) {
-                Dismissal::Shed(named) => self.on_shed(now, cx, from, named),
-                Dismissal::Redirect(to) => self.on_redirect(now, cx, from, to),
-            },
+            Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
+            Message::Redirect { to } => self.on_redirect(now, cx, from, to),
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
         }

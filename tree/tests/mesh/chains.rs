@@ -1,16 +1,13 @@
 //! A tree becomes a chain in one step, whatever its shape and size.
 
-use std::ops::RangeInclusive;
-
 use banyan_testkit::fresh_seeds;
-use banyan_tree::{Config, Event, Input, Load, MoveReason};
+use banyan_tree::{ChildLimit, Config, Event, Input, Load, MoveReason};
 
 use crate::world::{Delays, World, ms, peer, s};
 
-/// A tree of `count` followers with drawn capacities. The nodes in `older` take only short root paths.
-fn drawn_tree(seed: u64, count: u16, older: RangeInclusive<u16>) -> World {
+/// A tree of `count` followers with drawn capacities.
+fn drawn_tree(seed: u64, count: u16) -> World {
     let mut world = World::new(seed, Delays::LAN);
-    world.current = (0..=count).filter(|number| !older.contains(number)).map(peer).collect();
     world.origin(4, Config::default());
     for number in 1..=count {
         let capacity = world.rng.u16(1..6);
@@ -39,13 +36,13 @@ fn come_to_rest(world: &mut World) {
 
 fn demand_a_chain(world: &mut World) {
     world.events.clear();
-    world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+    world.input(0, Input::Load(Load { child_limit: Some(ChildLimit::Everywhere(1)), ..Load::default() }));
 }
 
 #[test]
 fn each_node_moves_at_most_once_and_asks_only_its_new_parent() {
     for (seed, count) in fresh_seeds(5).map(|seed| (seed, [2, 5, 17, 40, 140][seed as usize % 5])) {
-        let mut world = drawn_tree(seed, count, u16::MAX..=u16::MAX);
+        let mut world = drawn_tree(seed, count);
         come_to_rest(&mut world);
         world.never_starving = (1..=count).map(peer).collect();
         demand_a_chain(&mut world);
@@ -56,19 +53,6 @@ fn each_node_moves_at_most_once_and_asks_only_its_new_parent() {
                 assert!(*tries == 1 && !moved.contains(number), "seed {seed}: node {number}, {tries} tries");
                 moved.push(*number);
             }
-        }
-    }
-}
-
-#[test]
-fn an_older_node_never_lies_below_the_depth_that_it_accepts() {
-    for seed in fresh_seeds(1) {
-        let mut world = drawn_tree(seed, 45, 1..=10);
-        demand_a_chain(&mut world);
-        world.run(s(3));
-        for number in 1..=10 {
-            let tree = world.tree(number);
-            assert!(tree.root_path().len() <= 32, "seed {seed}: node {number} is at {:?}", tree.depth());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Voluntary moves: better places, lowered and raised capacities.
 
-use banyan_tree::{Config, Event, Input, Load, MoveReason};
+use banyan_tree::{ChildLimit, Config, Event, Input, Load, MoveReason};
 
 use crate::world::{Delays, World, chain, ms, peer, s};
 
@@ -212,7 +212,7 @@ fn moves(world: &World) -> usize {
 fn a_star_becomes_a_chain_when_the_track_takes_all_there_is() {
     for seed in banyan_testkit::seeds(0..10) {
         let mut world = star(seed, 20);
-        world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+        world.input(0, Input::Load(Load { child_limit: Some(ChildLimit::Everywhere(1)), ..Load::default() }));
         world.run(s(2));
         assert_eq!(world.greatest_depth(), 20, "seed {seed}");
         assert!(moves(&world) <= 2 * 20, "seed {seed}: {} moves", moves(&world));
@@ -238,7 +238,7 @@ fn an_orphan_of_a_chain_takes_no_gap_while_a_full_node_holds_its_next_object() {
         world.never_starving.clear();
         // The track is unpaced, or takes more than half of each uplink.
         if seed % 2 == 0 {
-            world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+            world.input(0, Input::Load(Load { child_limit: Some(ChildLimit::Everywhere(1)), ..Load::default() }));
         } else {
             world.input(0, Input::Load(Load { rate: 600_000, ..Load::default() }));
             world.run(s(1));

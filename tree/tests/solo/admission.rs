@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName, table::PeerTable};
 use banyan_tree::{
-    Config, Context, DetachReason, Event, Input, LinkSettings, Links, Load, Message, Output, RefuseReason, SlotPool,
+    ChildLimit, Config, Context, DetachReason, Event, Input, Links, Load, Message, Output, RefuseReason, SlotPool,
     Source, Tree,
 };
 
@@ -166,9 +166,9 @@ fn node_below_the_limit_detaches_and_the_one_at_the_limit_stays() {
 #[test]
 fn detached_and_stale_nodes_accept_nobody() {
     let mut solo = Solo::member(2, 8, Config::default());
-    solo.pass(Duration::from_millis(2_999));
+    solo.message(peer(100), Message::Pulse { origin_age_ms: 2_999, load: None });
     assert!(solo.ask(peer(10), join(1)).is_ok());
-    solo.pass(Duration::from_millis(1));
+    solo.message(peer(100), Message::Pulse { origin_age_ms: 3_000, load: None });
     assert_eq!(solo.ask(peer(11), join(2)), Err(RefuseReason::Detached));
     assert_eq!(solo.tree.depth(), None);
     solo.message(peer(100), Message::Pulse { origin_age_ms: 100, load: None });
@@ -219,15 +219,10 @@ fn child_that_asks_anew_replaces_its_session_and_late_news_of_the_old_one_do_not
 }
 
 #[test]
-fn settings_of_the_parent_hold_for_the_child() {
-    let settings = LinkSettings { ring_objects: 1_000, heartbeat_ms: 50, ..LinkSettings::default() };
-    let mut solo = Solo::origin(2, Config { settings, ..Config::default() });
+fn a_heavy_track_has_a_pulse_at_every_heartbeat() {
+    let mut solo = Solo::origin(2, Config { heartbeat: Duration::from_millis(50), ..Config::default() });
+    solo.input(Input::Load(Load { rate: 100_000, ..Load::default() }));
     solo.take(peer(10));
-    let handed = solo.outputs.iter().find_map(|output| match output {
-        Output::Send { message: Message::Accept { settings, .. }, .. } => Some(*settings),
-        _ => None,
-    });
-    assert_eq!(handed, Some(settings));
     solo.outputs.clear();
     solo.pass(Duration::from_millis(1_000));
     let is_pulse = |output: &&Output| matches!(output, Output::Send { message: Message::Pulse { .. }, .. });
@@ -352,7 +347,7 @@ fn leaves_stay_while_there_are_fewer_slots_than_children() {
 #[test]
 fn a_limit_on_children_ends_when_the_parent_tells_of_none() {
     let mut solo = Solo::member(2, 8, Config::default());
-    let limited = Load { children_max: Some(1), ..Load::default() };
+    let limited = Load { child_limit: Some(ChildLimit::Everywhere(1)), ..Load::default() };
     for (load, most) in [(Some(limited), 1), (None, u16::MAX)] {
         solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load });
         assert_eq!(solo.tree.children_max(), most);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_gossip::{PeerId, Presence};
 use banyan_tree::{
-    Config, DetachReason, Event, Input, LinkSettings, Load, Message, MoveReason, Output, RefuseReason, Source, State,
+    Config, DetachReason, Event, Input, Load, Message, MoveReason, Output, PATH_MAX, RefuseReason, Source, State,
     StuckReason,
 };
 
@@ -217,7 +217,6 @@ fn acceptance_below_oneself_or_of_an_older_publication_is_declined() {
         source: Source { epoch: SOURCE.epoch - 1, ..SOURCE },
         origin_age_ms: 0,
         backups: Vec::new(),
-        settings: LinkSettings::default(),
     };
     solo.message(second, older);
     assert!(solo.sent(second, Message::Detach { ticket: 6, reason: DetachReason::OriginChanged }));
@@ -332,11 +331,11 @@ fn a_move_up_is_given_up_if_the_place_is_deeper_than_its_row_said() {
 #[test]
 fn a_node_that_sinks_to_the_depth_limit_lets_its_children_go() {
     let mut solo = Solo::member(2, 4, Config::default());
-    // Peer 10 has no row that would allow a longer path.
     let ticket = solo.take(peer(10));
-    let path: Vec<PeerId> = [ORIGIN].into_iter().chain((100..131).rev().map(peer)).collect();
+    let between = (2..=u8::MAX).filter(|number| ![10, 50, 100].contains(number)).take(PATH_MAX - 2);
+    let path: Vec<PeerId> = [ORIGIN].into_iter().chain(between.chain([100]).map(peer)).collect();
     solo.message(peer(100), path_message(&path));
-    assert_eq!(solo.tree.depth(), Some(32));
+    assert_eq!(solo.tree.depth().map(usize::from), Some(PATH_MAX));
     assert!(solo.sent(peer(10), Message::Detach { ticket, reason: DetachReason::TooDeep }));
 }
 

@@ -1,12 +1,12 @@
 //! Trees in which everybody feeds one child, so that there is only one free place.
 
 use banyan_gossip::{Presence, Role, TrackEntry};
-use banyan_tree::{Config, Input, Load, Message, RefuseReason};
+use banyan_tree::{ChildLimit, Config, Input, Load, Message, RefuseReason};
 
 use crate::kit::{SOURCE, Solo, join, ms, peer};
 
 fn load() -> Load {
-    Load { children_max: Some(1), ..Load::default() }
+    Load { child_limit: Some(ChildLimit::Everywhere(1)), ..Load::default() }
 }
 
 /// The child of peer 100.
@@ -103,7 +103,7 @@ fn a_site_that_is_narrow_outwards_sends_the_next_site_to_its_own_feeder() {
         solo.take(peer(20));
         solo.input(Input::TableChanged);
         solo.pass(ms(300));
-        assert_eq!(solo.sent(peer(20), Message::Shed { try_instead: vec![peer(100), peer(50)] }), is_narrow);
+        assert_eq!(solo.sent(peer(20), Message::Redirect { to: peer(100) }), is_narrow);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Whatever peers send, in whatever order: no panic, no slot too many, no broken invariant.
 
 use banyan_gossip::PeerId;
-use banyan_tree::{Config, DetachReason, Input, LinkSettings, Load, Message, RefuseReason, Source};
+use banyan_tree::{ChildLimit, Config, DetachReason, Input, Load, Message, RefuseReason, Source};
 use proptest::{collection::vec, prelude::*};
 
 use crate::kit::{SOURCE, Solo, ms, peer};
@@ -31,9 +31,10 @@ fn number() -> impl Strategy<Value = u64> {
 }
 
 fn load() -> impl Strategy<Value = Load> {
-    (number(), prop::option::of(0..3_u16), prop::option::of(number())).prop_map(|(rate, children_max, uplink)| Load {
+    let limit = prop_oneof![Just(ChildLimit::Banned), (0..3_u16).prop_map(ChildLimit::Everywhere)];
+    (number(), prop::option::of(limit), prop::option::of(number())).prop_map(|(rate, child_limit, uplink)| Load {
         rate,
-        children_max,
+        child_limit,
         uplink,
         full: false,
     })
@@ -55,7 +56,6 @@ fn message() -> impl Strategy<Value = Message> {
             source,
             origin_age_ms,
             backups: Vec::new(),
-            settings: LinkSettings::default(),
         }),
         (number(), refuse, vec(any_peer(), 0..4)).prop_map(|(request, reason, try_instead)| Message::Refuse {
             request,
@@ -71,6 +71,7 @@ fn message() -> impl Strategy<Value = Message> {
         (height(), prop::option::of(any_peer())).prop_map(|(height, last)| Message::Height { height, last }),
         (number(), detach).prop_map(|(ticket, reason)| Message::Detach { ticket, reason }),
         vec(any_peer(), 0..4).prop_map(|try_instead| Message::Shed { try_instead }),
+        any_peer().prop_map(|to| Message::Redirect { to }),
     ]
 }
 
@@ -122,8 +123,8 @@ fn perform(solo: &mut Solo, act: Act) {
             let request = solo.asked(from).map_or(1, |asked| asked.0);
             let ticket = solo.ticket_of(from).unwrap_or(7);
             let message = match message {
-                Message::Accept { request: OWN, ticket, path, source, origin_age_ms, backups, settings } => {
-                    Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings }
+                Message::Accept { request: OWN, ticket, path, source, origin_age_ms, backups } => {
+                    Message::Accept { request, ticket, path, source, origin_age_ms, backups }
                 }
                 Message::Refuse { request: OWN, reason, try_instead } => {
                     Message::Refuse { request, reason, try_instead }

@@ -12,8 +12,7 @@ use banyan_gossip::{
     table::PeerTable,
 };
 use banyan_tree::{
-    Config, Context, Directive, Effect, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source,
-    Tree,
+    Config, Context, Directive, Effect, Input, Links, Message, Output, RefuseReason, SlotPool, Source, Tree,
 };
 
 /// Linked with everyone but these.
@@ -329,13 +328,5 @@ impl Solo {
 }
 
 pub(crate) fn accept(request: u64, path: &[PeerId], ticket: u64) -> Message {
-    Message::Accept {
-        request,
-        ticket,
-        path: path.to_vec(),
-        source: SOURCE,
-        origin_age_ms: 0,
-        backups: Vec::new(),
-        settings: LinkSettings::default(),
-    }
+    Message::Accept { request, ticket, path: path.to_vec(), source: SOURCE, origin_age_ms: 0, backups: Vec::new() }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use banyan_gossip::{PeerId, Presence, Role, TrackEntry};
 use banyan_tree::{
-    Config, DetachReason, Event, Input, LinkSettings, Message, Output, RefuseReason, Rules, Source, State, StuckReason,
+    Config, DetachReason, Event, Input, Message, Output, RefuseReason, Rules, Source, State, StuckReason,
 };
 
 use crate::kit::{SOURCE, Solo, join, ms, peer};
@@ -69,7 +69,6 @@ fn acceptance_below_an_origin_that_may_not_publish_is_given_back() {
         source: SOURCE,
         origin_age_ms: 0,
         backups: Vec::new(),
-        settings: LinkSettings::default(),
     };
     solo.message(peer(2), accept);
     assert!(solo.sent(peer(2), Message::Detach { ticket: 7, reason: DetachReason::Forbidden }));

@@ -1,7 +1,7 @@
 //! The rules that give each site one entry, one machine at a time.
 
 use banyan_gossip::{PeerId, RelayPolicy};
-use banyan_tree::{Config, Input, Load, Message, Output, RefuseReason};
+use banyan_tree::{ChildLimit, Config, Input, Load, Message, Output, RefuseReason};
 
 use crate::kit::{SOURCE, Solo, join, ms, peer};
 
@@ -136,7 +136,7 @@ fn redirected_to_the_west() -> Solo {
     solo.row(peer(2), Some(1), Some(SOURCE.origin), 5);
     solo.row(peer(20), Some(1), Some(SOURCE.origin), 5);
     solo.input(Input::Ring { oldest: 0, next: 7 });
-    solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(20), SOURCE.origin] });
+    solo.message(SOURCE.origin, Message::Redirect { to: peer(20) });
     solo
 }
 
@@ -185,7 +185,7 @@ fn a_child_that_is_redirected_again_and_again_gives_up_its_backlog_only_on_a_liv
             solo.refused_by(peer(20), RefuseReason::Behind, &[]);
             solo.pass_attached(Config::default().refused_for);
             solo.outputs.clear();
-            solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(20), SOURCE.origin] });
+            solo.message(SOURCE.origin, Message::Redirect { to: peer(20) });
             need
         });
         assert_eq!(needs, [Some(7), Some(7), is_reliable.then_some(7)]);
@@ -227,9 +227,9 @@ fn a_slow_child_changes_places_with_a_shed_one() {
 
 #[test]
 fn a_slow_node_feeds_nobody_until_its_next_parent_can_judge_it() {
-    let pulse = |children_max| Message::Pulse {
+    let pulse = |child_limit| Message::Pulse {
         origin_age_ms: 0,
-        load: Some(Load { rate: 100_000, children_max, ..Load::default() }),
+        load: Some(Load { rate: 100_000, child_limit, ..Load::default() }),
     };
     for (site, is_barred) in [("north", true), ("south", false)] {
         let mut solo = Solo::member(1, 5, Config::default());
@@ -237,7 +237,7 @@ fn a_slow_node_feeds_nobody_until_its_next_parent_can_judge_it() {
         settle(&mut solo, site, &[10, 50]);
         solo.row(SOURCE.origin, Some(0), None, 5);
         solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
-        solo.message(SOURCE.origin, pulse(Some(0)));
+        solo.message(SOURCE.origin, pulse(Some(ChildLimit::Banned)));
         solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(10)] });
         solo.accepted_by(peer(10), &[SOURCE.origin, peer(10)], 9);
         solo.message(peer(10), pulse(None));

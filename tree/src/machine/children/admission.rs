@@ -8,7 +8,6 @@ use super::{Child, Join, Shed, Stage};
 use crate::{
     Context, DetachReason, Message, RefuseReason, Right, ShedFor,
     machine::{Part, Tree},
-    message::path_max_of,
 };
 
 /// The decision on a join.
@@ -96,7 +95,7 @@ impl Tree {
         }
         self.upstream.check_crossing(self.me, join.peer)?;
         let deepest = self.root_path().len() + 1 + usize::from(join.height);
-        if deepest > usize::from(self.config.max_depth).min(path_max_of(cx.peers, &join.peer)) {
+        if deepest > usize::from(self.config.max_depth) {
             return Err(RefuseReason::TooDeep);
         }
         if !self.can_serve_need(join) {
@@ -182,12 +181,10 @@ impl Tree {
         debug_assert!(is_reserved, "a join is admitted only to a slot");
         let ticket = self.rng.u64(1..);
         let backups = self.siblings_of(peer);
-        let leased = cx.peers.live(&peer).is_some();
         let child = Child {
             ticket,
             height: join.height,
             tail: None,
-            path_max: path_max_of(cx.peers, &peer),
             stage: Stage::Reserved { until: now + self.config.reserve },
             shed: None,
             deferred: false,
@@ -195,7 +192,6 @@ impl Tree {
             is_surplus: false,
             is_good_relay: self.may_feed(now, cx, &peer) != Some(false) && !cx.peers.is_unwired(&peer),
             lost: if join.repair { join.lost.or(self.listed_parent(cx, &peer)) } else { join.lost },
-            leased,
             last_pulse: None,
         };
         self.children.all.insert(peer, child);
@@ -206,7 +202,6 @@ impl Tree {
             source,
             origin_age_ms: self.origin_age_ms(now),
             backups,
-            settings: self.config.settings.with_leases(leased),
         };
         self.send(peer, message);
         if self.shape.is_tight() || self.shape.load.rate > 0 {

@@ -96,7 +96,7 @@ impl Tree {
         let mut others = self.children.select(Child::is_open);
         others.retain(|peer| *peer != child);
         self.rng.shuffle(&mut others);
-        others.truncate(usize::from(self.config.settings.backups).min(TRY_INSTEAD_MAX));
+        others.truncate(usize::from(self.config.backups).min(TRY_INSTEAD_MAX));
         others
     }
 }

@@ -61,8 +61,6 @@ struct Child {
     height: u8,
     /// The [tail](chain) of the child's subtree, unless that is the child itself.
     tail: Option<PeerId>,
-    /// The longest root path that the child accepts.
-    path_max: usize,
     stage: Stage,
     shed: Option<Shed>,
     /// Whether the child has a lower priority, as last sent in [`Output::Defer`](crate::Output::Defer).
@@ -75,8 +73,6 @@ struct Child {
     is_good_relay: bool,
     /// The parent that this child had lost before it joined this node.
     lost: Option<PeerId>,
-    /// Whether the child treats each pulse as valid until the next, and so needs no periodic pulses.
-    leased: bool,
     /// The content of the last pulse sent to the child: whether the origin is alive, and the load.
     last_pulse: Option<(bool, Option<Load>)>,
 }

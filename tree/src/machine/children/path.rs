@@ -3,7 +3,7 @@
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, DetachReason, Message, machine::Tree};
+use crate::{Context, DetachReason, Message, PATH_MAX, machine::Tree};
 
 impl Tree {
     /// Called after every step: tells the children their root path if it has changed.
@@ -15,9 +15,9 @@ impl Tree {
         if self.children.told_path.as_ref().is_some_and(|(of, told)| *of == source && *told == path) {
             return;
         }
-        // The child would drop such a path. An ancestor has moved down, or a long cycle is forming, which ends here.
-        for peer in self.children.select(|child| path.len() > child.path_max) {
-            self.end_child(cx, peer, DetachReason::TooDeep, true);
+        // The children would drop such a path. An ancestor has moved down, or a long cycle is forming, which ends here.
+        if path.len() > PATH_MAX {
+            self.end_all_children(cx, DetachReason::TooDeep);
         }
         for peer in self.children.peers().collect::<Vec<_>>() {
             if cx.links.linked(&peer) {

@@ -1,11 +1,10 @@
 //! Pulses are heartbeats from a parent to its children. They say whether the origin is alive, and carry the track's load.
 //!
-//! Between nodes of this version a pulse is a *lease*: it is valid until the next pulse, or until the root path breaks.
-//! Each link detects failures by itself. So a light track needs a pulse only when the pulse's content changes, and an
-//! idle track costs nothing. Children on a heavy track, and children of version 0.1.0, get a pulse at every heartbeat
-//! interval.
+//! A pulse is a *lease*: it is valid until the next pulse, or until the root path breaks. Each link detects failures by
+//! itself. So a light track needs a pulse only when the pulse's content changes, and an idle track costs nothing. Children
+//! on a heavy track get a pulse at every heartbeat interval.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
@@ -14,9 +13,8 @@ use crate::{Message, machine::Tree};
 impl Tree {
     /// Sends a pulse to each child that needs one.
     pub(crate) fn pulse(&mut self, now: Instant) {
-        self.send_pulses(now, true);
-        let interval = Duration::from_millis(u64::from(self.config.settings.heartbeat_ms.max(1)));
-        self.children.next_pulse = if self.needs_heartbeat() { Some(now + interval) } else { None };
+        self.send_pulses(now);
+        self.children.next_pulse = if self.needs_heartbeat() { Some(now + self.config.heartbeat) } else { None };
     }
 
     pub(crate) fn on_pulse_timeout(&mut self, now: Instant) {
@@ -28,7 +26,7 @@ impl Tree {
     /// Called after every step: sends the pulses whose content has changed, and starts or stops the periodic pulses.
     pub(crate) fn update_pulses(&mut self, now: Instant) {
         if self.shape.is_light() {
-            self.send_pulses(now, false);
+            self.send_pulses(now);
         }
         if self.needs_heartbeat() {
             self.children.next_pulse.get_or_insert(now);
@@ -38,19 +36,14 @@ impl Tree {
     }
 
     fn needs_heartbeat(&self) -> bool {
-        self.children.all.values().any(|child| child.is_open() && !(child.leased && self.shape.is_light()))
+        !self.shape.is_light() && self.children.open().next().is_some()
     }
 
-    fn send_pulses(&mut self, now: Instant, is_heartbeat: bool) {
+    fn send_pulses(&mut self, now: Instant) {
         let fresh = self.is_fresh(now);
         let mut due = Vec::new();
         for (peer, child) in self.children.all.iter().filter(|(_, child)| child.is_open()) {
-            let is_due = if child.leased && self.shape.is_light() {
-                child.last_pulse != Some((fresh, self.load_for(now, peer)))
-            } else {
-                is_heartbeat
-            };
-            if is_due {
+            if !self.shape.is_light() || child.last_pulse != Some((fresh, self.load_for(now, peer))) {
                 due.push(*peer);
             }
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::{PeerId, Row, sort};
 
 use super::{Child, Join};
-use crate::{Context, machine::Tree, wire::ChildLimit};
+use crate::{ChildLimit, Context, machine::Tree};
 
 /// How long an orphan's lost parent must have been silent towards this node before the orphan may take that parent's slot.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
@@ -141,8 +141,8 @@ impl Tree {
 
     /// The number of children that a child with this row is expected to carry.
     fn expected_children_max(&self, row: Option<&Row>) -> u16 {
-        let mut most = match (self.shape.child_limit(), self.shape.best_uplink()) {
-            (ChildLimit::Everywhere(most), _) => most,
+        let mut most = match (self.shape.load.child_limit, self.shape.best_uplink()) {
+            (Some(ChildLimit::Everywhere(most)), _) => most,
             // Assume the fastest known uplink: that this node's uplink is slow says nothing about the child's.
             (_, Some(uplink)) => self.shape.load.fitting_into(uplink),
             (_, None) => self.fit.fitting(),

@@ -2,14 +2,15 @@
 
 use std::time::Instant;
 
-use crate::{Context, ShedFor, machine::Tree};
+use crate::{ChildLimit, Context, ShedFor, machine::Tree};
 
 impl Tree {
     /// The maximum number of children on this track. Both the uplink's bandwidth and the origin's limit apply.
     #[must_use]
     pub fn children_max(&self) -> u16 {
-        match self.shape.load.children_max {
-            Some(most) => self.fit.fitting.min(most.saturating_add(self.spurs())),
+        match self.shape.load.child_limit {
+            Some(ChildLimit::Banned) => 0,
+            Some(ChildLimit::Everywhere(most)) => self.fit.fitting.min(most.saturating_add(self.spurs())),
             None if self.shape.is_told_to_chain() => self.fit.fitting.min(1),
             None => self.fit.fitting,
         }

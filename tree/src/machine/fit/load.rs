@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, Load, machine::Tree, wire::ChildLimit};
+use crate::{ChildLimit, Context, Load, machine::Tree};
 
 /// Time for which a child with a slow link may not relay.
 const SLOW_CHILD_PERIOD: Duration = Duration::from_secs(60);
@@ -36,8 +36,7 @@ impl Tree {
     /// is far, the move may have left the true bottleneck behind.
     fn carry_over_ban(&mut self, now: Instant, cx: &Context<'_>, load: Load) -> Load {
         let Some(parent) = self.parent() else { return load };
-        let limit = ChildLimit::decode(&load);
-        if limit == ChildLimit::Banned {
+        if load.is_banned() {
             self.fit.banned = Some((parent, now));
             return load;
         }
@@ -45,21 +44,21 @@ impl Tree {
         let has_crossed = cx.peers.is_far(&self.me, &by) || cx.peers.is_far(&self.me, &parent);
         if by == parent || now >= at + SLOW_AFTER_MOVE || has_crossed {
             self.fit.banned = None;
-        } else if limit == ChildLimit::None {
-            return Load { children_max: ChildLimit::Banned.encode(), ..load };
+        } else if load.child_limit.is_none() {
+            return Load { child_limit: Some(ChildLimit::Banned), ..load };
         }
         load
     }
 
     /// The load to report to `child`.
     pub(crate) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
-        let limit = match self.shape.child_limit() {
-            _ if self.is_slow(now, child) => ChildLimit::Banned,
+        let child_limit = match self.shape.load.child_limit {
+            _ if self.is_slow(now, child) => Some(ChildLimit::Banned),
             // A ban concerns only this node's own link.
-            ChildLimit::Banned => ChildLimit::None,
+            Some(ChildLimit::Banned) => None,
             limit => limit,
         };
-        let load = Load { children_max: limit.encode(), uplink: self.shape.best_uplink(), ..self.shape.load };
+        let load = Load { child_limit, uplink: self.shape.best_uplink(), ..self.shape.load };
         if load == Load::default() { None } else { Some(load) }
     }
 

@@ -54,7 +54,7 @@ impl Tree {
     fn may_be_spur(&self, cx: &Context<'_>, spur: &PeerId, parent: &PeerId, children: u16) -> bool {
         let Some(each) = cx.peers.live(spur).and_then(|row| row.uplink) else { return false };
         let Some(all) = cx.peers.live(parent).and_then(|row| row.uplink) else { return false };
-        self.shape.is_unpaced_chain() && all / (u64::from(children) + 1) >= each && !cx.peers.is_far(spur, parent)
+        self.shape.load.is_unpaced_chain() && all / (u64::from(children) + 1) >= each && !cx.peers.is_far(spur, parent)
     }
 
     // --- Its parent --------------------------------------------------------------------------
@@ -71,7 +71,7 @@ impl Tree {
 
     /// The number of children that do not count towards the origin's limit.
     pub(super) fn spurs(&self) -> u16 {
-        if self.shape.is_unpaced_chain() { self.staying_spurs().count() as u16 } else { 0 }
+        if self.shape.load.is_unpaced_chain() { self.staying_spurs().count() as u16 } else { 0 }
     }
 
     fn staying_spurs(&self) -> impl Iterator<Item = PeerId> {

@@ -9,11 +9,10 @@ use banyan_gossip::{PeerId, sort, table::PeerTable};
 
 use super::order::Rank;
 use crate::{
-    Context, Event, MoveReason, ShedFor,
+    Context, Event, Message, MoveReason, ShedFor,
     candidates::{self, Chain, Constraints},
     directive::Effect,
     machine::{Tree, upstream::search::Goal},
-    wire::Dismissal,
 };
 
 /// Time that a redirected child has to move. Afterwards the redirect has failed, and may be repeated.
@@ -101,7 +100,7 @@ impl Tree {
     /// In the chain of an unpaced track: sends a far child whose site belongs before this one to the node that feeds this site.
     /// That node then sends this site to the end. No child of such a track lags, so nothing else would start the move.
     pub(crate) fn let_earlier_site_pass(&mut self, now: Instant, cx: &Context<'_>) {
-        if !self.shape.is_unpaced_chain() || !self.is_attached() {
+        if !self.shape.load.is_unpaced_chain() || !self.is_attached() {
             return;
         }
         for child in self.children.peers().collect::<Vec<_>>() {
@@ -129,7 +128,7 @@ impl Tree {
         if is_first {
             self.event(Event::ChildShed { child, to: vec![to], reason: ShedFor::Link });
         }
-        self.send(child, Dismissal::Redirect(to).encode(self.me));
+        self.send(child, Message::Redirect { to });
         is_first
     }
 

@@ -121,11 +121,11 @@ impl Tree {
             self.adopt_source(now, cx, opening.source, true);
         }
         let Source { epoch, origin } = opening.source;
-        let Opening { peer: parent, ticket, settings, .. } = opening;
+        let Opening { peer: parent, ticket, .. } = opening;
         let depth = u8::try_from(opening.path.len()).unwrap_or(u8::MAX);
         if let Some(search) = self.upstream.search.as_mut() {
             search.phase = Phase::Opening(Box::new(opening));
-            self.push(Output::Open { parent, ticket, epoch, origin, depth, settings });
+            self.push(Output::Open { parent, ticket, epoch, origin, depth });
         }
     }
 
@@ -201,7 +201,6 @@ impl Tree {
             ticket: opening.ticket,
             path: opening.path,
             siblings: opening.siblings,
-            settings: opening.settings,
             fresh: opening.fresh,
             silent: false,
             shed: None,

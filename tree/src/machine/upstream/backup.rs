@@ -137,7 +137,7 @@ impl Tree {
     /// An empty choice of backups for the present parent.
     fn begin_choice<'a>(&self, cx: &Context<'a>) -> Option<Choice<'a>> {
         let parent = self.upstream.parent()?;
-        let mut wanted = usize::from(parent.settings.backups).min(BACKUPS_MAX);
+        let mut wanted = usize::from(self.config.backups).min(BACKUPS_MAX);
         let mut constraints = Constraints {
             deepest: self.upstream.last_depth.unwrap_or(u8::MAX),
             avoid: Some(parent.peer),

@@ -52,7 +52,7 @@ impl Tree {
     /// Called after every step: keeps the origin's age at zero while the parent's pulse is valid.
     /// The age grows only afterwards.
     pub(crate) fn update_lease(&mut self, now: Instant) {
-        let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.settings.leases() && parent.fresh);
+        let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.fresh);
         let vouched = leased && self.is_attached();
         if std::mem::replace(&mut self.vouched, vouched) {
             self.age = Some(OriginAge::from_ms(now, 0));

@@ -30,7 +30,7 @@ use self::{
     exclusions::Exclusions,
     search::{Goal, Opening, Phase, Search},
 };
-use crate::{LinkSettings, MoveReason, RefuseReason, StuckReason};
+use crate::{MoveReason, RefuseReason, StuckReason};
 
 /// The parent, the search for one, and the peers that are excluded.
 #[derive(Debug, Default)]
@@ -66,7 +66,6 @@ pub(crate) struct Parent {
     /// Topmost ancestor first, the parent last.
     pub(crate) path: Vec<PeerId>,
     pub(crate) siblings: Vec<PeerId>,
-    settings: LinkSettings,
     /// Whether the parent's last pulse said that the origin is alive.
     fresh: bool,
     /// Whether the parent's link is silent now.

@@ -13,7 +13,6 @@ use crate::{
     Context, MoveReason, Source, State,
     candidates::{self, Constraints},
     machine::{Part, Tree},
-    wire::ChildLimit,
 };
 
 /// The timers of the upkeep.
@@ -194,7 +193,7 @@ impl Tree {
     /// and only to a place within the limit.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         // A link that is too slow for the track has no room for the second stream of a move.
-        if self.shape.child_limit() == ChildLimit::Banned {
+        if self.shape.load.is_banned() {
             return None;
         }
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);

@@ -15,7 +15,7 @@ use std::{collections::VecDeque, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{LinkSettings, Load, MoveReason, Source, StuckReason, source::OriginAge};
+use crate::{Load, MoveReason, Source, StuckReason, source::OriginAge};
 
 /// The purpose of a search.
 #[derive(Debug)]
@@ -189,7 +189,6 @@ pub(crate) struct Opening {
     pub(crate) source: Source,
     pub(crate) age: OriginAge,
     pub(crate) siblings: Vec<PeerId>,
-    pub(crate) settings: LinkSettings,
     pub(crate) deadline: Instant,
     /// Start of the trial, while the former parent may still recover. Both feed this node, and duplicates are dropped.
     pub(crate) trial: Option<Instant>,

@@ -152,8 +152,6 @@ pub(crate) struct World {
     loops: BTreeMap<PeerId, Instant>,
     /// Nodes that have to be fed at every instant.
     pub(crate) never_starving: BTreeSet<PeerId>,
-    /// Nodes of this version. All others take only short root paths.
-    pub(crate) current: BTreeSet<PeerId>,
     lives: u64,
     pub(crate) trace: bool,
 }
@@ -182,7 +180,6 @@ impl World {
             configs: BTreeMap::new(),
             loops: BTreeMap::new(),
             never_starving: BTreeSet::new(),
-            current: BTreeSet::new(),
             lives: 0,
             trace: std::env::var_os("TREE_TRACE").is_some(),
         }

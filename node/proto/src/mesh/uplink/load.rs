@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_tree::{LIGHT_BYTES_PER_S, Load, Tree};
+use banyan_tree::{ChildLimit, LIGHT_BYTES_PER_S, Load, Tree};
 
 use super::{Action, Context, Uplink, shape::Followers};
 
@@ -30,10 +30,10 @@ impl Uplink {
                 return None;
             }
             // A chain takes in one follower after the other, a tree all at once. So let the tree fill first.
-            if members.are_coming && before.children_max != Some(1) {
+            if members.are_coming && !before.is_unpaced_chain() {
                 children = children.max(2);
             }
-            return Some(Load { children_max: Some(children), ..Load::default() });
+            return Some(Load { child_limit: Some(ChildLimit::Everywhere(children)), ..Load::default() });
         }
         let Some(rate) = meter.rate() else {
             // The first objects looked light, and more have come.

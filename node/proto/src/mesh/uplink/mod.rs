@@ -205,7 +205,7 @@ impl Uplink {
         self.congestion.note_sent(self.gauge.carried(now));
         self.congestion.note_sites(|child| cx.paths.is_far(child));
         self.is_downlink_doubtful = self.capacity.downlink().is_some_and(|downlink| {
-            cx.trees.of(tracks).any(|(_, tree)| is_barred(tree) && tree.load().fits_alone(downlink))
+            cx.trees.of(tracks).any(|(_, tree)| tree.load().is_banned() && tree.load().fits_alone(downlink))
         });
         let is_chain_new = self.congestion.note_chain(now, cx);
         let known = self.capacity.known();
@@ -264,7 +264,7 @@ impl Uplink {
         let is_cut = std::mem::take(&mut self.must_cut);
         let fitting = share::fitting(&uses, self.usable_rate(), is_cut);
         // A parent's verdict of a slow link concerns all paced tracks, since they arrive through that link too.
-        let is_slow = cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && is_barred(tree));
+        let is_slow = cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().is_banned());
         for (((track, tree), of), fitting) in cx.trees.of(tracks).zip(&uses).zip(fitting) {
             let is_heavy_paced_relay =
                 tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
@@ -306,11 +306,6 @@ impl Uplink {
         };
         cx.trees.of(tracks).map(demand).collect()
     }
-}
-
-/// Whether the parent in `tree` has found this node's link too slow, and forbids it to relay.
-fn is_barred(tree: &Tree) -> bool {
-    tree.load().children_max == Some(0)
 }
 
 /// The rate that a child needs on `track`; `None` if the track is unpaced or unknown.

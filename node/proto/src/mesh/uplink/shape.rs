@@ -1,7 +1,6 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, or several children each.
 
 use banyan_gossip::{Role, TrackName, table::PeerTable};
-use banyan_tree::path_max_of;
 
 use super::Context;
 use crate::mesh::quartile;
@@ -18,7 +17,7 @@ pub(super) struct Followers {
     feeders: usize,
     /// The number of followers without a slot.
     leaves: usize,
-    /// The greatest depth that all followers accept.
+    /// The depth limit of the tree.
     max_depth: usize,
 }
 
@@ -35,7 +34,6 @@ impl Followers {
             } else {
                 followers.leaves += 1;
             }
-            followers.max_depth = followers.max_depth.min(path_max_of(cx.table, &row.peer));
         }
         followers
     }

@@ -59,7 +59,7 @@ impl Use {
     /// The demand of `tree`, whose track arrives with `seen` bytes a second.
     pub(super) fn of(now: Instant, cx: &Context<'_>, tree: &Tree, seen: u64) -> Self {
         let load = tree.load();
-        // A parent of version 0.1.0 does not report the rate.
+        // The parent reports no rate until the origin has measured it.
         let rate = if load.rate > 0 { load.rate } else { seen };
         Self {
             rate: if load.takes_all() { 0 } else { rate },
