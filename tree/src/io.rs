@@ -172,6 +172,35 @@ pub enum Input {
         /// The child.
         peer: PeerId,
     },
+    /// Whether the followed publication is reliable. Only then does this node rescue orphans, or wait for a place without
+    /// a gap.
+    Reliable(bool),
+    /// Only a part of the newest object has arrived. This holds until the next [`Input::Ring`].
+    NewestIsPartial,
+    /// The number of children that the uplink is known to carry. Without this input there is no such limit.
+    ProvenChildren(u16),
+    /// Which links are much slower than the others. Their nodes are leaves until the track's rate shows what they carry.
+    SlowLinks {
+        /// The speed below which a link is slow, in bytes a second.
+        below: u64,
+        /// Whether this node's link is slow.
+        is_own: bool,
+    },
+    /// An estimate of how many nodes want the track.
+    Demand {
+        /// The number of linked peers that ask about the track.
+        askers: usize,
+        /// The number of linked peers.
+        links: usize,
+    },
+    /// A linked peer has made a new offer. If the peer had refused earlier, it may be asked again.
+    Offer(PeerId),
+    /// Free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
+    Vacate,
+    /// Send this node's only child to the parent, if this node prefers to be a leaf.
+    StepAside,
+    /// End one spur that no longer fits. The estimates on which a spur rests may have been too low or too high.
+    ReviewSpurs,
     /// New access rules. The tree drops children that may not follow the track, and leaves an origin that may not publish it.
     Rules(Arc<Rules>),
     /// The node shuts down. The tree sends its children to other parents, then emits [`Output::Left`].

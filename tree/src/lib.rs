@@ -50,7 +50,6 @@
 
 mod candidates;
 mod config;
-mod directive;
 mod event;
 mod io;
 mod load;
@@ -61,7 +60,6 @@ mod slots;
 mod source;
 
 pub use config::Config;
-pub use directive::{Directive, Effect};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};
 pub use io::{Context, Input, Links, Output};
 pub use load::{ChildLimit, LIGHT_BYTES_PER_S, Load, SHARE, SHARE_ALONE, SHARE_OF_TWO};

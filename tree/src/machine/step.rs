@@ -10,9 +10,7 @@ use super::{
     upstream::search::{Goal, Opening, Phase},
 };
 use crate::{
-    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
-    directive::{Directive, Effect},
-    source::OriginAge,
+    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason, source::OriginAge,
 };
 
 impl Tree {
@@ -78,37 +76,32 @@ impl Tree {
             Input::Load(_) => {}
             Input::Fit { children_max, uplink } => self.on_fit(now, cx, children_max, uplink),
             Input::SlowChild { peer } => self.on_slow_child(now, cx, peer),
+            Input::Reliable(is_reliable) => self.shape.is_reliable = is_reliable,
+            Input::NewestIsPartial => self.is_newest_partial = true,
+            Input::ProvenChildren(children) => self.fit.set_proven(children),
+            Input::SlowLinks { below, is_own } => self.on_slow_links(now, cx, below, is_own),
+            Input::Demand { askers, links } => self.crowd.set_demand(askers, links),
+            Input::Offer(peer) => self.upstream.exclusions.forget_refusal(&peer),
+            Input::Vacate => self.vacate(now, cx),
+            Input::StepAside => self.step_aside(now, cx),
+            Input::ReviewSpurs => self.review_spurs(now, cx),
             Input::Rules(rules) => self.on_rules(now, cx, rules),
         }
         self.settle(now, cx);
     }
 
-    /// Processes one directive.
-    pub fn handle_directive(&mut self, now: Instant, cx: &mut Context<'_>, directive: Directive) -> Effect {
+    /// Processes the finding that a link between sites makes the path to the far `child` too slow for the track. The child may
+    /// relay again, and is sent to another site. With `any_order`, any other site that this site feeds will do.
+    ///
+    /// Returns whether the child is about to move.
+    pub fn handle_narrow_path(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId, any_order: bool) -> bool {
         if self.left {
-            return Effect::None;
+            return false;
         }
         self.step_time = now;
-        let mut effect = Effect::None;
-        match directive {
-            Directive::Reliable(is_reliable) => self.shape.is_reliable = is_reliable,
-            Directive::NewestIsPartial => self.is_newest_partial = true,
-            Directive::Demand { askers, links } => self.crowd.set_demand(askers, links),
-            Directive::Offer(peer) => self.upstream.exclusions.forget_refusal(&peer),
-            Directive::ProvenChildren(children) => {
-                self.fit.set_proven(children);
-                effect = Effect::Acted;
-            }
-            Directive::SlowLinks { below, is_own } => effect = self.on_slow_links(now, cx, below, is_own),
-            Directive::Vacate => effect = self.vacate(now, cx),
-            Directive::StepAside => effect = self.step_aside(now, cx),
-            Directive::ReviewSpurs => effect = self.review_spurs(now, cx),
-            Directive::NarrowPath { child, any_order } => effect = self.on_narrow_path(now, cx, child, any_order),
-        }
-        if effect != Effect::None {
-            self.settle(now, cx);
-        }
-        effect
+        let moves = self.on_narrow_path(now, cx, child, any_order);
+        self.settle(now, cx);
+        moves
     }
 
     /// Runs the timers that are due.

@@ -11,9 +11,7 @@ use banyan_gossip::{
     op::{Op, SignedOp},
     table::PeerTable,
 };
-use banyan_tree::{
-    Config, Context, Directive, Effect, Input, Links, Message, Output, RefuseReason, SlotPool, Source, Tree,
-};
+use banyan_tree::{Config, Context, Input, Links, Message, Output, RefuseReason, SlotPool, Source, Tree};
 
 /// Linked with everyone but these.
 #[derive(Default)]
@@ -200,29 +198,25 @@ impl Solo {
         self.collect();
     }
 
-    fn direct(&mut self, directive: Directive) -> Effect {
-        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
-        self.tree.handle_directive(self.now, &mut cx, directive)
-    }
-
     /// Tells the machine whether the track is reliable.
     pub(crate) fn set_reliable(&mut self, is_reliable: bool) {
-        self.direct(Directive::Reliable(is_reliable));
+        self.input(Input::Reliable(is_reliable));
     }
 
     /// Tells the machine that its newest object is incomplete.
     pub(crate) fn set_newest_partial(&mut self) {
-        self.direct(Directive::NewestIsPartial);
+        self.input(Input::NewestIsPartial);
     }
 
     /// Tells the machine how many children its uplink is known to carry.
     pub(crate) fn prove(&mut self, children: u16) {
-        self.direct(Directive::ProvenChildren(children));
+        self.input(Input::ProvenChildren(children));
     }
 
     /// Tells the machine that the path to the far `child` is too slow. Returns whether the child is about to move.
     pub(crate) fn relieve(&mut self, child: PeerId, any_order: bool) -> bool {
-        self.direct(Directive::NarrowPath { child, any_order }) == Effect::ChildMoves
+        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
+        self.tree.handle_narrow_path(self.now, &mut cx, child, any_order)
     }
 
     pub(crate) fn message(&mut self, from: PeerId, message: Message) {

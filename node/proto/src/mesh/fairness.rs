@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{Directive, State, StuckReason, Tree};
+use banyan_tree::{State, StuckReason, Tree};
 
 use super::{Control, Mesh};
 
@@ -83,7 +83,7 @@ impl Mesh {
         }
         let fed = self.trees.iter().filter(|(_, tree)| tree.parent() == Some(parent));
         for track in fed.map(|(track, _)| track.clone()).collect::<Vec<_>>() {
-            self.direct_tree(now, &track, Directive::Vacate);
+            self.tree_input(now, &track, banyan_tree::Input::Vacate);
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::Directive;
 
 use super::{ByeReason, Control, Event, Forwarded, Input, Mesh, Output, Statement};
 
@@ -69,7 +68,7 @@ impl Mesh {
 
     /// Follows an [`Input::Ring`] whose newest object has arrived only in part.
     pub fn handle_partial_object(&mut self, now: Instant, track: &TrackName) {
-        self.direct_tree(now, track, Directive::NewestIsPartial);
+        self.tree_input(now, track, banyan_tree::Input::NewestIsPartial);
         self.settle(now);
     }
 

@@ -41,7 +41,7 @@ use std::{
 };
 
 use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, sort, table::PeerTable};
-use banyan_tree::{Context, Directive, Effect, SlotPool, Tree};
+use banyan_tree::{Context, SlotPool, Tree};
 
 use census::Census;
 pub use census::{
@@ -356,12 +356,6 @@ impl Mesh {
 
     fn tree_input(&mut self, now: Instant, track: &TrackName, input: banyan_tree::Input) {
         self.with_tree(track, |tree, cx| tree.handle_input(now, cx, input));
-    }
-
-    fn direct_tree(&mut self, now: Instant, track: &TrackName, directive: Directive) -> Effect {
-        let mut effect = Effect::None;
-        self.with_tree(track, |tree, cx| effect = tree.handle_directive(now, cx, directive));
-        effect
     }
 
     fn all_trees(&mut self, now: Instant, input: impl Fn() -> banyan_tree::Input) {

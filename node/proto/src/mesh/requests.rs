@@ -10,7 +10,7 @@ use banyan_gossip::{
     LibraryDigest, PeerId, Role, Row, TrackEntry, TrackName,
     op::{UserEvent, UserEventError},
 };
-use banyan_tree::{Directive, Right, Rules, Tree};
+use banyan_tree::{Right, Rules, Tree};
 
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
 use crate::relay::{Mode, Terms};
@@ -114,7 +114,7 @@ impl Mesh {
         self.note_recent(track);
         self.prefixes.note_publication(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
-        self.direct_tree(now, track, Directive::Reliable(terms.mode == Mode::Reliable));
+        self.tree_input(now, track, banyan_tree::Input::Reliable(terms.mode == Mode::Reliable));
         self.settle(now);
         Ok(())
     }

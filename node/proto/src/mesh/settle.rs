@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{Offence, PeerId, Row, TrackName};
-use banyan_tree::{Directive, Source, State, Tree};
+use banyan_tree::{Source, State, Tree};
 
 use super::{ByeReason, Control, Event, Mesh, Output};
 use crate::relay::Mode;
@@ -142,7 +142,7 @@ impl Mesh {
                 let source = Source { epoch, origin };
                 let terms = self.terms_of(&track, source);
                 let age = self.age_of(now, &track, source);
-                self.direct_tree(now, &track, Directive::Reliable(terms.mode == Mode::Reliable));
+                self.tree_input(now, &track, banyan_tree::Input::Reliable(terms.mode == Mode::Reliable));
                 self.outputs.push_back(Output::Open { track, parent, ticket, epoch, origin, terms, age, depth });
             }
             Tree::Close { parent, ticket, owed } => {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 
 use super::Offers;
-use crate::{Context, directive::Effect, machine::Tree};
+use crate::{Context, machine::Tree};
 
 impl Tree {
     /// Which linked peers this node needs offers from.
@@ -22,15 +22,14 @@ impl Tree {
     }
 
     /// Tries to free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
-    pub(crate) fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
+    pub(crate) fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut others: Vec<PeerId> = cx.links.feeders().to_vec();
         others.retain(|peer| self.parent() != Some(*peer));
         self.rng.shuffle(&mut others);
         if self.upstream.is_searching() || others.is_empty() {
-            return Effect::None;
+            return;
         }
         self.seek(now, cx, self.better_place().asking(others));
-        Effect::Acted
     }
 
     /// Whether the track is so busy that a pause of a few hundred milliseconds would be noticed.

@@ -4,7 +4,7 @@
 //! could have been wider costs a few milliseconds. So a node admits few children, unless
 //!
 //! - the track has [proved light](Tree::is_proved_light);
-//! - the driver [raises the limit](crate::directive::Directive::ProvenChildren): the uplink is known to carry more, or a follower has no place;
+//! - the driver [raises the limit](crate::Input::ProvenChildren): the uplink is known to carry more, or a follower has no place;
 //! - none of its children is a good relay, so that a refused peer would find no better place below.
 //!
 //! Until the track's rate is known, nobody can tell whether a link carries it. A node whose link is much slower than the
@@ -16,7 +16,6 @@ use banyan_gossip::PeerId;
 
 use crate::{
     Context, ShedFor,
-    directive::Effect,
     machine::{Part, Tree},
 };
 
@@ -66,15 +65,11 @@ impl Tree {
     }
 
     /// Records which links are slow. A node that has joined before it knew its own to be slow gives its children away.
-    pub(crate) fn on_slow_links(&mut self, now: Instant, cx: &mut Context<'_>, below: u64, is_own: bool) -> Effect {
+    pub(crate) fn on_slow_links(&mut self, now: Instant, cx: &mut Context<'_>, below: u64, is_own: bool) {
         let (_, was_own) = std::mem::replace(&mut self.fit.slow_links, (below, is_own));
-        if was_own == is_own {
-            return Effect::None;
-        }
-        if self.is_slow_member() {
+        if was_own != is_own && self.is_slow_member() {
             self.shed_to_planned_places(now, cx, self.children.staying().into());
         }
-        Effect::Acted
     }
 
     /// Sends slow children beyond the limit to the new child `relay`. They were admitted because nobody else had room.

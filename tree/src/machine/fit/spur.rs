@@ -16,7 +16,6 @@ use banyan_gossip::PeerId;
 
 use crate::{
     Context, ShedFor,
-    directive::Effect,
     machine::{Tree, sites::is_beyond_site},
 };
 
@@ -24,11 +23,10 @@ impl Tree {
     // --- The node that prefers to be a leaf --------------------------------------------------
 
     /// Sends this node's only child to the parent, if the rows show that the parent will take it.
-    pub(crate) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
-        let Some(parent) = self.parent() else { return Effect::None };
-        let Some(child) = self.child_to_pass_up(cx, &parent) else { return Effect::None };
+    pub(crate) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let Some(parent) = self.parent() else { return };
+        let Some(child) = self.child_to_pass_up(cx, &parent) else { return };
         self.shed_child(now, cx, child, vec![parent], ShedFor::Link);
-        Effect::ChildMoves
     }
 
     fn child_to_pass_up(&self, cx: &Context<'_>, parent: &PeerId) -> Option<PeerId> {
@@ -60,13 +58,12 @@ impl Tree {
     // --- Its parent --------------------------------------------------------------------------
 
     /// Ends one spur that no longer fits.
-    pub(crate) fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
+    pub(crate) fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) {
         let others = self.children.staying().saturating_sub(1);
         let void = self.staying_spurs().find(|spur| !self.may_be_spur(cx, spur, &self.me, others));
-        let Some(spur) = void else { return Effect::None };
+        let Some(spur) = void else { return };
         self.fit.remove_spur(&spur);
         self.fit_children(now, cx);
-        Effect::Acted
     }
 
     /// The number of children that do not count towards the origin's limit.

@@ -11,7 +11,6 @@ use super::order::Rank;
 use crate::{
     Context, Event, Message, MoveReason, ShedFor,
     candidates::{self, Chain, Constraints},
-    directive::Effect,
     machine::{Tree, upstream::search::Goal},
 };
 
@@ -21,11 +20,12 @@ const REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 impl Tree {
     // --- The parent --------------------------------------------------------------------------
 
-    /// Called when the path to the far `child` is too slow for the track: sends the child to another site.
-    pub(crate) fn on_narrow_path(&mut self, now: Instant, cx: &Context<'_>, child: PeerId, any_order: bool) -> Effect {
+    /// Called when the path to the far `child` is too slow for the track: sends the child to another site. Returns whether
+    /// the child is about to move.
+    pub(crate) fn on_narrow_path(&mut self, now: Instant, cx: &Context<'_>, child: PeerId, any_order: bool) -> bool {
         self.fit.clear_slow(&child);
-        let Some(to) = self.better_feeder(now, cx, child, any_order) else { return Effect::None };
-        if self.redirect(now, child, to) { Effect::ChildMoves } else { Effect::Acted }
+        let Some(to) = self.better_feeder(now, cx, child, any_order) else { return false };
+        self.redirect(now, child, to)
     }
 
     /// The peer in another site that should feed the far `child`.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, Presence, RelayPolicy, Row};
-use banyan_tree::{Context, Directive, Input, Output};
+use banyan_tree::{Context, Input, Output};
 
 use super::{Happening, World, ms_since, number, short, unsigned};
 
@@ -12,7 +12,7 @@ impl World {
     pub(crate) fn make_reliable(&mut self) {
         for node in self.nodes.values_mut() {
             let mut cx = Context { peers: &node.table, slots: &mut node.slots, links: &node.links };
-            node.tree.handle_directive(self.now, &mut cx, Directive::Reliable(true));
+            node.tree.handle_input(self.now, &mut cx, Input::Reliable(true));
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackKey, TrackName, sort, table::PeerTable};
-use banyan_tree::{Directive, Offers, State, Tree};
+use banyan_tree::{Offers, State, Tree};
 
 use crate::mesh::{Control, Mesh, TRACKS_MAX};
 
@@ -249,7 +249,7 @@ impl Mesh {
     pub(in crate::mesh) fn note_demand(&mut self, now: Instant, track: &TrackName) {
         let askers = self.parts.askers(track).count();
         let links = self.links.len();
-        self.direct_tree(now, track, Directive::Demand { askers, links });
+        self.tree_input(now, track, banyan_tree::Input::Demand { askers, links });
     }
 
     /// Whether a linked peer has asked about `track` and, as far as this node knows, has not yet joined the tree of `epoch`.
@@ -287,7 +287,7 @@ impl Mesh {
             match self.gossip.table().live(&from) {
                 Some(row) if part.is_none() => self.searches.note_absent(track, row),
                 Some(row) if !is_same_offer(row.tracks.get(track), part.as_ref()) => {
-                    self.direct_tree(now, track, Directive::Offer(from));
+                    self.tree_input(now, track, banyan_tree::Input::Offer(from));
                 }
                 _ => {}
             }

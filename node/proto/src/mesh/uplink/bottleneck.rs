@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{Backoff, TrackName};
-use banyan_tree::{SHARE, State};
+use banyan_tree::{Input, SHARE, State};
 
 use super::{Action, Context, Traffic, Uplink, backlog::BACKLOG_FOR, lag::LATE, shape};
 
@@ -67,7 +67,7 @@ impl Uplink {
                 .is_some_and(|own| sent as f64 >= SHARE * own as f64 && self.gains_as_leaf(now, cx, tracks, own));
         self.bottleneck.note(now, is_full, has_backlog);
         let branching = cx.trees.of(tracks).filter(|(_, tree)| has_backlog && tree.staying() > 1);
-        self.actions.extend(branching.map(|(track, _)| Action::ReviewSpurs(track.clone())));
+        self.actions.extend(branching.map(|(track, _)| Action::Tree(track.clone(), Input::ReviewSpurs)));
         if matches!(self.bottleneck, Bottleneck::Confirmed(at, _) if at <= now) {
             self.actions.push(Action::StepAside(tracks.to_vec()));
         }

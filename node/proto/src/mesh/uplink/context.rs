@@ -69,10 +69,6 @@ pub(super) enum Action {
     /// Ask all members of a track to list it in their rows.
     CallRoll(TrackName),
     Tree(TrackName, Input),
-    /// Let a tree admit so many children.
-    Admit(TrackName, u16),
-    /// Shed the spurs of a tree that slow its chain.
-    ReviewSpurs(TrackName),
     /// Leave the chains of these tracks.
     StepAside(Vec<TrackName>),
     /// Send a far child to another site.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{Directive, Effect, Input, LIGHT_BYTES_PER_S, State, Tree};
+use banyan_tree::{Input, LIGHT_BYTES_PER_S, State, Tree};
 
 use super::{
     Action, Card, Context, Traffic, Uplink,
@@ -136,8 +136,8 @@ impl Mesh {
             self.compare_links(now);
         }
         let (below, is_own) = self.uplink.widening.slow;
-        self.carry_out(now, Action::Admit(track.clone(), if is_own { 0 } else { UNPROVEN_CHILDREN }));
-        self.direct_tree(now, track, Directive::SlowLinks { below, is_own });
+        self.tree_input(now, track, Input::ProvenChildren(if is_own { 0 } else { UNPROVEN_CHILDREN }));
+        self.tree_input(now, track, Input::SlowLinks { below, is_own });
     }
 
     /// Tells the trees which links are much slower than the others, if that has changed.
@@ -149,7 +149,7 @@ impl Mesh {
         let (below, is_own) = self.uplink.widening.slow;
         let tracks: Vec<TrackName> = self.trees.iter().map(|(track, _)| track.clone()).collect();
         for track in &tracks {
-            self.direct_tree(now, track, Directive::SlowLinks { below, is_own });
+            self.tree_input(now, track, Input::SlowLinks { below, is_own });
         }
         self.widen_trees(now, &tracks);
     }
@@ -286,24 +286,20 @@ impl Mesh {
             Action::Survey => self.survey_sites(now),
             Action::CallRoll(track) => self.call_roll(now, &track),
             Action::Tree(track, input) => self.tree_input(now, &track, input),
-            Action::Admit(track, children) => {
-                self.direct_tree(now, &track, Directive::ProvenChildren(children));
-            }
-            Action::ReviewSpurs(track) => {
-                self.direct_tree(now, &track, Directive::ReviewSpurs);
-            }
             Action::StepAside(tracks) => {
-                let mut has_shed = false;
+                let before = self.staying_children(&tracks);
                 for track in &tracks {
-                    has_shed |= self.direct_tree(now, track, Directive::StepAside) == Effect::ChildMoves;
+                    self.tree_input(now, track, Input::StepAside);
                 }
-                if has_shed {
+                if self.staying_children(&tracks) < before {
                     self.uplink.on_stepped_aside(now);
                 }
             }
             Action::Redirect(path) => {
-                let directive = Directive::NarrowPath { child: path.child, any_order: path.lasted >= NARROW_AFTER };
-                if self.direct_tree(now, &path.track, directive) != Effect::ChildMoves {
+                let any_order = path.lasted >= NARROW_AFTER;
+                let mut moves = false;
+                self.with_tree(&path.track, |tree, cx| moves = tree.handle_narrow_path(now, cx, path.child, any_order));
+                if !moves {
                     self.step_uplink(now, |uplink, cx| uplink.on_narrow_path(now, cx, path));
                 }
             }

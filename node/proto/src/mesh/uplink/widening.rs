@@ -9,7 +9,7 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, table::PeerTable};
-use banyan_tree::{LIGHT_BYTES_PER_S, Tree};
+use banyan_tree::{Input, LIGHT_BYTES_PER_S, Tree};
 
 use super::{
     Action, Context, Uplink,
@@ -125,7 +125,7 @@ impl Uplink {
                 proven = proven.max(staying.saturating_add(1));
             }
             if tree.proven_children() != proven {
-                self.actions.push(Action::Admit(track.clone(), proven));
+                self.actions.push(Action::Tree(track.clone(), Input::ProvenChildren(proven)));
             }
         }
     }
