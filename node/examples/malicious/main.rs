@@ -331,7 +331,8 @@ impl Member {
             return self.send(&parent, &Control::Tree { track, message, deed: None, age_ms: None });
         }
         self.parent = Some(parent);
-        let opening = Opening { track, ticket, epoch: source.epoch, from: OpeningFrom::Oldest, header: None };
+        let opening =
+            Opening { track, ticket: Some(ticket), epoch: source.epoch, from: OpeningFrom::Oldest, header: 0 };
         let (host, addresses, copied, ended) =
             (self.host.clone(), self.addresses_of(&parent), self.copied.clone(), self.ended.clone());
         tokio::spawn(async move {

@@ -112,7 +112,7 @@ pub(crate) async fn feed(mut stream: Stream, harm: Harm, copied: Copied) -> io::
     let mut length = copied.length.subscribe();
     let mut out = BytesMut::new();
     if harm != Harm::Mute {
-        Frame::Start { from, newest: from, reliable: true, epoch: opening.epoch, late: None }.encode(&mut out);
+        Frame::Start { from, newest: from, reliable: true, epoch: opening.epoch, late: from }.encode(&mut out);
     }
     loop {
         if harm == Harm::Corrupt {

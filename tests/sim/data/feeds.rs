@@ -41,13 +41,13 @@ impl World {
         let Some(opening) = Opening::decode(bytes).ok().filter(|_| linked) else {
             return self.close_end(conn, host);
         };
-        if opening.is_fetch() {
+        let Some(ticket) = opening.ticket else {
             if self.on_fetch_opening(host, other, conn, &opening).is_none() {
                 self.close_end(conn, host);
             }
             return;
-        }
-        let (track, ticket) = (opening.track.clone(), opening.ticket);
+        };
+        let track = opening.track.clone();
         let key = (other, ticket);
         let fresh = |local: &&mut LocalTrack| !local.feeds.contains_key(&key) && !local.waiting.contains_key(&key);
         let Some(local) = self.track(host, &track).filter(fresh) else {
@@ -149,8 +149,8 @@ impl World {
         let Some(local) = self.track(host, &track) else {
             return;
         };
-        if let (Some(feeding), Ok(id)) = (local.feeds.get(&key), feed::take_ack(&frame)) {
-            feeding.line.lock().on_ack_frame(now, feeding.feed.reader(), id);
+        if let Some(feeding) = local.feeds.get(&key) {
+            let _ = feed::take_ack(now, &mut feeding.line.lock(), feeding.feed.reader(), &frame);
         }
         self.stir(host, &track);
     }

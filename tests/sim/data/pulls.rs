@@ -54,7 +54,7 @@ impl World {
         local.epochs.set_skips_beginning(skips);
         let header = local.epochs.known_header(epoch);
         let from = local.epochs.start_of(now, epoch).into();
-        let opening = Opening { track: track.clone(), ticket, epoch, from, header: Some(header) };
+        let opening = Opening { track: track.clone(), ticket: Some(ticket), epoch, from, header };
         let conn = self.open_stream(host, other, &opening);
         if let Some(local) = self.track(host, &track) {
             let pulling = Pulling { conn, epoch, pull: None, newest: None, acks: Acks::default(), ack_due: None };
@@ -67,7 +67,7 @@ impl World {
         let lives = [self.hosts[host as usize].life, self.hosts[other as usize].life];
         let runs = self.hosts[other as usize].process.is_some();
         let on_link = self.mesh(host).is_some_and(|mesh| mesh.is_light_in_crowd(&track));
-        let conn = self.conns.add([host, other], lives, Use::Data { track, ticket, epoch });
+        let conn = self.conns.add([host, other], lives, Use::Data { track, ticket: ticket.unwrap_or(u64::MAX), epoch });
         let handshake = self.now + 3 * self.net.base_latency(host, other);
         if let Some(conn) = self.conns.get_mut(conn) {
             conn.open[1] = runs;

@@ -21,8 +21,6 @@ pub struct Feed {
     /// The unsent chunks of the header, the last one first.
     header: Vec<Chunk>,
     sent_stable: u64,
-    /// Whether the child supports start points.
-    marks: bool,
     /// The last start point sent to the child.
     sent_start: Option<u64>,
     /// Whether `Frame::End` or `Frame::CutOff` has been sent.
@@ -47,49 +45,26 @@ pub struct Filled {
 pub struct NotAnAck;
 
 impl Feed {
-    /// Opens a reader at `start` for a child that does not support start points.
-    pub fn new(now: Instant, track: &mut Track, epoch: u64, start: Start) -> Self {
-        Self::open(now, track, epoch, start, None)
+    /// Opens a reader at `start`. `known_header` is the id after the last header object that the child already has, or 0.
+    pub fn new(now: Instant, track: &mut Track, epoch: u64, start: Start, known_header: u64) -> Self {
+        let (start, late) = track.late_start(start);
+        let (reader, from) = track.open_reader(now, ReaderKind::Child, start);
+        let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
+        let start = Some(Frame::Start { from, newest, reliable, epoch, late });
+        // Send the header even if the stream also carries its objects. The child's readers need the header at the start point,
+        // before the `Mark` frame arrives.
+        let header = match track.marks().header_at(late) {
+            Some(header) if header.ids().1 != known_header && track.integrity() == Integrity::None => {
+                header.chunks().iter().rev().cloned().collect()
+            }
+            _ => Vec::new(),
+        };
+        Self { reader, start, header, sent_stable: 0, sent_start: None, ended: false, told_rest: false }
     }
 
     /// Opens a reader at the start that the child's `opening` requests.
     pub fn answer(now: Instant, track: &mut Track, opening: &Opening) -> Self {
-        let (epoch, start) = (opening.epoch, opening.from.into());
-        match opening.header {
-            Some(header) => Self::new_marked(now, track, epoch, start, header),
-            None => Self::new(now, track, epoch, start),
-        }
-    }
-
-    /// Opens a reader for a child that supports start points. `header` is the id after the last header object that
-    /// the child already has, or 0.
-    pub fn new_marked(now: Instant, track: &mut Track, epoch: u64, start: Start, header: u64) -> Self {
-        let (start, late) = track.late_start(start);
-        let mut feed = Self::open(now, track, epoch, start, Some(late));
-        let begin = track.marks().header_at(late).filter(|known| known.ids().1 != header);
-        // Send the header even if the stream also carries its objects. The child's readers need the header at the start point,
-        // before the `Mark` frame arrives.
-        if let Some(known) = begin.filter(|_| track.integrity() == Integrity::None) {
-            feed.header = known.chunks().iter().rev().cloned().collect();
-        }
-        feed
-    }
-
-    fn open(now: Instant, track: &mut Track, epoch: u64, start: Start, late: Option<u64>) -> Self {
-        let (reader, from) = track.open_reader(now, ReaderKind::Child, start);
-        let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
-        let marks = late.is_some();
-        let start = Some(Frame::Start { from, newest, reliable, epoch, late });
-        Self {
-            reader,
-            start,
-            header: Vec::new(),
-            sent_stable: 0,
-            marks,
-            sent_start: None,
-            ended: false,
-            told_rest: false,
-        }
+        Self::new(now, track, opening.epoch, opening.from.into(), opening.header)
     }
 
     /// The id of the child's reader.
@@ -129,13 +104,13 @@ impl Feed {
                 Read::Ended if !ended => {
                     let end = track.end().unwrap_or_default();
                     self.send_start_point(track, &mut send);
-                    if self.marks && track.is_paused() {
+                    if track.is_paused() {
                         send(Frame::Pause(end));
                     }
                     send(Frame::End(end));
                 }
                 Read::CutOff if !ended => send(Frame::CutOff),
-                Read::Wait if self.marks && track.is_resting() && !self.told_rest && !self.is_behind(track) => {
+                Read::Wait if track.is_resting() && !self.told_rest && !self.is_behind(track) => {
                     self.told_rest = true;
                     send(Frame::Pause(track.newest()));
                 }
@@ -158,24 +133,24 @@ impl Feed {
     }
 
     fn send_start_point(&mut self, track: &Track, send: &mut impl FnMut(Frame)) {
-        if let Some(start) =
-            Some(()).filter(|()| self.marks).and_then(|()| track.start_to_tell(self.reader, self.sent_start))
-        {
+        if let Some(start) = track.start_to_tell(self.reader, self.sent_start) {
             self.sent_start = Some(start.id);
             send(Frame::Mark(start));
         }
     }
 }
 
-/// Returns the id in an acknowledgement, for [`Track::ack`]. The child has consumed all objects below that id.
+/// Applies an acknowledgement from the child that is `reader` of `track`.
 ///
 /// # Errors
 /// [`NotAnAck`] if `frame` is of any other kind.
-pub const fn take_ack(frame: &Frame) -> Result<u64, NotAnAck> {
-    match frame {
-        Frame::Ack(id) => Ok(*id),
-        _ => Err(NotAnAck),
+pub fn take_ack(now: Instant, track: &mut Track, reader: ReaderId, frame: &Frame) -> Result<(), NotAnAck> {
+    match *frame {
+        Frame::Ack(id) => track.ack(now, reader, id),
+        Frame::Moved(id) => track.ack_and_park(now, reader, id),
+        _ => return Err(NotAnAck),
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -197,9 +172,9 @@ mod tests {
         track.publish(now, &large);
         track.publish(now, &large);
         track.finish();
-        let mut feed = Feed::new(now, &mut track, 9, Start::Oldest);
+        let mut feed = Feed::new(now, &mut track, 9, Start::Oldest, 0);
         let (frames, _) = fill(&mut feed, &mut track, 1);
-        assert_eq!(frames[0], Frame::Start { from: 0, newest: 2, reliable: false, epoch: 9, late: None });
+        assert_eq!(frames[0], Frame::Start { from: 0, newest: 2, reliable: false, epoch: 9, late: 2 });
         assert!(matches!(frames[1..], [Frame::Chunk(_)]), "the budget is used up: {frames:?}");
         let (frames, _) = fill(&mut feed, &mut track, 20_000);
         assert!(matches!(frames[..], [Frame::Chunk(_), Frame::End(2)]), "{frames:?}");
@@ -210,7 +185,7 @@ mod tests {
     fn a_child_that_is_cut_off_is_told_so_once() {
         let (now, config) = (Instant::now(), TrackConfig::default());
         let mut track = Track::new_origin(config, Mode::Reliable);
-        let mut feed = Feed::new(now, &mut track, 9, Start::Oldest);
+        let mut feed = Feed::new(now, &mut track, 9, Start::Oldest, 0);
         track.publish(now, b"a");
         fill(&mut feed, &mut track, 1_000);
         track.handle_timeout(now + 3 * config.laggard);

@@ -14,18 +14,18 @@ pub struct Opening {
     /// The track.
     #[serde(rename = "n")]
     pub track: TrackName,
-    /// The ticket: a number that the parent issued when it accepted the child.
-    #[serde(rename = "k")]
-    pub ticket: u64,
+    /// The number that the parent issued when it accepted the child; `None` opens a [fetch](super::history::Fetch).
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<u64>,
     /// The epoch that the child follows.
     #[serde(rename = "e")]
     pub epoch: u64,
     /// The first object wanted.
     #[serde(rename = "f")]
     pub from: OpeningFrom,
-    /// The id after the last header object that the child has, or 0. Absent if the child does not support start points.
-    #[serde(rename = "h", default, skip_serializing_if = "Option::is_none")]
-    pub header: Option<u64>,
+    /// The id after the last header object that the child has, or 0.
+    #[serde(rename = "h")]
+    pub header: u64,
 }
 
 /// The wire form of [`Start`].
@@ -47,21 +47,7 @@ pub enum OpeningFrom {
 #[error("the opening cannot be read")]
 pub struct OpeningError;
 
-/// The ticket that marks a fetch of kept objects.
-const FETCH_TICKET: u64 = u64::MAX;
-
 impl Opening {
-    /// The opening of a stream that fetches the kept objects of an epoch from `id` on.
-    pub(crate) const fn of_fetch(track: TrackName, epoch: u64, id: u64) -> Self {
-        Self { track, ticket: FETCH_TICKET, epoch, from: OpeningFrom::Id(id), header: None }
-    }
-
-    /// Whether the sender wants kept objects rather than to be a child.
-    #[must_use]
-    pub const fn is_fetch(&self) -> bool {
-        self.ticket == FETCH_TICKET
-    }
-
     /// The CBOR of the opening, without the length.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -107,10 +93,10 @@ mod tests {
     #[test]
     fn decoding_undoes_encoding_and_the_longest_fits() {
         let track: TrackName = "x".repeat(banyan_gossip::name::TRACK_MAX).parse().expect("at the limit");
-        for (from, header) in
-            [(OpeningFrom::Oldest, None), (OpeningFrom::Stable, Some(0)), (OpeningFrom::Id(u64::MAX), Some(u64::MAX))]
+        for (ticket, from) in
+            [(Some(1), OpeningFrom::Oldest), (None, OpeningFrom::Stable), (Some(u64::MAX), OpeningFrom::Id(u64::MAX))]
         {
-            let opening = Opening { track: track.clone(), ticket: u64::MAX, epoch: u64::MAX, from, header };
+            let opening = Opening { track: track.clone(), ticket, epoch: u64::MAX, from, header: u64::MAX };
             let bytes = opening.encode();
             assert!(bytes.len() <= OPENING_BYTES_MAX);
             assert_eq!(Opening::decode(&bytes), Ok(opening));

@@ -86,7 +86,7 @@ impl Begin {
             Frame::Start { from, newest, reliable, epoch: other, late } if other == epoch => {
                 let mode = if reliable { Mode::Reliable } else { Mode::Live };
                 let newest = newest.max(from);
-                Ok(Self { from, newest, late: late.unwrap_or(newest).clamp(from, newest), mode })
+                Ok(Self { from, newest, late: late.clamp(from, newest), mode })
             }
             Frame::CutOff => Err(PullError::CutOff),
             _ => Err(PullError::BadStart),
@@ -211,7 +211,7 @@ impl Pull {
             Frame::Mark(start) => track.take_start(start),
             Frame::Pause(_) => track.set_paused(),
             Frame::CutOff => return Err(PullError::CutOff),
-            Frame::Start { .. } | Frame::Ack(_) | Frame::Leave => return Err(PullError::Unexpected),
+            Frame::Start { .. } | Frame::Ack(_) | Frame::Moved(_) | Frame::Leave => return Err(PullError::Unexpected),
         }
         Ok(None)
     }
@@ -265,11 +265,11 @@ impl Acks {
         AckStep::Send(Frame::Ack(acked))
     }
 
-    /// The frame that tells a former parent to send no more objects, which would cross a narrow link a second time. The frame
-    /// repeats the last acknowledgement, so parents of earlier versions ignore it. A live track needs none: its child leaves at once.
+    /// The frame that tells a former parent to send no more objects, which would cross a narrow link a second time.
+    /// A live track needs none: its child leaves at once.
     #[must_use]
     pub fn moved(&self) -> Option<Frame> {
-        self.last_acked.map(Frame::Ack)
+        self.last_acked.map(Frame::Moved)
     }
 
     fn next_deadline(&self, now: Instant, track: &Track) -> Instant {
@@ -360,7 +360,7 @@ mod tests {
     #[test]
     fn a_stream_begins_with_the_start_of_its_epoch_and_has_no_other() {
         let now = Instant::now();
-        let start = Frame::Start { from: 4, newest: 2, reliable: true, epoch: 9, late: None };
+        let start = Frame::Start { from: 4, newest: 2, reliable: true, epoch: 9, late: 2 };
         assert_eq!(Begin::read(&start, 9), Ok(Begin { from: 4, newest: 4, late: 4, mode: Mode::Reliable }));
         assert_eq!(Begin::read(&start, 8), Err(PullError::BadStart));
         assert_eq!(Begin::read(&Frame::CutOff, 9), Err(PullError::CutOff));

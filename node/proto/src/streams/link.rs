@@ -60,7 +60,6 @@ pub enum Event {
 
 /// The peer broke the protocol; the link cannot go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LinkError {
     /// A malformed frame.
     #[error(transparent)]

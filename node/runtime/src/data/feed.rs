@@ -169,19 +169,15 @@ async fn read_acks(
         activity.note();
         buffer.extend_from_slice(&chunk[..length]);
         while let Some(frame) = decoder.decode(&mut buffer)? {
-            match frame {
-                Frame::Leave => return Err(DataError::Left),
-                frame => {
-                    let id = feed::take_ack(&frame)?;
-                    let was_held = line.acking(|track| {
-                        let was_held = track.waits_for_ack(reader);
-                        track.on_ack_frame(Instant::now(), reader, id);
-                        was_held
-                    });
-                    if was_held {
-                        feeder.bell.ring();
-                    }
-                }
+            if frame == Frame::Leave {
+                return Err(DataError::Left);
+            }
+            let was_held = line.acking(|track| {
+                let was_held = track.waits_for_ack(reader);
+                feed::take_ack(Instant::now(), track, reader, &frame).map(|()| was_held)
+            })?;
+            if was_held {
+                feeder.bell.ring();
             }
         }
     }

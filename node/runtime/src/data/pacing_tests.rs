@@ -21,7 +21,7 @@ const BYTES: usize = 200_000;
 async fn fed(limit: Option<u64>) -> f64 {
     let line = Arc::new(Line::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Live)));
     let track = TrackName::new("feed").expect("valid");
-    let opening = Opening { track, ticket: 1, epoch: EPOCH, from: OpeningFrom::Oldest, header: None };
+    let opening = Opening { track, ticket: Some(1), epoch: EPOCH, from: OpeningFrom::Oldest, header: 0 };
     let child = Child::new(Arc::clone(&line), None, &opening);
     for _ in 0..BYTES / 1_000 {
         line.lock().publish(Instant::now(), &[0; 1_000]);

@@ -86,9 +86,9 @@ async fn try_pull(
     let (ticket, epoch) = (wanted.ticket, wanted.scope.epoch);
     let (from, header) = {
         let state = shared.lock();
-        (state.epochs.start_of(Instant::now(), epoch).into(), Some(state.epochs.known_header(epoch)))
+        (state.epochs.start_of(Instant::now(), epoch).into(), state.epochs.known_header(epoch))
     };
-    let opening = Opening { track: shared.name.clone(), ticket, epoch, from, header };
+    let opening = Opening { track: shared.name.clone(), ticket: Some(ticket), epoch, from, header };
     write_opening(&mut stream, &opening).await?;
     let (from_parent, to_parent) = stream.split();
     let integrity = wanted.terms.integrity;

@@ -149,7 +149,7 @@ impl AsyncWrite for Dropped {
 async fn the_farewell_of_a_child_counts_even_if_its_stream_is_gone_by_then() {
     let line = Arc::new(Line::new(EPOCH, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
     let track = TrackName::new("feed").expect("valid");
-    let opening = Opening { track, ticket: 1, epoch: EPOCH, from: OpeningFrom::Oldest, header: None };
+    let opening = Opening { track, ticket: Some(1), epoch: EPOCH, from: OpeningFrom::Oldest, header: 0 };
     let child = Child::new(Arc::clone(&line), None, &opening);
     line.lock().publish(Instant::now(), b"object");
     let mut said = BytesMut::new();
@@ -179,7 +179,7 @@ async fn a_parent_that_is_left_has_no_say_in_what_is_missing() {
         tokio::spawn(pull(Arc::clone(&shared), TrackConfig::default(), wanted, down, Arc::default(), left, told));
     read_opening(&mut up, true).await.expect("is said");
     let mut bytes = BytesMut::new();
-    Frame::Start { from: 0, newest: 0, reliable: true, epoch: EPOCH, late: None }.encode(&mut bytes);
+    Frame::Start { from: 0, newest: 0, reliable: true, epoch: EPOCH, late: 0 }.encode(&mut bytes);
     frame::chunks(0, b"object").for_each(|chunk| bytes.extend_from_slice(&chunk.wire));
     up.write_all(&bytes.split()).await.expect("it reads");
     opened.await.expect("the stream works");

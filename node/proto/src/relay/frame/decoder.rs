@@ -144,10 +144,9 @@ fn measure_run(buffer: &[u8], id: u64, mut end: usize) -> (u32, usize) {
 impl Frame {
     fn decode_control(id: u64, flags: u8, mut payload: Bytes) -> Result<Self, FrameError> {
         let frame = match (flags, payload.len()) {
-            (0x80, 17 | 25) => {
+            (0x80, 25) => {
                 let (newest, epoch, reliable) = (payload.get_u64(), payload.get_u64(), payload.get_u8() != 0);
-                let late = payload.has_remaining().then(|| payload.get_u64());
-                Self::Start { from: id, newest, reliable, epoch, late }
+                Self::Start { from: id, newest, reliable, epoch, late: payload.get_u64() }
             }
             (0x81, 8) => Self::Gap { from: id, to: payload.get_u64() },
             (0x82, 0) => Self::Stable(id),
@@ -181,7 +180,8 @@ impl Frame {
             }
             (0x8A, 16) => Self::Mark(StartPoint { id, header: (payload.get_u64(), payload.get_u64()) }),
             (0x8B, 0) => Self::Pause(id),
-            (0x80..=0x8B, length) => return Err(FrameError::BadControl { flags, length }),
+            (0x8C, 0) => Self::Moved(id),
+            (0x80..=0x8C, length) => return Err(FrameError::BadControl { flags, length }),
             _ => return Err(FrameError::UnknownFlags(flags)),
         };
         Ok(frame)

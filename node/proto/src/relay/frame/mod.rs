@@ -47,8 +47,8 @@ pub enum Frame {
         reliable: bool,
         /// The publishing epoch.
         epoch: u64,
-        /// The first object for a reader that joins late; the default is `newest`. Sent only if the child supports start points.
-        late: Option<u64>,
+        /// The first object for a reader that joins late: the newest start point, or else `newest`.
+        late: u64,
     },
     /// Parent to child: the objects `from..to` will not come.
     Gap {
@@ -65,14 +65,15 @@ pub enum Frame {
     CutOff,
     /// Child to parent: the child and its subtree have consumed the objects below this id.
     Ack(u64),
+    /// Child to parent: an `Ack` from a child that has a new parent. It needs no more objects, but keeps its claim.
+    Moved(u64),
     /// Child to parent, as the last frame: the child needs no more objects, so its claim can be dropped.
     Leave,
     /// Parent to child: the origin's signature for the frames before it. Only on signed tracks.
     Seal(Seal),
     /// Parent to child: discard everything from this position on; it will be sent again. Only on signed tracks.
     Retract(Position),
-    /// Parent to child: a chunk of the track's header, if the stream starts after the header. `Header`, `Mark` and `Pause` are
-    /// sent only to children that support start points.
+    /// Parent to child: a chunk of the track's header, if the stream starts after the header.
     Header(Chunk),
     /// Parent to child: an object that was already sent is a start point.
     Mark(StartPoint),
@@ -212,11 +213,11 @@ impl Frame {
         match self {
             Self::Chunk(chunk) => out.extend_from_slice(&chunk.wire),
             Self::Start { from, newest, reliable, epoch, late } => {
-                write_header(out, *from, CONTROL, if late.is_some() { 25 } else { 17 });
+                write_header(out, *from, CONTROL, 25);
                 out.put_u64(*newest);
                 out.put_u64(*epoch);
                 out.put_u8(u8::from(*reliable));
-                late.iter().for_each(|late| out.put_u64(*late));
+                out.put_u64(*late);
             }
             Self::Gap { from, to } => {
                 write_header(out, *from, CONTROL | 1, 8);
@@ -254,6 +255,7 @@ impl Frame {
                 out.put_u64(start.header.1);
             }
             Self::Pause(id) => write_header(out, *id, CONTROL | 11, 0),
+            Self::Moved(id) => write_header(out, *id, CONTROL | 12, 0),
         }
     }
 
@@ -262,13 +264,19 @@ impl Frame {
     pub fn wire_bytes(&self) -> usize {
         match self {
             Self::Chunk(chunk) => chunk.wire.len(),
-            Self::Start { late, .. } => HEADER_BYTES + if late.is_some() { 25 } else { 17 },
+            Self::Start { .. } => HEADER_BYTES + 25,
             Self::Gap { .. } => HEADER_BYTES + 8,
             Self::Seal(_) => HEADER_BYTES + SEAL_BYTES,
             Self::Retract(_) => HEADER_BYTES + 4,
             Self::Header(chunk) => HEADER_BYTES + chunk.wire.len(),
             Self::Mark(_) => HEADER_BYTES + 16,
-            Self::Stable(_) | Self::End(_) | Self::CutOff | Self::Ack(_) | Self::Leave | Self::Pause(_) => HEADER_BYTES,
+            Self::Stable(_)
+            | Self::End(_)
+            | Self::CutOff
+            | Self::Ack(_)
+            | Self::Moved(_)
+            | Self::Leave
+            | Self::Pause(_) => HEADER_BYTES,
         }
     }
 }

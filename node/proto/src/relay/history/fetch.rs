@@ -42,7 +42,7 @@ impl Fetch {
     /// The first message of the stream.
     #[must_use]
     pub const fn opening(&self, track: TrackName) -> Opening {
-        Opening::of_fetch(track, self.epoch, self.from)
+        Opening { track, ticket: None, epoch: self.epoch, from: OpeningFrom::Id(self.from), header: 0 }
     }
 
     /// Takes the holder's next frame, which a [`Decoder`](crate::relay::Decoder) has checked. Returns whether more are wanted.

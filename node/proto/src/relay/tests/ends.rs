@@ -40,7 +40,7 @@ fn an_interrupted_track_ends_with_a_gap_for_everybody_whenever_they_come() {
         let mut origin = Track::new_origin(TrackConfig::default(), mode);
         let mut relay = Track::new(TrackConfig::default(), mode, 0);
         let (reader, _) = relay.open_reader(now, ReaderKind::Local, Start::Oldest);
-        let (mut feed, mut pull) = (Feed::new(now, &mut origin, 9, Start::Oldest), Pull::new(1));
+        let (mut feed, mut pull) = (Feed::new(now, &mut origin, 9, Start::Oldest, 0), Pull::new(1));
         for number in 0..3 {
             origin.publish(now, &object(number, 10));
         }
@@ -55,7 +55,7 @@ fn an_interrupted_track_ends_with_a_gap_for_everybody_whenever_they_come() {
 
         relay.ack(now, reader, 4);
         for start in [Start::Oldest, Start::Stable, Start::Id(3)] {
-            let (mut feed, mut pull) = (Feed::new(now, &mut relay, 9, start), Pull::new(1));
+            let (mut feed, mut pull) = (Feed::new(now, &mut relay, 9, start, 0), Pull::new(1));
             let mut late = Track::new(TrackConfig::default(), mode, if start == Start::Oldest { 0 } else { 3 });
             flow(now, &mut relay, &mut feed, &mut late, &mut pull);
             assert!(late.is_interrupted(), "{mode:?} {start:?}");
@@ -112,7 +112,7 @@ fn a_relay_that_joins_while_a_subscriber_is_awaited_gets_and_keeps_the_first_obj
     origin.set_awaited(true);
     (0..3).for_each(|id| assert_eq!(origin.publish(now, &object(id, 10)), id));
     assert_eq!(origin.stable(), 3);
-    let mut feed = Feed::new(now, &mut origin, 1, Start::Stable);
+    let mut feed = Feed::new(now, &mut origin, 1, Start::Stable, 0);
     let (mut relay, mut pull) = (Track::new(small_config(), Mode::Reliable, 0), Pull::new(0));
     flow(now, &mut origin, &mut feed, &mut relay, &mut pull);
     assert_eq!((relay.ring().oldest(), relay.ring().newest(), relay.stable()), (0, 3, 0));

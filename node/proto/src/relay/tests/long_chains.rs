@@ -14,8 +14,8 @@ const HOP_DELAY: Duration = Duration::from_millis(2);
 /// The rate of each link. With a round trip of about 70 ms, the chain holds 13 MB.
 const LINK_BYTES_PER_S: f64 = 180e6;
 const STEP: Duration = Duration::from_micros(250);
-/// The hard limit of a ring in every released version.
-const RELEASED_RING_BYTES: usize = 32 * 1024 * 1024;
+/// The hard limit of a ring.
+const RING_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// A stream from a parent, with the frames and acknowledgements in flight and their arrival times.
 struct Link {
@@ -64,7 +64,7 @@ impl Chain {
         let start = Start::Id(self.members[child].track.ring().next().id);
         self.members[child].link = Some(Link {
             parent,
-            feed: Feed::new(self.now, &mut self.members[parent].track, 1, start),
+            feed: Feed::new(self.now, &mut self.members[parent].track, 1, start, 0),
             pull: Pull::new(parent as u64),
             acks: Acks::default(),
             busy_until: self.now,
@@ -95,7 +95,7 @@ impl Chain {
                 self.carry(index);
                 self.members[index].consume(self.now);
                 self.members[index].track.handle_timeout(self.now);
-                assert!(self.members[index].track.ring().bytes() <= RELEASED_RING_BYTES);
+                assert!(self.members[index].track.ring().bytes() <= RING_BYTES_MAX);
             }
         }
         let bytes = (self.members[RELAYS].consumed - before) as f64 * CHUNK_BYTES_MAX as f64;
@@ -124,7 +124,7 @@ impl Chain {
             link.up.push_back((now + HOP_DELAY, id));
         }
         while let Some((_, id)) = link.up.pop_front_if(|(at, _)| *at <= now) {
-            parent.on_ack_frame(now, link.feed.reader(), id);
+            parent.ack(now, link.feed.reader(), id);
         }
     }
 }

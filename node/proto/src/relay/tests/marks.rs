@@ -52,10 +52,10 @@ fn take(track: &mut Track, reader: ReaderId) -> (Vec<u64>, Vec<(u64, u64)>) {
     }
 }
 
-/// A relay that joins now, over real frames; of an earlier build, if `knows` is false.
-fn join(now: Instant, parent: &mut Track, wants: Start, knows: bool) -> (Track, Begin, Feed, Pull) {
+/// A relay that joins now, over real frames.
+fn join(now: Instant, parent: &mut Track, wants: Start) -> (Track, Begin, Feed, Pull) {
     let start = crate::relay::OpeningFrom::from(wants).into();
-    let mut feed = if knows { Feed::new_marked(now, parent, 1, start, 0) } else { Feed::new(now, parent, 1, start) };
+    let mut feed = Feed::new(now, parent, 1, start, 0);
     let mut frames = pass(&mut feed, parent).into_iter();
     let begin = Begin::read(&frames.next().expect("there is a start"), 1).expect("it is one");
     let (mut track, mut pull) = (begin.track(TrackConfig::default(), crate::relay::Integrity::None), Pull::new(1));
@@ -86,7 +86,7 @@ fn who_comes_late_begins_with_the_header_and_the_newest_start_point() {
         let mut relays: Vec<Track> = Vec::new();
         for _ in 0..3 {
             let parent = relays.last_mut().unwrap_or(&mut camera.track);
-            let (mut relay, begin, ..) = join(camera.now, parent, Start::Latest, true);
+            let (mut relay, begin, ..) = join(camera.now, parent, Start::Latest);
             assert_eq!(begin.late(), Late { latest: 1_232, newest: 1_232 });
             let (early, _) = relay.open_reader(camera.now, ReaderKind::Local, Start::Late(begin.late().latest));
             let (late, _) = relay.open_reader(camera.now, ReaderKind::Local, Start::Latest);
@@ -104,7 +104,7 @@ fn a_reader_has_header_and_start_point_whenever_it_comes_while_its_node_joins() 
         let mut camera = Camera::new(Mode::Live);
         camera.run(start + 5);
         let now = camera.now;
-        let frames = pass(&mut Feed::new_marked(now, &mut camera.track, 1, wants, 0), &mut camera.track);
+        let frames = pass(&mut Feed::new(now, &mut camera.track, 1, wants, 0), &mut camera.track);
         let begin = Begin::read(&frames[0], 1).expect("it is a start");
         let (mut relay, mut pull) = (begin.track(TrackConfig::default(), crate::relay::Integrity::None), Pull::new(1));
         let mut readers = Vec::new();
@@ -123,23 +123,6 @@ fn a_reader_has_header_and_start_point_whenever_it_comes_while_its_node_joins() 
             assert_eq!(ids, (0..2).chain(start..start + 5).collect::<Vec<_>>(), "{wants:?} {reader:?}");
         }
     }
-}
-
-#[test]
-fn a_child_of_an_earlier_build_is_sent_nothing_that_it_does_not_know() {
-    let mut camera = Camera::new(Mode::Live);
-    camera.run(1_235);
-    for wants in [Start::Latest, Start::Oldest, Start::Id(1_230)] {
-        let start = crate::relay::OpeningFrom::from(wants).into();
-        let mut feed = Feed::new(camera.now, &mut camera.track, 1, start);
-        let frames = pass(&mut feed, &mut camera.track);
-        assert!(matches!(frames[0], Frame::Start { late: None, .. }));
-        assert!(frames[1..].iter().all(|frame| matches!(frame, Frame::Chunk(_))), "{wants:?}");
-    }
-    // And a child that knows start points gets along with a parent that does not.
-    let (mut relay, begin, ..) = join(camera.now, &mut camera.track, Start::Latest, false);
-    let (reader, _) = relay.open_reader(camera.now, ReaderKind::Local, Start::Late(begin.late().latest));
-    assert_eq!(take(&mut relay, reader), (vec![], vec![]));
 }
 
 #[test]
@@ -197,7 +180,7 @@ fn a_source_that_restarts_has_another_header() {
     let (after, _) = camera.track.open_reader(camera.now, ReaderKind::Local, Start::Latest);
     assert_eq!(take(&mut camera.track, after), (vec![100, 101], vec![]));
     assert_eq!(take(&mut camera.track, watching), (vec![100, 101], vec![]));
-    let (mut relay, begin, ..) = join(camera.now, &mut camera.track, Start::Latest, true);
+    let (mut relay, begin, ..) = join(camera.now, &mut camera.track, Start::Latest);
     let (reader, _) = relay.open_reader(camera.now, ReaderKind::Local, Start::Late(begin.late));
     assert_eq!(take(&mut relay, reader), (vec![100, 101], vec![]));
 }
@@ -215,8 +198,8 @@ fn the_newest_value_is_there_at_once_however_old_it_is() {
     let (latest, _) = feed.open_reader(now, ReaderKind::Local, Start::Latest);
     assert_eq!((take(&mut feed, newest).0, take(&mut feed, latest).0), (vec![4], vec![]));
     // Also at a relay that joins now, and one below it.
-    let (mut first, ..) = join(now, &mut feed, Start::Latest, true);
-    let (mut second, begin, ..) = join(now, &mut first, Start::Newest, true);
+    let (mut first, ..) = join(now, &mut feed, Start::Latest);
+    let (mut second, begin, ..) = join(now, &mut first, Start::Newest);
     assert_eq!(begin.late(), Late { latest: 5, newest: 4 });
     let (reader, _) = second.open_reader(now, ReaderKind::Local, Start::Late(begin.late().newest));
     assert_eq!(take(&mut second, reader), (vec![4], vec![]));
@@ -236,7 +219,7 @@ fn a_header_that_is_too_large_is_none() {
 fn a_pause_is_told_with_the_end() {
     let mut camera = Camera::new(Mode::Live);
     camera.run(15);
-    let (mut relay, _, mut feed, mut pull) = join(camera.now, &mut camera.track, Start::Latest, true);
+    let (mut relay, _, mut feed, mut pull) = join(camera.now, &mut camera.track, Start::Latest);
     camera.track.pause();
     for frame in pass(&mut feed, &mut camera.track) {
         assert_eq!(pull.take(camera.now, &mut relay, frame), Ok(None));

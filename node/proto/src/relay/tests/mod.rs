@@ -39,8 +39,7 @@ fn decode_all(bytes: &[u8]) -> Result<Vec<Frame>, FrameError> {
 
 fn control_frames() -> Vec<Frame> {
     vec![
-        Frame::Start { from: 3, newest: u64::MAX, reliable: true, epoch: 9, late: None },
-        Frame::Start { from: 3, newest: u64::MAX, reliable: true, epoch: 9, late: Some(7) },
+        Frame::Start { from: 3, newest: u64::MAX, reliable: true, epoch: 9, late: 7 },
         Frame::Header(frame::chunks(7, b"moov").next().expect("one")),
         Frame::Mark(StartPoint { id: 8, header: (7, 8) }),
         Frame::Pause(9),
@@ -49,6 +48,7 @@ fn control_frames() -> Vec<Frame> {
         Frame::End(u64::MAX),
         Frame::CutOff,
         Frame::Ack(1),
+        Frame::Moved(1),
         Frame::Leave,
         Frame::Seal(Seal {
             from: Position { id: 1, chunk: 2 },
@@ -189,7 +189,7 @@ fn pump(nodes: &mut [Node], child: usize, stream: usize, budget_bytes: usize, no
 
 fn attach(nodes: &mut [Node], child: usize, parent: usize, now: Instant) {
     let start = Start::Id(nodes[child].track.ring().next().id);
-    let feed = Feed::new(now, &mut nodes[parent].track, 1, start);
+    let feed = Feed::new(now, &mut nodes[parent].track, 1, start, 0);
     let pull = Pull::new(nodes[child].streams.len() as u64);
     nodes[child].streams.push(Stream { parent, feed, pull, decoder: Decoder::with_runs() });
 }

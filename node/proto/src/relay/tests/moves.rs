@@ -22,21 +22,19 @@ proptest! {
         let now = Instant::now();
         let (mut track, child) = origin(now, Mode::Reliable);
         read_chunks(&mut track, child, sent);
-        track.on_ack_frame(now, child, 0);
-        track.on_ack_frame(now, child, 0);
+        track.ack_and_park(now, child, 0);
         prop_assert_eq!(read_chunks(&mut track, child, 20), sent % 2);
         prop_assert_eq!((track.stable(), track.behind(now + Duration::from_secs(1), child)), (0, Duration::ZERO));
-        track.on_ack_frame(now, child, consumed);
+        track.ack(now, child, consumed);
         prop_assert_eq!(track.stable(), consumed);
     }
 }
 
 #[test]
-fn a_child_of_a_live_track_may_repeat_an_acknowledgement() {
+fn a_child_of_a_live_track_is_fed_until_it_leaves() {
     let now = Instant::now();
     let (mut track, child) = origin(now, Mode::Live);
-    track.on_ack_frame(now, child, 0);
-    track.on_ack_frame(now, child, 0);
+    track.ack_and_park(now, child, 0);
     assert_eq!(read_chunks(&mut track, child, 20), 20);
 }
 
@@ -45,9 +43,9 @@ fn the_origin_awaits_a_child_until_the_first_object_has_arrived_there() {
     let now = Instant::now();
     let (mut track, child) = origin(now, Mode::Reliable);
     read_chunks(&mut track, child, 20);
-    track.on_ack_frame(now, child, 0);
+    track.ack(now, child, 0);
     assert!(track.awaits_first_ack(), "sent is not arrived");
-    track.on_ack_frame(now, child, 1);
+    track.ack(now, child, 1);
     assert!(!track.awaits_first_ack());
     assert!(!origin(now, Mode::Live).0.awaits_first_ack());
 }

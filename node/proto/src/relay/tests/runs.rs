@@ -130,7 +130,7 @@ fn of_a_run_that_is_partly_known_each_object_is_counted_as_what_it_is() {
 fn a_child_gets_its_budget_and_a_run_more_at_most() {
     let now = Instant::now();
     let mut track = Track::new(small_config(), Mode::Reliable, 0);
-    let mut feed = Feed::new(now, &mut track, 1, Start::Oldest);
+    let mut feed = Feed::new(now, &mut track, 1, Start::Oldest, 0);
     for from in [0, 10, 20] {
         track.push(now, 1, at(from), run(from, &[100; 10]));
     }

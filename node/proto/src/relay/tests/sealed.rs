@@ -133,7 +133,7 @@ fn an_interrupted_track_is_sealed_to_its_end() {
     origin.interrupt(now);
     let end = origin.ring().verified();
     origin.seal(now, scope().seal_end(&ORIGIN, end), &[]).expect("nothing is left");
-    let (mut feed, mut pull) = (Feed::new(now, &mut origin, 9, Start::Oldest), Pull::new_signed(1));
+    let (mut feed, mut pull) = (Feed::new(now, &mut origin, 9, Start::Oldest, 0), Pull::new_signed(1));
     let mut frames = Vec::new();
     feed.fill(&mut origin, usize::MAX, |frame| frames.push(frame));
     for frame in frames.into_iter().skip(1) {
@@ -200,7 +200,7 @@ impl World {
 
     fn attach(&mut self, child: usize, parent: usize, now: Instant) {
         let start = Start::Id(self.nodes[child].track.ring().verified().id);
-        let feed = Feed::new(now, &mut self.nodes[parent].track, 1, start);
+        let feed = Feed::new(now, &mut self.nodes[parent].track, 1, start, 0);
         let pull = Pull::new_signed(self.nodes[child].streams.len() as u64);
         self.nodes[child].streams.push(Stream { parent, feed, pull, decoder: Decoder::default() });
     }
@@ -417,7 +417,7 @@ fn a_late_child_begins_with_a_whole_group_and_what_it_did_not_ask_for_is_no_gap_
     }
     // Groups: 0..4, 4..8; 8 and 9 are not sealed.
     for (wanted, from) in [(2, 0), (4, 4), (7, 4), (8, 8), (9, 8), (20, 8)] {
-        let mut feed = Feed::new(now, &mut origin, 1, Start::Id(wanted));
+        let mut feed = Feed::new(now, &mut origin, 1, Start::Id(wanted), 0);
         let mut first = None;
         feed.fill(&mut origin, 1, |frame| first = first.take().or(Some(frame)));
         assert!(matches!(first, Some(Frame::Start { from: begins, .. }) if begins == from), "{wanted}: {first:?}");
@@ -426,7 +426,7 @@ fn a_late_child_begins_with_a_whole_group_and_what_it_did_not_ask_for_is_no_gap_
     // What is wanted lies in a group that nobody knows yet.
     let mut child = Track::new_signed(TrackConfig::default(), Mode::Reliable, 8);
     let (local, _) = child.open_reader(now, ReaderKind::Local, Start::Id(10));
-    let mut feed = Feed::new(now, &mut origin, 1, Start::Id(10));
+    let mut feed = Feed::new(now, &mut origin, 1, Start::Id(10), 0);
     let mut pull = Pull::new_signed(1);
     let mut flow = |origin: &mut Track, child: &mut Track| {
         let mut frames = Vec::new();
@@ -459,7 +459,7 @@ fn without_seals_no_more_is_sent_or_taken_than_a_bound() {
         published += 1;
         assert!(published < 100, "no limit");
     }
-    let mut feed = Feed::new(now, &mut origin, 1, Start::Oldest);
+    let mut feed = Feed::new(now, &mut origin, 1, Start::Oldest, 0);
     let mut sent = 0;
     feed.fill(&mut origin, usize::MAX, |frame| sent += frame.wire_bytes());
     assert!((TAIL_BYTES_MAX..TAIL_BYTES_MAX + 70_000).contains(&sent), "{sent}");

@@ -38,7 +38,7 @@ impl Pair {
         } else {
             (Track::new_origin(config, Mode::Live), Track::new(config, Mode::Live, 0), Pull::new(1))
         };
-        let mut feed = Feed::new(now, &mut parent, 1, Start::Oldest);
+        let mut feed = Feed::new(now, &mut parent, 1, Start::Oldest, 0);
         feed.fill(&mut parent, 0, drop);
         Self {
             now,

@@ -36,7 +36,7 @@ const CHECKPOINTS_MAX: usize = 1024;
 /// The data sent to one child and not yet acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Samples of the unacknowledged data. Empty until the first acknowledgement, because nodes of version 0.1.0 send none.
+    /// Samples of the unacknowledged data. Empty until the first acknowledgement, from which on the lag is measured.
     checkpoints: VecDeque<Checkpoint>,
     sent_bytes: u64,
     acked_bytes: u64,

@@ -256,8 +256,7 @@ impl Track {
         self.end
     }
 
-    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object. Even nodes of older
-    /// versions forward that gap, so their subscribers see that something is missing.
+    /// Whether the publisher was interrupted before the end. Such a track ends with a gap of one object.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.end.is_some() && self.end == self.gap_end

@@ -114,7 +114,7 @@ mod tests {
                 let mut payload = vec![0; length];
                 rng.fill(&mut payload);
                 let mut parent = origin();
-                let mut feed = Feed::new(now, &mut parent, 1, Start::Oldest);
+                let mut feed = Feed::new(now, &mut parent, 1, Start::Oldest, 0);
                 parent.publish(now, &payload);
                 let mut wire = BytesMut::new();
                 feed.fill(&mut parent, usize::MAX, |frame| frame.encode(&mut wire));

@@ -233,10 +233,10 @@ impl Core {
     // --- Feeding children --------------------------------------------------------------------
 
     pub(in crate::core) fn on_child_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
-        if opening.is_fetch() {
+        let Some(ticket) = opening.ticket else {
             return self.on_fetch_opening(peer, stream, opening);
-        }
-        let (track, ticket) = (opening.track.clone(), opening.ticket);
+        };
+        let track = opening.track.clone();
         let Some(local) = self.tracks.get_mut(&track) else {
             return;
         };

@@ -82,8 +82,6 @@ pub(super) struct Reader {
     /// The highest acknowledgement received. A child that moves here may acknowledge objects that it got from its former
     /// parent. Those objects count as acknowledged only once the cursor has passed them.
     highest_ack: u64,
-    /// The id in the child's last `Ack` frame.
-    last_ack: Option<u64>,
     /// Whether the child has a new parent. It gets no more objects from this node, but keeps its claim until it leaves.
     has_moved: bool,
     /// Whether `acked` grew during a read since the last timeout check.
@@ -250,7 +248,6 @@ impl Track {
             opened: now,
             acked,
             highest_ack: acked,
-            last_ack: None,
             has_moved: false,
             advanced_in_read: false,
             progress_at: now,
@@ -320,7 +317,7 @@ impl Track {
         next.saturating_sub(1).max(self.ring.oldest()).min(next)
     }
 
-    /// Resolves `start` for a child that supports start points. Returns
+    /// Resolves `start` for a child. Returns
     /// `(resolved start, first object for the child's late readers)`. That object is the newest start point, or
     /// else the next new object.
     #[must_use]
@@ -471,11 +468,10 @@ impl Track {
         }
     }
 
-    /// Handles a child's `Ack` frame. On a reliable track a repeated id says that the child
-    /// [has moved](crate::relay::pull::Acks::moved).
-    pub fn on_ack_frame(&mut self, now: Instant, name: ReaderId, id: u64) {
+    /// As [`Track::ack`], for a child that [has moved](Frame::Moved). Only a reliable track stops feeding it.
+    pub(in crate::relay) fn ack_and_park(&mut self, now: Instant, name: ReaderId, id: u64) {
         if let Some(reader) = self.readers.get_mut(&name).filter(|_| self.mode == Mode::Reliable) {
-            reader.has_moved |= reader.last_ack.replace(id) == Some(id);
+            reader.has_moved = true;
         }
         self.ack(now, name, id);
     }
