@@ -29,7 +29,7 @@ use super::{Control, Mesh, explain::inspect};
 use crate::relay::{
     Epochs, Track, TrackConfig,
     epochs::{Line, YOUNG},
-    history::{Fetch, FollowerReport, HistoryMessage, Holdings, Keep, Need, Position, Promise, Register, without},
+    history::{Fetch, FollowerReport, HistoryMessage, Holdings, Keep, Need, Position, Register, without},
 };
 
 /// How long a fetch waits for further answers, which may name a better holder.
@@ -111,19 +111,12 @@ impl Replica {
         message: HistoryMessage,
     ) {
         match message {
-            HistoryMessage::Keep(epoch, promise) => {
-                self.promised = Some((epoch, promise.keep()));
-                if promise.takes_reports {
-                    self.reports.takers.insert(from, promise.takes_digests);
-                }
+            HistoryMessage::Keep(epoch, keep) => {
+                self.promised = Some((epoch, keep));
+                self.reports.takers.insert(from);
             }
-            HistoryMessage::Reached(follower, epoch, id) => {
-                let report = FollowerReport { name: follower, position: Position::new(epoch, id), digest: None };
-                self.on_report(mesh, name, from, report);
-            }
-            HistoryMessage::ReachedWithDigest(follower, epoch, id, digest) => {
-                let report =
-                    FollowerReport { name: follower, position: Position::new(epoch, id), digest: Some(digest) };
+            HistoryMessage::Reached { name: follower, position: (epoch, id), digest } => {
+                let report = FollowerReport { name: follower, position: Position::new(epoch, id), digest };
                 self.on_report(mesh, name, from, report);
             }
             HistoryMessage::Ask => {
@@ -315,7 +308,7 @@ impl Replica {
         let Some(keep) = keep else { return false };
         let children: BTreeSet<(PeerId, u64)> = mesh.tree(name).into_iter().flat_map(Tree::children).collect();
         for (child, _) in children.difference(&self.told) {
-            mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), Promise::new(keep)));
+            mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), keep));
         }
         self.told = children;
         // A child that is not linked is told later.

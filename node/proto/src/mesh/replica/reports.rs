@@ -1,7 +1,7 @@
 //! The reports by which [named followers](crate::relay::history::NamedFollowers) tell the origin how far they have come.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -27,8 +27,8 @@ const ADVANCE_BYTES: usize = 1024 * 1024;
 /// The reports of one node on one track.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The parents that have said that they take reports, and whether with digests. Others would close the link.
-    pub(super) takers: BTreeMap<PeerId, bool>,
+    /// The parents that have said that the track is kept. Only they get reports.
+    pub(super) takers: BTreeSet<PeerId>,
     /// The last report of each local follower, and its time.
     sent: BTreeMap<Label, (Position, Instant)>,
     /// At the origin: the newest reports, until the driver takes them.
@@ -49,7 +49,7 @@ impl Replica {
         name: &TrackName,
         epochs: &Epochs<L>,
     ) {
-        self.reports.takers.retain(|peer, _| mesh.links.link(peer).is_some());
+        self.reports.takers.retain(|peer| mesh.links.link(peer).is_some());
         let reports = epochs.named_reports();
         self.reports.sent.retain(|follower, _| reports.contains_key(follower));
         for (follower, report) in reports {
@@ -80,12 +80,11 @@ impl Replica {
             return true;
         }
         let Some(parent) = mesh.tree(name).and_then(Tree::parent) else { return false };
-        let Some(&takes_digests) = self.reports.takers.get(&parent) else { return false };
-        let (epoch, id) = report.position.parts();
-        let message = match report.digest {
-            Some(digest) if takes_digests => HistoryMessage::ReachedWithDigest(report.name, epoch, id, digest),
-            _ => HistoryMessage::Reached(report.name, epoch, id),
-        };
+        if !self.reports.takers.contains(&parent) {
+            return false;
+        }
+        let message =
+            HistoryMessage::Reached { name: report.name, position: report.position.parts(), digest: report.digest };
         mesh.send_history(parent, name, message);
         true
     }

@@ -13,12 +13,12 @@ pub(super) const PUBLICATIONS_MAX: usize = 1024;
 /// Maximum number of spans and age samples in one [`Holdings`]. With the publications they fit into a control message.
 pub(super) const PAIRS_MAX: usize = 4096;
 
-/// A message about the history of one track. Sent only to peers whose rows say that they serve history.
+/// A message about the history of one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryMessage {
     /// Parent to child: the members keep this much of the publication with this epoch.
     #[serde(rename = "k")]
-    Keep(u64, Promise),
+    Keep(u64, Keep),
     /// Asks for the receiver's holdings.
     #[serde(rename = "a")]
     Ask,
@@ -31,45 +31,19 @@ pub enum HistoryMessage {
     /// The answer to [`HistoryMessage::Take`].
     #[serde(rename = "g")]
     Taking(Taking),
-    /// Child to parent, if the parent [takes reports](Promise): a named follower is at this epoch and id.
+    /// Child to parent, and on to the origin: how far a named follower of a kept publication has come.
     #[serde(rename = "p")]
-    Reached(Label, u64, u64),
-    /// The same with the follower's digest, if the parent [takes digests](Promise).
-    #[serde(rename = "d")]
-    ReachedWithDigest(Label, u64, u64, Digest),
-}
-
-/// A [`Keep`] as a parent tells it: the same encoding, and two more fields.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promise {
-    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
-    time_ms: Option<u64>,
-    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
-    bytes: Option<u64>,
-    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
-    is_stored: bool,
-    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
-    is_served: bool,
-    #[serde(rename = "r", default, skip_serializing_if = "Option::is_none")]
-    repeats: Option<(u64, u64)>,
-    /// Whether the parent understands [`HistoryMessage::Reached`].
-    #[serde(rename = "p", default)]
-    pub(crate) takes_reports: bool,
-    /// Whether the parent understands [`HistoryMessage::ReachedWithDigest`].
-    #[serde(rename = "d", default)]
-    pub(crate) takes_digests: bool,
-}
-
-impl Promise {
-    pub(crate) const fn new(keep: Keep) -> Self {
-        let Keep { time_ms, bytes, is_stored, is_served, repeats } = keep;
-        Self { time_ms, bytes, is_stored, is_served, repeats, takes_reports: true, takes_digests: true }
-    }
-
-    pub(crate) const fn keep(self) -> Keep {
-        let Self { time_ms, bytes, is_stored, is_served, repeats, .. } = self;
-        Keep { time_ms, bytes, is_stored, is_served, repeats }
-    }
+    Reached {
+        /// The follower.
+        #[serde(rename = "n")]
+        name: Label,
+        /// The epoch and the id of the follower's next object.
+        #[serde(rename = "p")]
+        position: (u64, u64),
+        /// The digest of the objects that the follower was given, if it keeps one.
+        #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
+        digest: Option<Digest>,
+    },
 }
 
 /// How far a node has come with the objects that it was asked to take.
@@ -198,28 +172,4 @@ pub(crate) fn without(range: (u64, u64), spans: impl IntoIterator<Item = (u64, u
         rest.push((from, to));
     }
     rest
-}
-
-#[cfg(test)]
-mod tests {
-    use serde::de::DeserializeOwned;
-
-    use super::*;
-    use crate::relay::history::Position;
-
-    fn recoded<T: DeserializeOwned>(value: &impl Serialize) -> T {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(value, &mut bytes).expect("it is written");
-        ciborium::from_reader(&bytes[..]).expect("it is read")
-    }
-
-    #[test]
-    fn a_promise_and_a_keep_are_read_as_each_other() {
-        let stored = Keep::for_bytes(7).stored();
-        for keep in [Keep::for_time(Duration::from_secs(9)), stored, stored.repeating(Position::new(3, 4))] {
-            assert_eq!(recoded::<Keep>(&Promise::new(keep)), keep);
-            let promise: Promise = recoded(&keep);
-            assert_eq!((promise.keep(), promise.takes_reports, promise.takes_digests), (keep, false, false));
-        }
-    }
 }

@@ -37,7 +37,7 @@ pub use self::{
     digest::{Digest, DigestError},
     fetch::{Fetch, Lending},
     follow::{Follow, Followed},
-    holdings::{HistoryMessage, Holdings, Promise, Taking},
+    holdings::{HistoryMessage, Holdings, Taking},
     losses::Losses,
     named::{AbsentFollowers, FollowerReport, NamedFollowers, Reached},
     register::{REGISTERED_MAX, Register},

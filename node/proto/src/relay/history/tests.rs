@@ -274,7 +274,7 @@ fn a_replay_that_begins_again_has_its_header_and_what_no_node_has_had() {
 }
 
 #[test]
-fn a_digest_is_that_of_older_nodes_however_its_objects_are_cut() {
+fn a_digest_is_the_same_however_its_objects_are_cut() {
     let payload = b"the nineteen bytes.";
     for first in 0..=payload.len() {
         for second in first..=payload.len() {
