@@ -8,9 +8,9 @@ use std::{
 use banyan_gossip::{PeerId, TrackName, sort};
 use banyan_tree::Right;
 
-use super::{Gauge, LASTING, Pace, wire::tag};
+use super::{Gauge, LASTING, Pace};
 use crate::{
-    mesh::{Answers, Mesh, Receipt, inspect},
+    mesh::{Answers, Mesh, inspect},
     views::{
         lag::{Lag, LagState, MemberLag},
         peers::PeerName,
@@ -22,22 +22,16 @@ use crate::{
 pub(super) struct Place {
     pub(super) name: PeerName,
     pub(super) parent: Option<PeerId>,
-    /// Whether the member's version answers inquiries.
-    pub(super) takes_inquiries: bool,
 }
 
-/// The lag of all members of a publication, from the `answers` to its [inquiry](crate::mesh::Inquiry::for_lag).
+/// The lag of all members of a publication, from the `answers` to its [inquiry](crate::mesh::Inquiry::Lag).
 #[must_use]
 pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) -> Lag {
-    let place = |peer: &PeerId, parent: Option<PeerId>| Place {
-        name: inspect::name(mesh, peer),
-        parent,
-        takes_inquiries: mesh.table().live(peer).is_some(),
-    };
+    let place = |peer: &PeerId, parent: Option<PeerId>| Place { name: inspect::name(mesh, peer), parent };
     let mut places = BTreeMap::new();
     // Rows may leave the track out, so a gauge alone makes a member too.
     for (peer, statement) in &answers.statements {
-        if Gauge::from_statement(statement).is_some() && mesh.allows(Right::Subscribe, track, peer) {
+        if statement.gauge.is_some() && mesh.allows(Right::Subscribe, track, peer) {
             places.insert(*peer, place(peer, None));
         }
     }
@@ -54,7 +48,7 @@ pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) 
 
 /// As [`judge_lag`], without the publication's name.
 pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, answers: &Answers) -> Lag {
-    let gauge_of = |peer: &PeerId| Some((*peer, Gauge::from_statement(answers.statements.get(peer)?)?));
+    let gauge_of = |peer: &PeerId| Some((*peer, answers.statements.get(peer)?.gauge.as_deref()?.clone()));
     let gauges: BTreeMap<PeerId, Gauge> = places.keys().filter_map(gauge_of).collect();
     let head = match origin.and_then(|origin| gauges.get(&origin)) {
         Some(gauge) => gauge.clone(),
@@ -64,14 +58,14 @@ pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, an
         }
     };
     let mut claims = BTreeMap::new();
-    for (child, id) in gauges.values().flat_map(|gauge| &gauge.claims) {
+    for (id, child) in gauges.values().flat_map(|gauge| &gauge.claims) {
         let oldest = claims.entry(*child).or_insert(*id);
         *oldest = (*oldest).min(*id);
     }
     let evidence = Evidence { places, answers, gauges: &gauges, head: &head, claims };
     let mut verdicts = places.iter().map(|(peer, place)| (*peer, evidence.verdict(peer, place))).collect();
     evidence.clear_the_innocent(&mut verdicts);
-    let mut members: Vec<MemberLag> = verdicts.into_values().map(|verdict| verdict.member).collect();
+    let mut members: Vec<MemberLag> = verdicts.into_values().collect();
     sort::by(&mut members, |a, b| (&a.label, &a.peer_id).cmp(&(&b.label, &b.peer_id)));
     Lag { is_reliable: head.stable.is_some(), publisher_waits: head.publisher_waits, members, ..Lag::default() }
 }
@@ -83,54 +77,31 @@ struct Evidence<'a> {
     gauges: &'a BTreeMap<PeerId, Gauge>,
     /// The gauge that lag is measured against: the origin's, or else that of the member that has received most.
     head: &'a Gauge,
-    /// The first object that each child has not acknowledged, by the child's tag.
-    claims: BTreeMap<u64, u64>,
-}
-
-/// The lag of one member.
-struct Verdict {
-    member: MemberLag,
-    /// Whether the lag comes from the member's claim, which stands for its whole subtree.
-    is_of_subtree: bool,
+    /// The first object that each child has not acknowledged.
+    claims: BTreeMap<PeerId, u64>,
 }
 
 impl Evidence<'_> {
-    fn verdict(&self, peer: &PeerId, place: &Place) -> Verdict {
+    /// The lag of one member. Without a gauge it follows from the member's claim, which stands for its whole subtree.
+    fn verdict(&self, peer: &PeerId, place: &Place) -> MemberLag {
         let mut member = MemberLag::unknown(place.name.clone());
         if let Some(gauge) = self.gauges.get(peer) {
             self.judge_gauge(&mut member, gauge);
-            return Verdict { member, is_of_subtree: false };
+            return member;
         }
-        let statement = self.answers.statements.get(peer);
-        let receipt = statement.and_then(|statement| statement.receipts.get(&0));
-        if statement.is_none() && place.takes_inquiries && !self.answers.is_refused {
+        if !self.answers.statements.contains_key(peer) && !self.answers.is_refused {
             member.set_state(LagState::Silent, "the node does not answer");
         }
-        let own = receipt.and_then(|receipt| self.position_in(receipt));
-        let Some(position) = own.or(self.claims.get(&tag(peer)).copied()) else {
-            return Verdict { member, is_of_subtree: false };
-        };
+        let Some(&position) = self.claims.get(peer) else { return member };
         let is_lasting = self.set_distance(&mut member, position, Duration::ZERO) >= LASTING;
-        match receipt {
-            _ if member.state == LagState::Silent => member.holds_up = is_lasting && self.is_waited_for(position),
-            _ if !is_lasting => member.state = LagState::Current,
-            Some(Receipt { held: true, .. }) => {
-                let is_relay = self.places.values().any(|other| other.parent == Some(*peer));
-                let who = if own.is_none() && is_relay { "a subscriber there or below it" } else { "a subscriber" };
-                member.set_state(LagState::Slow, &format!("{who} does not keep up"));
-                member.holds_up = self.is_waited_for(position);
-            }
-            Some(_) => member.set_state(LagState::Late, "objects arrive late"),
-            None => member.set_state(LagState::Late, "objects are acknowledged late"),
+        if member.state == LagState::Silent {
+            member.holds_up = is_lasting && self.is_waited_for(position);
+        } else if is_lasting {
+            member.set_state(LagState::Late, "objects are acknowledged late");
+        } else {
+            member.state = LagState::Current;
         }
-        Verdict { member, is_of_subtree: own.is_none() }
-    }
-
-    /// The position of an older node's subscribers. A receipt counts from object 0 up to the first gap, so a count below the
-    /// stable mark is that of a subscriber that joined late or was cut off, and says nothing.
-    fn position_in(&self, receipt: &Receipt) -> Option<u64> {
-        let consumed = receipt.consumed?;
-        if receipt.open && consumed >= self.head.stable? { Some(consumed) } else { None }
+        member
     }
 
     fn judge_gauge(&self, member: &mut MemberLag, gauge: &Gauge) {
@@ -204,21 +175,22 @@ impl Evidence<'_> {
 
     /// Takes the blame from members whose lag another member causes: a claim lags if any descendant does, and a member
     /// starves if its parent does.
-    fn clear_the_innocent(&self, verdicts: &mut BTreeMap<PeerId, Verdict>) {
+    fn clear_the_innocent(&self, verdicts: &mut BTreeMap<PeerId, MemberLag>) {
         let with = |states: &[LagState]| -> BTreeSet<PeerId> {
-            verdicts.iter().filter(|(_, it)| states.contains(&it.member.state)).map(|(peer, _)| *peer).collect()
+            verdicts.iter().filter(|(_, it)| states.contains(&it.state)).map(|(peer, _)| *peer).collect()
         };
         let unread = with(&[LagState::Slow, LagState::Stalled]);
         let unfed = with(&[LagState::Starved, LagState::Late, LagState::Silent]);
         let above_unread = self.ancestors(&unread);
         let above_unfed = self.ancestors(&unfed);
-        for (peer, Verdict { member, is_of_subtree }) in verdicts {
+        for (peer, member) in verdicts {
             let parent = self.places.get(peer).and_then(|place| place.parent);
             match member.state {
                 LagState::Starved if parent.is_some_and(|parent| unfed.contains(&parent)) => member.holds_up = false,
                 LagState::Silent if above_unread.contains(peer) => member.holds_up = false,
-                LagState::Slow | LagState::Late
-                    if *is_of_subtree && (above_unread.contains(peer) || above_unfed.contains(peer)) =>
+                LagState::Late
+                    if !self.gauges.contains_key(peer)
+                        && (above_unread.contains(peer) || above_unfed.contains(peer)) =>
                 {
                     *member = MemberLag::unknown(self.places[peer].name.clone());
                 }

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::sort;
 
-use super::{Gauge, LASTING, Pace, Timeline, wire};
+use super::{CLAIMS_MAX, Gauge, LASTING, Pace, Timeline};
 use crate::relay::{
     Epochs, Mode, Track,
     epochs::Line,
@@ -72,9 +72,9 @@ impl LagMeter {
         }
         if track.mode() == Mode::Reliable {
             gauge.stable = Some(track.stable());
-            let mut claims: Vec<_> = track.child_claims().collect();
-            sort::ascending(&mut claims);
-            gauge.claims = claims.iter().take(wire::CLAIMS_MAX).map(|(id, child)| (wire::tag(child), *id)).collect();
+            gauge.claims = track.child_claims().collect();
+            sort::ascending(&mut gauge.claims);
+            gauge.claims.truncate(CLAIMS_MAX);
         }
         gauge
     }

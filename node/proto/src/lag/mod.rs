@@ -1,8 +1,8 @@
 //! Lag: how far each member of a track is behind, and who holds up a reliable track.
 //!
 //! Acknowledgements are a minimum over a subtree, so the origin cannot tell a stuck subscriber from the relays above it. Each
-//! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry collects the gauges
-//! ([`wire`]), and the asker compares them with the origin's ([`judge`]). Nothing is sent unless a user asks, or a publisher
+//! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry collects the gauges,
+//! and the asker compares them with the origin's ([`judge`]). Nothing is sent unless a user asks, or a publisher
 //! keeps waiting ([`HoldupWatch`]).
 
 pub(crate) mod judge;
@@ -11,9 +11,11 @@ pub(crate) mod meter;
 mod tests;
 mod timeline;
 pub(crate) mod watch;
-pub(crate) mod wire;
 
 use std::time::Duration;
+
+use banyan_gossip::PeerId;
+use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
 use self::{meter::LagMeter, watch::HoldupWatch};
@@ -21,9 +23,11 @@ use timeline::Timeline;
 
 /// A backlog or a silence is reported once it has lasted this long. The claim of a lost child and the repair after it end sooner.
 pub(crate) const LASTING: Duration = Duration::from_secs(3);
+/// Maximum number of children's claims in a gauge.
+const CLAIMS_MAX: usize = 5;
 
 /// How a subscriber copes with the objects at its node, from best to worst.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Pace {
     /// The subscriber has had nothing left to read at some time within [`LASTING`].
     #[default]
@@ -40,15 +44,17 @@ enum Pace {
 }
 
 /// One node's progress in one publication. Between nodes, all figures are unverified.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauge {
     /// The id after the newest complete object at the node.
     pub received: u64,
     /// The time since the last chunk arrived or was published.
+    #[serde(rename = "silence_ms", with = "millis")]
     pub silence: Duration,
     /// The first object that the slowest subscriber has not consumed; `received` if the node has no subscriber.
     pub consumed: u64,
     /// The time for which that object has been at the node.
+    #[serde(rename = "backlog_age_ms", with = "millis")]
     pub backlog_age: Duration,
     /// The objects of earlier publications that the slowest follower has not consumed.
     pub earlier: u64,
@@ -68,7 +74,29 @@ pub struct Gauge {
     /// The first object that those subscribers have not consumed.
     claimed: u64,
     timeline: Timeline,
-    /// The oldest claims of children, each as `(tag of the child, first object that is not acknowledged)`. They describe children
-    /// that send no gauge.
-    claims: Vec<(u64, u64)>,
+    /// The oldest claims of children, each as `(first object that is not acknowledged, child)`. They describe children that
+    /// send no gauge.
+    claims: Vec<(u64, PeerId)>,
+}
+
+impl Gauge {
+    /// Whether the lists are no longer than an honest node's.
+    pub(crate) const fn is_bounded(&self) -> bool {
+        self.claims.len() <= CLAIMS_MAX && self.timeline.steps.len() <= timeline::STEPS
+    }
+}
+
+/// Serialises a duration as whole milliseconds.
+mod millis {
+    use std::time::Duration;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        u64::deserialize(deserializer).map(Duration::from_millis)
+    }
 }

@@ -1,22 +1,22 @@
-//! Trees of real tracks in virtual time, judged through the encoding that older nodes forward.
+//! Trees of real tracks in virtual time, judged by their encoded gauges.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::PeerId;
 use proptest::prelude::*;
 
 use super::{
-    Gauge,
+    CLAIMS_MAX, Gauge, Pace,
     judge::{Place, judge},
     meter::LagMeter,
     timeline::Timeline,
     watch::{HoldupWatch, Reminders},
 };
 use crate::{
-    mesh::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject},
+    mesh::{Answers, Statement},
     relay::{
         Frame, Mode, Start, Track, TrackConfig,
         ring::Position,
@@ -35,17 +35,6 @@ const OFFERED: usize = 10;
 /// A chain of four nodes, and a leaf beside it.
 const TREE: [usize; 4] = [0, 1, 2, 0];
 
-/// How a node answers an inquiry.
-#[derive(Clone, Copy, PartialEq)]
-enum Answer {
-    Gauge,
-    /// As version 0.2.0, whose subscriber has read from object 0 or has joined late.
-    Receipt {
-        is_late: bool,
-    },
-    Nothing,
-}
-
 struct Node {
     track: Track,
     meter: LagMeter,
@@ -55,7 +44,8 @@ struct Node {
     link: usize,
     /// Each subscriber, with the objects that it consumes in each tick.
     subscribers: Vec<(ReaderId, usize)>,
-    answer: Answer,
+    /// Whether the node answers an inquiry.
+    answers: bool,
 }
 
 struct Tree {
@@ -75,6 +65,14 @@ fn name(node: usize) -> PeerName {
     PeerName { peer_id: peer(node).to_string(), label: Some(format!("n{node}")) }
 }
 
+/// The statement with `gauge`, as its receiver decodes it.
+fn sent(gauge: Gauge) -> Statement {
+    let mut bytes = Vec::new();
+    let statement = Statement { gauge: Some(Box::new(gauge)), ..Statement::default() };
+    ciborium::into_writer(&statement, &mut bytes).expect("it is written");
+    ciborium::from_reader(&bytes[..]).expect("it is read")
+}
+
 impl Tree {
     /// Node 0 publishes, and node `n + 1` is a child of `parents[n]` with one fast subscriber.
     fn new(mode: Mode, window_objects: usize, parents: &[usize]) -> Self {
@@ -85,7 +83,7 @@ impl Tree {
             parent,
             link: usize::MAX,
             subscribers: Vec::new(),
-            answer: Answer::Gauge,
+            answers: true,
         };
         // Leave room for the timeline on a machine that has just booted.
         let now = Instant::now() + Duration::from_secs(100);
@@ -164,24 +162,15 @@ impl Tree {
     }
 
     fn statement(&self, node: usize) -> Option<Statement> {
-        let Node { track, meter, answer, .. } = &self.nodes[node];
+        let Node { track, meter, answers, .. } = &self.nodes[node];
         let gauge = meter.gauge(self.now, track, node == 0 && self.watch.publisher_waits());
-        match answer {
-            Answer::Gauge => Some(gauge.to_statement()),
-            Answer::Receipt { is_late } => {
-                let consumed = Some(if *is_late { 0 } else { gauge.consumed });
-                let held = gauge.received >= self.nodes[0].track.newest();
-                let receipts = [(0, Receipt { open: true, consumed, held, progress: 1, late: false })].into();
-                Some(Statement { receipts, ..Statement::default() })
-            }
-            Answer::Nothing => None,
-        }
+        answers.then(|| sent(gauge))
     }
 
     fn places(&self) -> BTreeMap<PeerId, Place> {
         let place = |(index, node): (usize, &Node)| {
             let parent = node.parent.map(|(parent, _)| peer(parent));
-            (peer(index), Place { name: name(index), parent, takes_inquiries: true })
+            (peer(index), Place { name: name(index), parent })
         };
         self.nodes.iter().enumerate().map(place).collect()
     }
@@ -307,28 +296,9 @@ fn of_a_subtree_that_gets_nothing_the_top_is_named() {
 fn a_frozen_node_is_named_by_the_claim_at_its_parent() {
     let mut tree = Tree::flowing(Mode::Reliable);
     tree.nodes[2].link = 0;
-    tree.nodes[2].answer = Answer::Nothing;
+    tree.nodes[2].answers = false;
     tree.run(6);
     assert_eq!((tree.holders(), tree.member(2).state), (vec!["n2"], LagState::Silent));
-}
-
-#[test]
-fn older_nodes_are_judged_by_their_receipts_and_claims() {
-    for is_late in [false, true] {
-        for old in [&[1][..], &[2], &[3], &[1, 2], &[1, 3]] {
-            let mut tree = Tree::flowing(Mode::Reliable);
-            old.iter().for_each(|node| tree.nodes[*node].answer = Answer::Receipt { is_late });
-            tree.nodes[3].subscribers[0].1 = 0;
-            tree.run(8);
-            assert_eq!(tree.holders(), ["n3"], "{old:?}, late: {is_late}");
-        }
-    }
-    let mut tree = Tree::flowing(Mode::Reliable);
-    [2, 3].into_iter().for_each(|node| tree.nodes[node].answer = Answer::Receipt { is_late: true });
-    tree.nodes[3].subscribers[0].1 = 0;
-    tree.run(8);
-    assert_eq!(tree.holders(), ["n2"]);
-    assert_eq!(tree.member(2).reason.as_deref(), Some("a subscriber there or below it does not keep up"));
 }
 
 #[test]
@@ -378,30 +348,55 @@ fn a_member_is_named_once_a_minute() {
 }
 
 #[test]
-fn the_fullest_gauge_fits_a_statement_and_only_the_marked_inquiry_asks_for_one() {
+fn the_fullest_gauge_fits_a_statement() {
     let mut tree = Tree::new(Mode::Reliable, 100, &[0; 20]);
     tree.run(1);
     let gauge = tree.nodes[0].meter.gauge(tree.now, &tree.nodes[0].track, true);
-    let statement = gauge.to_statement();
-    assert!((SUBJECTS_MAX - 1..=SUBJECTS_MAX).contains(&statement.newest_ages_ms.len()));
-    assert_eq!(Gauge::from_statement(&statement), Some(gauge));
+    assert_eq!(gauge.claims.len(), CLAIMS_MAX);
+    let mut statement = sent(gauge.clone());
+    assert!(statement.is_bounded());
+    assert_eq!(statement.gauge.as_deref(), Some(&gauge));
+    statement.gauge.as_mut().expect("it was sent").claims.push((0, peer(1)));
+    assert!(!statement.is_bounded());
+}
 
-    let track = TrackName::new("t").expect("valid");
-    assert_eq!(Inquiry::for_lag(&track, 7, 3).lag_subject(), Some((&track, 7)));
-    let subject = |epoch| Subject { track: track.clone(), epoch, objects: 0, ended_ms: None, follows_up: false };
-    assert_eq!(Inquiry::Receipts(vec![subject(Some(7)), subject(None)]).lag_subject(), None);
+/// A gauge of arbitrary `figures`.
+fn gauge_of(figures: Vec<u64>) -> Gauge {
+    let mut figures = figures.into_iter();
+    let mut next = || figures.next().expect("there are enough");
+    Gauge {
+        received: next(),
+        silence: Duration::from_millis(next()),
+        consumed: next(),
+        backlog_age: Duration::from_millis(next()),
+        earlier: next(),
+        missed: next(),
+        stable: next().checked_sub(1),
+        publisher_waits: next() > 0,
+        subscribers: next(),
+        catches_up: next() > 0,
+        pace: [Pace::KeepsUp, Pace::CutOff, Pace::Busy, Pace::Slow, Pace::Stalled][(next() % 5) as usize],
+        at_pace: next(),
+        claimed: next(),
+        timeline: Timeline {
+            steps: (0..7).map(|_| next()).collect(),
+            oldest: next(),
+            oldest_age: Duration::from_millis(next()),
+        },
+        claims: (0..CLAIMS_MAX).map(|child| (next(), peer(child))).collect(),
+    }
 }
 
 proptest! {
     #[test]
     fn any_figures_and_any_parents_are_judged_without_a_panic(
-        nodes in prop::collection::vec((0..5_usize, prop::collection::vec(prop_oneof![0..6_u64, any::<u64>(), Just(u64::MAX)], 44)), 1..5),
+        nodes in prop::collection::vec((0..5_usize, prop::collection::vec(prop_oneof![0..6_u64, any::<u64>(), Just(u64::MAX)], 27)), 1..5),
     ) {
         let mut places = BTreeMap::new();
         let mut answers = Answers::default();
         for (node, (parent, figures)) in nodes.into_iter().enumerate() {
-            places.insert(peer(node), Place { name: name(node), parent: Some(peer(parent)), takes_inquiries: true });
-            answers.statements.insert(peer(node), Statement { newest_ages_ms: (0..).zip(figures).collect(), ..Statement::default() });
+            places.insert(peer(node), Place { name: name(node), parent: Some(peer(parent)) });
+            answers.statements.insert(peer(node), sent(gauge_of(figures)));
         }
         prop_assert_eq!(judge(Some(peer(0)), &places, &answers).members.len(), places.len());
     }

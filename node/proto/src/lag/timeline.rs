@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 use crate::relay::ring::Ring;
 
 /// The age at the first step. Each further step doubles it.
@@ -10,12 +12,13 @@ const FIRST_AGE: Duration = Duration::from_millis(250);
 pub(super) const STEPS: usize = 7;
 
 /// When the objects in a ring arrived.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Timeline {
     /// For each step, the first object that is younger than the step's age. Steps that the ring does not reach are left out.
     pub(super) steps: Vec<u64>,
     /// The ring's oldest object.
     pub(super) oldest: u64,
+    #[serde(rename = "oldest_age_ms", with = "super::millis")]
     pub(super) oldest_age: Duration,
 }
 

@@ -70,7 +70,7 @@ pub struct MemberLag {
     pub reason: Option<String>,
     /// The published objects that have not arrived at the node, or that a subscriber there has not consumed.
     pub behind_objects: Option<u64>,
-    /// The age of the oldest of those objects, in milliseconds. Behind a slow link or an older node it is an estimate.
+    /// The age of the oldest of those objects, in milliseconds. Behind a slow link it is an estimate.
     pub behind_ms: Option<u64>,
     /// The number of the node's subscribers, if the node reports it.
     pub subscribers: Option<u64>,

@@ -65,9 +65,6 @@ impl Core {
 
     /// This node's own response to `inquiry`.
     fn answer(&mut self, now: Instant, inquiry: &Inquiry) -> Statement {
-        if let Some((track, epoch)) = inquiry.lag_subject() {
-            return self.gauge(now, track, epoch).map(|gauge| gauge.to_statement()).unwrap_or_default();
-        }
         let mut statement = Statement::default();
         match inquiry {
             Inquiry::Receipts(subjects) => {
@@ -87,6 +84,7 @@ impl Core {
                     (0..).zip(tracks).filter_map(|(index, track)| Some((index, self.newest_age_ms(now, track)?)));
                 statement.newest_ages_ms = ages.collect();
             }
+            Inquiry::Lag { track, epoch } => statement.gauge = self.gauge(now, track, *epoch).map(Box::new),
             Inquiry::Serve(holders) => {
                 let me = self.mesh.me();
                 holders.iter().filter(|(_, peer)| *peer == me).for_each(|(track, _)| self.serve_retained(now, track));

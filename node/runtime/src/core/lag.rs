@@ -131,8 +131,7 @@ impl Core {
         }
         let (track, epoch) = key.clone();
         self.lag.pending.insert(key, Vec::from_iter(reply));
-        let objects = self.gauge(now, &track, epoch).map_or(0, |gauge| gauge.received);
-        self.inquire(now, Inquiry::for_lag(&track, epoch, objects), Some(Purpose::Lag(track, epoch)));
+        self.inquire(now, Inquiry::Lag { track: track.clone(), epoch }, Some(Purpose::Lag(track, epoch)));
     }
 
     pub(super) fn on_lag_found(&mut self, now: Instant, track: TrackName, epoch: u64, answers: &Answers) {

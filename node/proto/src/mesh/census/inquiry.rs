@@ -26,6 +26,16 @@ pub enum Inquiry {
     /// Asks each listed peer to serve its last publication of the paired track again.
     #[serde(rename = "s")]
     Serve(Vec<(TrackName, PeerId)>),
+    /// Asks every node for its progress in one publication.
+    #[serde(rename = "l")]
+    Lag {
+        /// The track.
+        #[serde(rename = "t")]
+        track: TrackName,
+        /// The publication's epoch.
+        #[serde(rename = "e")]
+        epoch: u64,
+    },
 }
 
 /// A publication whose origin asks for receipts (the receivers' progress reports).
@@ -85,9 +95,11 @@ pub struct Statement {
     #[serde(rename = "d", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub diverted_ms: BTreeMap<u8, u64>,
     /// For [`Inquiry::Newest`]: the age of each track's newest object in milliseconds; 0 while this node serves the track.
-    /// For [`Inquiry::for_lag`]: the figures of the node's gauge.
     #[serde(rename = "a", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub newest_ages_ms: BTreeMap<u8, u64>,
+    /// For [`Inquiry::Lag`]: the node's progress, if it has the publication.
+    #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
+    pub gauge: Option<Box<crate::Gauge>>,
 }
 
 /// The statements of all nodes that an inquiry has reached.
@@ -108,15 +120,21 @@ impl Inquiry {
             Self::Receipts(subjects) => subjects.len(),
             Self::Newest(tracks) => tracks.len(),
             Self::Serve(holders) => holders.len(),
+            Self::Lag { .. } => 1,
         };
         subjects <= SUBJECTS_MAX
     }
 }
 
 impl Statement {
-    pub(in crate::mesh) fn is_bounded(&self) -> bool {
+    pub(crate) fn is_bounded(&self) -> bool {
         let ages = [&self.rival_ended_ms, &self.diverted_ms, &self.newest_ages_ms].map(BTreeMap::len);
-        ages.into_iter().chain([self.receipts.len(), self.rival_of.len()]).all(|len| len <= SUBJECTS_MAX)
+        let mut lengths = ages.into_iter().chain([self.receipts.len(), self.rival_of.len()]);
+        match &self.gauge {
+            // Both together might not fit into a message of statements.
+            Some(gauge) => gauge.is_bounded() && lengths.all(|len| len == 0),
+            None => lengths.all(|len| len <= SUBJECTS_MAX),
+        }
     }
 }
 
