@@ -92,13 +92,12 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(shared: Arc<SharedTrack>, from: FollowFrom, published: bool, ledger: &Arc<Ledger>) -> Self {
+    pub(crate) fn new(shared: Arc<SharedTrack>, from: FollowFrom, ledger: &Arc<Ledger>) -> Self {
         let (resumed_at, start) = match from {
             FollowFrom::Start(start) => (None, start),
             FollowFrom::Position(position) => (Some(position), Start::Latest),
         };
-        let follow =
-            Follow::join(Instant::now(), now_ms(), &mut shared.lock().epochs, resumed_at, start.in_ring(), published);
+        let follow = Follow::join(Instant::now(), now_ms(), &mut shared.lock().epochs, resumed_at, start.in_ring());
         let account = ledger.open(Arc::clone(&shared), follow.place());
         account.set_follows();
         Self { shared, follow, account, resumed_at, reported_lost: false, is_passive: false }

@@ -1,10 +1,7 @@
 //! Local followers: subscribers with a position, which read at their own pace. As `runtime/src/follower.rs`.
 
 use banyan_gossip::TrackName;
-use banyan_node::{
-    mesh::inspect,
-    relay::{Start, epochs::PlaceId},
-};
+use banyan_node::relay::{Start, epochs::PlaceId};
 use banyan_proto::history::{Follow, Followed, Position};
 
 use crate::{queue::MS, world::World};
@@ -21,11 +18,10 @@ impl World {
         let now = self.instant();
         let wall_ms = self.now / MS;
         let mesh = &mut self.process(host)?.mesh;
-        let published = inspect::has_origin(mesh, track);
         mesh.subscribe(now, track).ok()?;
         self.local(host, track);
         let local = self.track(host, track)?;
-        let follow = Follow::join(now, wall_ms, &mut local.epochs, position, start, published);
+        let follow = Follow::join(now, wall_ms, &mut local.epochs, position, start);
         let place = follow.place();
         local.followers.insert(place, follow);
         local.leaves_if_unneeded = true;

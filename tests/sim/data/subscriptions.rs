@@ -1,14 +1,11 @@
 //! Local subscribers: what they read.
 
 use banyan_gossip::TrackName;
-use banyan_node::{
-    mesh::inspect,
-    relay::{
-        Start,
-        epochs::PlaceId,
-        frame::Frame,
-        track::{Assembler, Read},
-    },
+use banyan_node::relay::{
+    Start,
+    epochs::PlaceId,
+    frame::Frame,
+    track::{Assembler, Read},
 };
 
 use crate::world::World;
@@ -24,9 +21,8 @@ impl World {
     pub(crate) fn open_subscription(&mut self, host: u32, track: &TrackName) {
         let now = self.instant();
         self.local(host, track);
-        let published = self.process(host).is_some_and(|process| inspect::has_origin(&process.mesh, track));
         if let Some(local) = self.track(host, track).filter(|local| local.subscription.is_none()) {
-            let place = local.epochs.join(now, Start::Latest, published);
+            let place = local.epochs.join(now, Start::Latest, None);
             local.subscription = Some(Subscription { place, assembler: Assembler::default() });
             self.checks.ledger.subscribed(self.now, host, track);
         }

@@ -21,12 +21,13 @@ pub(super) type Deeds = BTreeMap<Source, DatedDeed>;
 pub(super) struct DatedDeed {
     deed: Deed,
     /// The publication's age, and the local time at which that age was recorded. Clocks of two nodes are never compared.
-    age: Option<(Duration, Instant)>,
+    age: (Duration, Instant),
 }
 
 impl DatedDeed {
-    pub(super) fn age(&self, now: Instant) -> Option<Duration> {
-        self.age.map(|(age, at)| age.saturating_add(now.saturating_duration_since(at)))
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        let (age, at) = self.age;
+        age.saturating_add(now.saturating_duration_since(at))
     }
 
     pub(super) fn terms(&self) -> Option<Terms> {
@@ -43,7 +44,7 @@ impl Mesh {
     /// Signs and stores the deed for this node's publication, which began `age` ago.
     pub(super) fn sign_deed(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) {
         let deed = Deed::sign(&*self.keys, &self.config.mesh, track, epoch, terms.bits());
-        let known = DatedDeed { deed, age: Some((age, now)) };
+        let known = DatedDeed { deed, age: (age, now) };
         self.deeds.insert(track.clone(), [(Source { epoch, origin: self.me }, known)].into());
     }
 
@@ -53,7 +54,7 @@ impl Mesh {
             Message::Accept { source, .. } => self.deed_of(&track, *source),
             _ => None,
         };
-        let age = known.and_then(|known| known.age(now));
+        let age = known.map(|known| known.age(now));
         let age_ms = age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         Control::Tree { track, message, deed: known.map(|known| known.deed), age_ms }
     }
@@ -64,7 +65,7 @@ impl Mesh {
 
     /// How long ago a publication began, if that is known.
     pub(super) fn age_of(&self, now: Instant, track: &TrackName, source: Source) -> Option<Duration> {
-        self.deed_of(track, source)?.age(now)
+        Some(self.deed_of(track, source)?.age(now))
     }
 
     pub(super) fn terms_of(&self, track: &TrackName, source: Source) -> Terms {
@@ -101,8 +102,8 @@ impl Mesh {
             }
         };
         // Keep the greater of the reported and the known age: transit delay only makes an age too low.
-        let ages = [age_ms.map(Duration::from_millis), known.and_then(|known| known.age(now))];
-        let age = ages.into_iter().flatten().max().map(|age| (age, now));
+        let reported = Duration::from_millis(age_ms.unwrap_or(0));
+        let age = (known.map_or(reported, |known| known.age(now).max(reported)), now);
         let followed = Tree::source(tree);
         let deeds = self.deeds.entry(track.clone()).or_default();
         deeds.retain(|source, _| Some(*source) == followed);

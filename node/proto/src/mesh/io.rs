@@ -257,8 +257,8 @@ pub enum Output {
         origin: PeerId,
         /// The publication's mode and integrity setting, as signed by the origin.
         terms: Terms,
-        /// The publication's age; `None` if no parent has reported it.
-        age: Option<Duration>,
+        /// The publication's age.
+        age: Duration,
         /// Distance from the origin, with this parent.
         depth: u8,
     },

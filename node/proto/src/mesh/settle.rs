@@ -141,7 +141,7 @@ impl Mesh {
             Tree::Open { parent, ticket, epoch, origin, depth, .. } => {
                 let source = Source { epoch, origin };
                 let terms = self.terms_of(&track, source);
-                let age = self.age_of(now, &track, source);
+                let age = self.age_of(now, &track, source).unwrap_or_default();
                 self.tree_input(now, &track, banyan_tree::Input::Reliable(terms.mode == Mode::Reliable));
                 self.outputs.push_back(Output::Open { track, parent, ticket, epoch, origin, terms, age, depth });
             }

@@ -255,10 +255,9 @@ impl SharedTrack {
         self.lock().epochs.line().cloned()
     }
 
-    /// Adds a local subscriber. `published` and `latest`: whether anybody publishes the track, and in which epoch, as far as
-    /// this node knows.
-    pub(crate) fn join(&self, now: Instant, from: From, published: bool, latest: Option<u64>) -> PlaceId {
-        self.lock().epochs.join_latest(now, from.in_ring(), published, latest)
+    /// Adds a local subscriber. `latest` is the newest epoch that this node has heard of.
+    pub(crate) fn join(&self, now: Instant, from: From, latest: Option<u64>) -> PlaceId {
+        self.lock().epochs.join(now, from.in_ring(), latest)
     }
 
     pub(crate) fn losses(&self) -> MutexGuard<'_, Losses> {
@@ -314,7 +313,7 @@ impl SharedTrack {
     pub(crate) fn restore_ended(&self, now: Instant, line: &Arc<Line>, age: Duration) {
         let end = line.lock().newest();
         let mut state = self.lock();
-        state.epochs.follow(now, Publication { epoch: line.epoch, age: Some(age), ended: true });
+        state.epochs.follow(now, Publication { epoch: line.epoch, age, ended: true });
         state.epochs.line_of(now, line.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(line));
         self.on_begun(state);
     }

@@ -2,7 +2,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use banyan_gossip::{Ed25519Keys, MeshName, TrackName};
@@ -27,7 +27,7 @@ use super::{
 };
 
 const EPOCH: u64 = 9;
-const PUBLICATION: Publication = Publication { epoch: EPOCH, age: None, ended: false };
+const PUBLICATION: Publication = Publication { epoch: EPOCH, age: Duration::from_secs(60), ended: false };
 
 struct Told(Option<oneshot::Sender<()>>);
 

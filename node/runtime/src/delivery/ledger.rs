@@ -368,7 +368,7 @@ mod tests {
 
     fn open(ledger: &Arc<Ledger>) -> Account {
         let shared = Arc::new(SharedTrack::new(subject(0).track));
-        let place = shared.join(Instant::now(), From::Latest, false, None);
+        let place = shared.join(Instant::now(), From::Latest, None);
         ledger.open(shared, place)
     }
 

@@ -56,8 +56,8 @@ pub trait Line: Clone {
 pub struct Publication {
     /// The epoch.
     pub epoch: u64,
-    /// The publication's age; `None` if the parent does not report it.
-    pub age: Option<Duration>,
+    /// The publication's age.
+    pub age: Duration,
     /// Whether it has ended already.
     pub ended: bool,
 }
@@ -80,8 +80,6 @@ pub struct PlaceId(u64);
 struct LocalSubscriber<L> {
     wants: Start,
     joined: Instant,
-    /// Whether the track had a known publisher when the subscriber joined.
-    published: bool,
     /// The epochs that the subscriber has yet to read, the current one first.
     lines: VecDeque<(L, ReaderId)>,
     /// The number of epochs that the subscriber did not read to their end.
@@ -174,11 +172,11 @@ impl<L: Line> Epochs<L> {
         self.skips_beginning = skips;
     }
 
-    /// The age of the followed publication, if known.
+    /// The age of the followed publication, if there is one.
     #[must_use]
     pub fn age(&self, now: Instant) -> Option<Duration> {
         let (publication, at) = self.following?;
-        Some(publication.age?.saturating_add(now.saturating_duration_since(at)))
+        Some(publication.age.saturating_add(now.saturating_duration_since(at)))
     }
 
     /// Whether the followed publication began less than [`YOUNG`] ago.
@@ -189,10 +187,8 @@ impl<L: Line> Epochs<L> {
 
     /// Whether the subscriber joined before the followed publication began.
     fn joined_before_start(&self, place: &LocalSubscriber<L>) -> bool {
-        self.following.is_some_and(|(publication, at)| match publication.age {
-            Some(age) => at.checked_duration_since(place.joined).is_some_and(|waited| waited >= age),
-            None => !place.published,
-        })
+        let Some((publication, at)) = self.following else { return false };
+        at.checked_duration_since(place.joined).is_some_and(|waited| waited >= publication.age)
     }
 
     /// A subscriber's start in the followed publication; `None` if it waits for the next one.
@@ -259,14 +255,14 @@ impl<L: Line> Epochs<L> {
     /// Begins an epoch that this node publishes. Readers for the local subscribers are opened at once, so that they miss
     /// nothing.
     pub fn begin(&mut self, now: Instant, line: L) {
-        self.follow(now, Publication { epoch: line.epoch(), age: Some(Duration::ZERO), ended: false });
+        self.follow(now, Publication { epoch: line.epoch(), age: Duration::ZERO, ended: false });
         self.set_current_line(now, line, Late::default());
     }
 
     /// Continues an epoch that this node has published before its restart, and that began `age` ago.
     pub fn resume(&mut self, now: Instant, line: L, age: Duration) {
         let next = line.with(|track| track.newest());
-        self.follow(now, Publication { epoch: line.epoch(), age: Some(age), ended: false });
+        self.follow(now, Publication { epoch: line.epoch(), age, ended: false });
         self.set_current_line(now, line, Late { latest: next, newest: next.saturating_sub(1) });
     }
 
@@ -373,28 +369,15 @@ impl<L: Line> Epochs<L> {
 
     // --- Local subscribers -------------------------------------------------------------------
 
-    /// Adds a local subscriber. `published`: whether anybody publishes the track, as far as this node knows.
-    pub fn join(&mut self, now: Instant, wants: Start, published: bool) -> PlaceId {
+    /// Adds a local subscriber. It passes over an ended publication before the `latest` epoch that this node has heard of: it
+    /// would end with that publication, and take outdated objects for the track's newest.
+    pub fn join(&mut self, now: Instant, wants: Start, latest: Option<u64>) -> PlaceId {
         let late = |line: &L| {
             let (mode, ended) = line.with(|track| (track.mode(), track.end().is_some()));
             (wants != Start::Latest || !ended).then(|| from_zero_if_finite(wants, mode, ended))
         };
         let lines = self.line.iter().filter_map(|line| Some((line.clone(), line.open(now, late(line)?)))).collect();
-        self.add_place(LocalSubscriber {
-            wants,
-            joined: now,
-            published,
-            lines,
-            cut_short: 0,
-            has_position: false,
-            is_passive: false,
-        })
-    }
-
-    /// As [`Epochs::join`], but the subscriber passes over an ended publication before the `latest` epoch that this node has
-    /// heard of. It would end with that publication, and take outdated objects for the track's newest.
-    pub fn join_latest(&mut self, now: Instant, wants: Start, published: bool, latest: Option<u64>) -> PlaceId {
-        let place = self.join(now, wants, published);
+        let place = self.add_place(now, wants, lines);
         if let Some(line) = &self.line
             && Some(line.epoch()) < latest
             && line.with(|track| track.end().is_some())
@@ -405,21 +388,14 @@ impl<L: Line> Epochs<L> {
     }
 
     /// Adds a follower that has a position.
-    pub(crate) fn join_at_position(&mut self, now: Instant, published: bool) -> PlaceId {
-        let lines = VecDeque::new();
-        let wants = Start::Latest;
-        self.add_place(LocalSubscriber {
-            wants,
-            joined: now,
-            published,
-            lines,
-            cut_short: 0,
-            has_position: true,
-            is_passive: false,
-        })
+    pub(crate) fn join_at_position(&mut self, now: Instant) -> PlaceId {
+        let place = self.add_place(now, Start::Latest, VecDeque::new());
+        self.set_has_position(place);
+        place
     }
 
-    fn add_place(&mut self, place: LocalSubscriber<L>) -> PlaceId {
+    fn add_place(&mut self, joined: Instant, wants: Start, lines: VecDeque<(L, ReaderId)>) -> PlaceId {
+        let place = LocalSubscriber { wants, joined, lines, cut_short: 0, has_position: false, is_passive: false };
         let id = PlaceId(self.next_place);
         self.next_place += 1;
         self.places.insert(id, place);

@@ -7,10 +7,15 @@ use crate::relay::{Start, Track, track::ReaderId};
 
 /// The methods of [`Line`] for a type inside an [`Arc`]. The orphan rule forbids other crates to implement `Line` for `Arc<T>`.
 pub trait SharedLine {
+    /// See [`Line::epoch`].
     fn epoch(&self) -> u64;
+    /// See [`Line::with`].
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;
+    /// See [`Line::open`].
     fn open(&self, now: Instant, start: Start) -> ReaderId;
+    /// See [`Line::close`].
     fn close(&self, now: Instant, reader: ReaderId);
+    /// See [`Line::ack`].
     fn ack(&self, now: Instant, reader: ReaderId, id: u64);
 }
 

@@ -42,7 +42,7 @@ fn line(epoch: u64) -> Shared {
 
 /// A publication that began so long ago.
 fn publication(epoch: u64, age: Duration) -> Publication {
-    Publication { epoch, age: Some(age), ended: false }
+    Publication { epoch, age, ended: false }
 }
 
 /// What a subscriber reads first.
@@ -66,7 +66,7 @@ fn a_smaller_epoch_begins_if_it_is_followed_and_only_then() {
 #[test]
 fn two_pulls_of_an_epoch_share_one_line() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
-    let place = epochs.join(now, Start::Oldest, true);
+    let place = epochs.join(now, Start::Oldest, None);
     epochs.follow(now, publication(1, OLD));
     let lines = [(); 2].map(|()| epochs.line_of(now, 1, at(0), || line(1)).expect("is followed").clone());
     assert!(Rc::ptr_eq(&lines[0].1, &lines[1].1));
@@ -76,7 +76,7 @@ fn two_pulls_of_an_epoch_share_one_line() {
 #[test]
 fn of_too_many_epochs_the_one_being_read_stays() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
-    let place = epochs.join(now, Start::Oldest, true);
+    let place = epochs.join(now, Start::Oldest, None);
     let lines: Vec<_> = (0..6).map(line).collect();
     lines.iter().for_each(|line| epochs.begin(now, line.clone()));
     let readers = || lines.iter().map(|line| line.with(|track| track.readers(ReaderKind::Local))).collect::<Vec<_>>();
@@ -97,7 +97,7 @@ fn a_pull_starts_where_the_earliest_subscriber_wants_and_goes_on_where_it_was() 
     for (wants, start) in
         [(Start::Latest, Start::Stable), (Start::Id(7), Start::Oldest), (Start::Oldest, Start::Oldest)]
     {
-        epochs.join(now, wants, true);
+        epochs.join(now, wants, None);
         assert_eq!(epochs.start_of(now, 1), start);
     }
     epochs.begin(now, line(1));
@@ -108,7 +108,7 @@ fn a_pull_starts_where_the_earliest_subscriber_wants_and_goes_on_where_it_was() 
 #[test]
 fn a_young_publication_is_pulled_from_its_beginning() {
     let (now, mut epochs) = (Instant::now(), Epochs::<Shared>::default());
-    epochs.join(now, Start::Latest, true);
+    epochs.join(now, Start::Latest, None);
     epochs.follow(now, publication(1, YOUNG / 2));
     assert_eq!(epochs.start_of(now, 1), Start::Oldest);
     assert_eq!(epochs.start_of(now + YOUNG / 2, 1), Start::Stable);
@@ -120,7 +120,7 @@ fn the_beginning_is_skipped_only_for_subscribers_that_came_after_it() {
     for (wants, late) in [(Start::Latest, Start::Stable), (Start::Newest, Start::Newest)] {
         for (waited, start) in [(age / 2, late), (age * 2, Start::Oldest)] {
             let mut epochs = Epochs::<Shared>::default();
-            epochs.join(base, wants, true);
+            epochs.join(base, wants, None);
             epochs.follow(base + waited, publication(1, age));
             epochs.set_skips_beginning(true);
             assert_eq!(epochs.start_of(base + waited, 1), start);
@@ -144,8 +144,8 @@ fn whoever_came_before_a_publication_began_gets_all_of_it_or_is_told() {
     for (wants, mode) in [(Start::Latest, Mode::Live), (Start::Latest, Mode::Reliable), (Start::Oldest, Mode::Live)] {
         for oldest in [0, 3] {
             let mut epochs = Epochs::default();
-            let before = epochs.join(base, wants, true);
-            let after = epochs.join(base + 3 * second, Start::Latest, true);
+            let before = epochs.join(base, wants, None);
+            let after = epochs.join(base + 3 * second, Start::Latest, None);
             // It began two seconds after the one came, and one before the other did.
             let now = base + 4 * second;
             epochs.follow(now, publication(1, 2 * second));
@@ -160,26 +160,14 @@ fn whoever_came_before_a_publication_began_gets_all_of_it_or_is_told() {
 }
 
 #[test]
-fn if_the_parent_does_not_say_since_when_it_counts_what_was_known_at_the_time() {
-    let now = Instant::now();
-    let mut epochs = Epochs::default();
-    let [before, after] = [false, true].map(|published| epochs.join(now, Start::Latest, published));
-    epochs.follow(now, Publication { epoch: 1, age: None, ended: false });
-    assert_eq!(epochs.start_of(now, 1), Start::Oldest);
-    epochs.line_of(now, 1, at(10), || held(1, 0, Mode::Live)).expect("is followed");
-    assert!(matches!(first(&epochs, before), Some(Read::Frame(_))));
-    assert_eq!(first(&epochs, after), Some(Read::Wait));
-}
-
-#[test]
 fn a_subscriber_that_comes_between_two_publications_waits_for_the_next_one() {
     let (now, mut epochs) = (Instant::now(), Epochs::default());
-    let early = epochs.join(now, Start::Latest, true);
+    let early = epochs.join(now, Start::Latest, None);
     epochs.follow(now, Publication { ended: true, ..publication(1, OLD) });
     let line = epochs.line_of(now, 1, at(10), || held(1, 0, Mode::Live)).expect("is followed").clone();
     line.with(|track| track.set_end(10));
-    let late = epochs.join(now, Start::Latest, true);
-    let reads_all = epochs.join(now, Start::Oldest, true);
+    let late = epochs.join(now, Start::Latest, None);
+    let reads_all = epochs.join(now, Start::Oldest, None);
     assert!(epochs.current(early).is_none() && epochs.current(late).is_none());
     assert!(matches!(first(&epochs, reads_all), Some(Read::Frame(_))));
     epochs.begin(now, held(2, 0, Mode::Live));
@@ -198,7 +186,7 @@ fn a_new_subscriber_passes_over_a_publication_that_has_ended_and_has_a_successor
             line.with(|track| track.set_end(10));
         }
         epochs.begin(now, line);
-        let place = epochs.join_latest(now, Start::Newest, true, latest);
+        let place = epochs.join(now, Start::Newest, latest);
         epochs.begin(now, held(2, 0, Mode::Reliable));
         assert_eq!(epochs.current(place).map(|(line, _)| line.0), Some(begins_in), "{has_ended} {latest:?}");
         assert_eq!(epochs.cut_short(place), 0);
@@ -220,9 +208,9 @@ fn the_oldest_object_is_the_first_one_where_nothing_may_be_missing() {
         }
         let mut epochs = Epochs::default();
         epochs.follow(now, Publication { ended, ..publication(1, OLD) });
-        let early = epochs.join(now, Start::Oldest, true);
+        let early = epochs.join(now, Start::Oldest, None);
         epochs.line_of(now, 1, at(10), || line).expect("is followed");
-        let late = epochs.join(now, Start::Oldest, true);
+        let late = epochs.join(now, Start::Oldest, None);
         for place in [early, late] {
             let gap = first(&epochs, place) == Some(Read::Frame(Frame::Gap { from: 0, to: 3 }));
             assert_eq!(gap, told, "{mode:?} {ended}");

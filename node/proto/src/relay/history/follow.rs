@@ -93,21 +93,13 @@ pub struct Follow<L> {
 }
 
 impl<L: Line> Follow<L> {
-    /// Adds a follower that begins at `position`, or else as a subscriber with `start` does. `published`: whether anybody
-    /// publishes the track, as far as this node knows. `wall_ms` is the Unix time.
-    pub fn join(
-        now: Instant,
-        wall_ms: u64,
-        epochs: &mut Epochs<L>,
-        position: Option<Position>,
-        start: Start,
-        published: bool,
-    ) -> Self {
+    /// Adds a follower that begins at `position`, or else as a subscriber with `start` does. `wall_ms` is the Unix time.
+    pub fn join(now: Instant, wall_ms: u64, epochs: &mut Epochs<L>, position: Option<Position>, start: Start) -> Self {
         let wants_oldest = position.is_none() && start == Start::Oldest;
         let first = if position.is_some() || wants_oldest { First::Held } else { First::AsSubscriber(start) };
         let place = match first {
-            First::AsSubscriber(start) => epochs.join(now, start, published),
-            First::New | First::Held => epochs.join_at_position(now, published),
+            First::AsSubscriber(start) => epochs.join(now, start, None),
+            First::New | First::Held => epochs.join_at_position(now),
         };
         let next = position.unwrap_or(Position::new(Position::FIRST.epoch, wall_ms));
         let waited_ms = if next.is_before_all() { wall_ms.saturating_sub(next.id) } else { 0 };

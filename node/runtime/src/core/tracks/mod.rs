@@ -417,31 +417,30 @@ impl Core {
     }
 
     pub(super) fn subscribe(&mut self, track: TrackName, from: From) -> Result<Subscriber, NodeError> {
-        let (shared, published) = self.take_part(&track, from == From::Newest)?;
-        let place = shared.join(Instant::now(), from, published, self.mesh.latest_epoch(&track));
+        let shared = self.take_part(&track, from == From::Newest)?;
+        let place = shared.join(Instant::now(), from, self.mesh.latest_epoch(&track));
         Ok(Subscriber::new(shared, place, &self.ledger))
     }
 
     pub(super) fn follow(&mut self, track: TrackName, from: FollowFrom) -> Result<Follower, NodeError> {
-        let (shared, published) = self.take_part(&track, from == FollowFrom::Start(From::Newest))?;
-        Ok(Follower::new(shared, from, published, &self.ledger))
+        let shared = self.take_part(&track, from == FollowFrom::Start(From::Newest))?;
+        Ok(Follower::new(shared, from, &self.ledger))
     }
 
-    /// Makes this node a member of `track`. Returns the track, and whether anybody publishes it. The caller must add its
+    /// Makes this node a member of `track`. The caller must add its
     /// subscriber before the mesh's outputs are carried out, since a pull starts at the subscribers' position.
-    fn take_part(&mut self, track: &TrackName, wants_newest: bool) -> Result<(Arc<SharedTrack>, bool), NodeError> {
+    fn take_part(&mut self, track: &TrackName, wants_newest: bool) -> Result<Arc<SharedTrack>, NodeError> {
         if self.stopping {
             return Err(NodeError::Shutdown);
         }
         let now = Instant::now();
-        let published = inspect::has_origin(&self.mesh, track);
         self.mesh.subscribe(now, track).map_err(|error| node_error(error, track))?;
         let local = self.local_track(track);
         (local.unused_since, local.leaving) = (None, false);
         if wants_newest {
             local.newest_search = Some((now, retained::SEARCH_PAUSE));
         }
-        Ok((Arc::clone(&local.shared), published))
+        Ok(Arc::clone(&local.shared))
     }
 
     /// Whether the subscribers of `track` were told that its origin is gone.

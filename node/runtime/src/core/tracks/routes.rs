@@ -106,13 +106,13 @@ impl Core {
         parent: PeerId,
         ticket: u64,
         publication: Publication,
-        age: Option<Duration>,
+        age: Duration,
     ) {
         let Publication { epoch, origin, .. } = publication;
         let ended = self.mesh.table().live(&origin).and_then(|row| row.tracks.get(&track));
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
         // `may_skip_beginning` reads the whole table, and matters only for a young publication.
-        let skips_beginning = age.is_some_and(|age| age < epochs::YOUNG) && self.mesh.may_skip_beginning(&track, epoch);
+        let skips_beginning = age < epochs::YOUNG && self.mesh.may_skip_beginning(&track, epoch);
         let may_fetch = publication.terms.integrity == Integrity::None;
         let mut state = self.local_track(&track).shared.lock();
         state.epochs.set_may_fetch(may_fetch);
