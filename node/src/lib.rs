@@ -90,7 +90,7 @@ pub use banyan_proto::{count, mesh, relay};
 /// Packages without IO: manifests, pieces, catalogs, downloads and transactions. [`banyan_library`] describes how they fit together.
 pub mod library {
     pub use banyan_library::{
-        bitfield, cancel, catalog, download, journal, manifest, pace, path, piece, push, scan, sentinel, serve, store,
+        bitfield, cancel, catalog, download, journal, manifest, path, piece, push, scan, sentinel, serve, store,
         transaction, unpack, wire,
     };
 }

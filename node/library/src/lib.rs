@@ -27,7 +27,6 @@ pub mod journal;
 mod link_list;
 mod link_paths;
 pub mod manifest;
-pub mod pace;
 pub mod path;
 pub mod piece;
 pub mod push;

@@ -25,13 +25,13 @@ use banyan_library::store::{Kind, StoreError};
 use banyan_system::logging;
 
 #[cfg(unix)]
-pub(crate) use unix::keeps_inodes;
-#[cfg(unix)]
 pub use unix::{FsFile, FsStore};
-#[cfg(windows)]
-pub(crate) use windows::keeps_inodes;
+#[cfg(unix)]
+pub(crate) use unix::{keeps_inodes, name_of, text_of};
 #[cfg(windows)]
 pub use windows::{FsFile, FsStore};
+#[cfg(windows)]
+pub(crate) use windows::{keeps_inodes, name_of, text_of};
 
 /// Maximum number of files that are synced concurrently.
 const SYNC_THREADS: usize = 16;

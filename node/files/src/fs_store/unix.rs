@@ -170,6 +170,16 @@ impl FsStore {
     }
 }
 
+/// The text for a name or a link's target, with escapes for bytes that are not UTF-8. Never `None` on Unix.
+pub(crate) fn text_of(name: &OsStr) -> Option<String> {
+    Some(escape(name.as_encoded_bytes()))
+}
+
+/// The name that [`text_of`] has written as `text`.
+pub(crate) fn name_of(text: &str) -> OsString {
+    on_disk(text).into_owned()
+}
+
 /// The name or path that `text` stands for, which may have [escaped](escape) bytes.
 fn on_disk(text: &str) -> Cow<'_, OsStr> {
     match unescape(text) {

@@ -4,6 +4,7 @@
 //! therefore cannot become a link before the path is used.
 
 use std::{
+    ffi::{OsStr, OsString},
     fs::{self, File, Metadata as FileMetadata, OpenOptions},
     io,
     os::windows::fs::{FileExt, MetadataExt, OpenOptionsExt},
@@ -108,6 +109,16 @@ impl FsStore {
         place.at.push(check_name(path, name)?);
         Ok(place)
     }
+}
+
+/// The text of a name or a link's target. `None` if it is not valid Unicode.
+pub(crate) fn text_of(name: &OsStr) -> Option<String> {
+    name.to_str().map(str::to_owned)
+}
+
+/// The name that [`text_of`] has written as `text`.
+pub(crate) fn name_of(text: &str) -> OsString {
+    text.into()
 }
 
 /// Whether the disk at a path has stable inode numbers. None are read on Windows.

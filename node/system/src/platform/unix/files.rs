@@ -2,17 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::{OsStr, OsString},
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::{
-        ffi::{OsStrExt, OsStringExt},
-        fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
-    },
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
-use banyan_library::raw_names::{escape, unescape};
 use rustix::{
     fs::{Access, OFlags, access, statvfs},
     process::geteuid,
@@ -139,16 +134,6 @@ pub fn identity(metadata: &fs::Metadata) -> Identity {
         changed_ns,
         hole_bytes: metadata.size().saturating_sub(metadata.blocks().saturating_mul(512)),
     }
-}
-
-/// The text for a name or a link's target, with escapes for bytes that are not UTF-8. Never `None` on Unix.
-pub fn text_of(name: &OsStr) -> Option<String> {
-    Some(escape(name.as_bytes()))
-}
-
-/// The name that [`text_of`] has written as `text`.
-pub fn name_of(text: &str) -> OsString {
-    OsString::from_vec(unescape(text).into_owned())
 }
 
 /// Opens a file for reading, without waiting if it turns out to be a named pipe.

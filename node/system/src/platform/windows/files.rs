@@ -6,7 +6,6 @@
 use std::{
     collections::BTreeSet,
     env,
-    ffi::{OsStr, OsString},
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
     os::windows::fs::OpenOptionsExt,
@@ -118,16 +117,6 @@ pub const fn make_secret(_: &File) -> io::Result<()> {
 /// The bytes available to this user on the disk that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     fs4::available_space(path)
-}
-
-/// The text of a name or a link's target. `None` if it is not valid Unicode.
-pub fn text_of(name: &OsStr) -> Option<String> {
-    name.to_str().map(str::to_owned)
-}
-
-/// The name that [`text_of`] has written as `text`.
-pub fn name_of(text: &str) -> OsString {
-    text.into()
 }
 
 /// A path with links resolved, and without the `\\?\` prefix where possible.

@@ -12,11 +12,12 @@ use std::{
 use banyan_library::LinkList;
 use banyan_system::platform::{
     Identity,
-    files::{identity, is_hole, name_of, open_plain, read_exact_at},
+    files::{identity, is_hole, open_plain, read_exact_at},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{outward::Outward, walk::Links};
+use crate::fs_store::name_of;
 
 /// A file or folder, with all that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]

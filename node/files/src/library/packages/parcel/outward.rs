@@ -8,10 +8,10 @@ use std::{
 };
 
 use banyan_library::{Excludes, Hop, resolves, store::path_of};
-use banyan_system::platform::files::{name_of, text_of};
 use serde::{Deserialize, Serialize};
 
 use super::listing::Listing;
+use crate::fs_store::{name_of, text_of};
 
 /// An outward link of a listing.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use banyan_library::{
     substitute,
 };
 use banyan_system::{
-    platform::files::{canonical, identity, mapped_for_writing, text_of},
+    platform::files::{canonical, identity, mapped_for_writing},
     text::some_of,
 };
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,10 @@ use super::{
     outward::{Exit, Outward, exit_of, stays_inside},
     read_ahead::{Entries, ReadAhead},
 };
-use crate::{fs_store::keeps_inodes, library::packages::root::now_ns};
+use crate::{
+    fs_store::{keeps_inodes, text_of},
+    library::packages::root::now_ns,
+};
 
 /// The reason for which something without content is skipped.
 pub(super) const SPECIAL: &str = "a socket, a named pipe or a device";

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use banyan_library::{
     Applied, Changes, Effects, Made, Outcome, Sequel, Survey, Unfetched, Update, Wishes, transaction::TransactionError,
 };
-use banyan_system::{lock, logging, platform::files::text_of};
+use banyan_system::{lock, logging};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -14,6 +14,7 @@ use super::{
     preparing::Progress,
     site::{Destination, superseded},
 };
+use crate::fs_store::text_of;
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},

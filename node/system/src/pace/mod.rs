@@ -1,5 +1,7 @@
 //! Rate limits for packages and reliable tracks, so that they do not delay live tracks.
 
+mod limiter;
+
 use std::{
     sync::{
         Arc, Mutex,
@@ -8,9 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::pace::Pace;
 use tokio::time::sleep;
 
+use self::limiter::Pace;
 use super::writing::BATCH_BYTES;
 use crate::lock;
 

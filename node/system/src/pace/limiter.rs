@@ -55,7 +55,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The rate limiter for a node's package uploads to all peers.
 #[derive(Debug)]
-pub struct Pace {
+pub(super) struct Pace {
     reaction: Reaction,
     /// The limit in bytes per second; `None` while unlimited.
     rate: Option<f64>,
@@ -78,8 +78,7 @@ pub struct Pace {
 
 impl Pace {
     /// A pacer that starts without a limit.
-    #[must_use]
-    pub const fn new(now: Instant) -> Self {
+    pub(super) const fn new(now: Instant) -> Self {
         let (rate, last_live_at, ineffective_since) = (None, None, None);
         let window = (now, 0);
         Self {
@@ -98,13 +97,12 @@ impl Pace {
     }
 
     /// A pacer for reliable tracks instead of packages.
-    #[must_use]
-    pub const fn of_tracks(now: Instant) -> Self {
+    pub(super) const fn of_tracks(now: Instant) -> Self {
         Self { reaction: OF_TRACKS, ..Self::new(now) }
     }
 
     /// Notes that objects of a live track were sent to a child after a wait of `waited`.
-    pub fn handle_live(&mut self, now: Instant, waited: Duration) {
+    pub(super) fn handle_live(&mut self, now: Instant, waited: Duration) {
         let begins =
             self.last_live_at.replace(now).is_none_or(|at| now.saturating_duration_since(at) >= LIVE_IDLE_TIMEOUT);
         let (begins, long) = (begins && self.reaction.is_cautious, waited >= self.reaction.wait_max);
@@ -131,7 +129,7 @@ impl Pace {
     }
 
     /// Counts `bytes` of package data, and returns the delay before they may be sent.
-    pub fn handle_bulk(&mut self, now: Instant, bytes: u64) -> Duration {
+    pub(super) fn handle_bulk(&mut self, now: Instant, bytes: u64) -> Duration {
         self.measure(now, bytes);
         if self.last_live_at.is_none_or(|at| now.saturating_duration_since(at) >= LIVE_IDLE_TIMEOUT) {
             (self.rate, self.ceiling) = (None, f64::INFINITY);
@@ -149,8 +147,7 @@ impl Pace {
     }
 
     /// Maximum bytes to send at once while the rate is limited. A larger burst would delay live objects even at a low rate.
-    #[must_use]
-    pub fn burst_bytes(&self) -> Option<usize> {
+    pub(super) fn burst_bytes(&self) -> Option<usize> {
         self.rate.map(|rate| (rate * LIVE_WAIT_MAX.as_secs_f64() / 2.0) as usize)
     }
 
