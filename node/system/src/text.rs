@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, time::Duration};
 
+use percent_encoding::percent_decode_str;
+
 /// Maximum edit distance between a misspelt word and the suggested one.
 const TYPOS_MAX: usize = 3;
 
@@ -137,18 +139,12 @@ pub fn printable_json(json: &str) -> String {
 
 /// Decodes percent-encoding. Returns `None` if the encoding is invalid or the result is not UTF-8.
 pub fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let mut digit = || (rest.next()? as char).to_digit(16);
-        let value = digit()? * 16 + digit()?;
-        bytes.push(u8::try_from(value).expect("two hexadecimal digits fit a byte"));
+    // The library would let a malformed escape pass as text.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return None;
     }
-    String::from_utf8(bytes).ok()
+    Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
 }
 
 /// Reduces each `rtsp://` URL in `text` to host and port. The path is removed too, since some cameras take credentials there.

@@ -14,6 +14,7 @@ use banyan_system::{
     random,
     state_file::{Loss, StateFile},
 };
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 use crate::types::BuildError;
 
@@ -148,7 +149,8 @@ impl DataDir {
             Ok(Some(bytes)) => parse_identity(&bytes),
             Ok(None) => {
                 let seed = random().map_err(failed)?;
-                file.write(format!("{IDENTITY_KIND} {}\n", hex(&seed)).as_bytes()).map_err(failed)?;
+                file.write(format!("{IDENTITY_KIND} {}\n", HEXLOWER_PERMISSIVE.encode(&seed)).as_bytes())
+                    .map_err(failed)?;
                 Ok(seed)
             }
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err("it is too long"),
@@ -175,22 +177,8 @@ fn parse_identity(bytes: &[u8]) -> Result<[u8; 32], &'static str> {
     if kind != IDENTITY_KIND {
         return Err("it is of an unknown kind");
     }
-    unhex(digits).ok_or("the key is not 64 hexadecimal digits")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(digits: &str) -> Option<[u8; 32]> {
-    if digits.len() != 64 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut bytes = [0; 32];
-    for (index, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * index..2 * index + 2], 16).ok()?;
-    }
-    Some(bytes)
+    let seed = HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok();
+    seed.and_then(|seed| seed.try_into().ok()).ok_or("the key is not 64 hexadecimal digits")
 }
 
 /// The readable lines of a file that the node can do without. Those of a damaged file take its place.
