@@ -6,13 +6,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::system::uname;
 use socket2::Socket;
 
 use crate::platform::Medium;
 
 /// The name of this machine.
 pub fn host_name() -> Option<String> {
-    fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).ok()
+    uname().nodename().to_str().ok().map(str::to_owned)
 }
 
 /// The path of the hosts file.
