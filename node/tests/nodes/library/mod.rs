@@ -10,4 +10,3 @@ mod liars;
 mod nodes;
 mod pushing;
 mod random;
-mod sent;

@@ -8,7 +8,7 @@ use std::{
 
 use banyan_files::library::liars::{Liar, Lie};
 use banyan_node::{
-    Accept, Builder, Library, LibraryError, Node, Selector, Targets,
+    Accept, Builder, Library, LibraryError, Node, Selector,
     views::library::{JobView, VersionView},
 };
 use banyan_testkit::{LIMIT, asynchronous::eventually, listen_address};
@@ -109,27 +109,6 @@ impl Shared {
             (found.and_then(|found| found.here).as_deref() == here).then_some(())
         })
         .await;
-    }
-
-    /// Sends the folder `dir` to the node `to` under `name`, as the `banyan send` of version 0.1.1 does: with the Unix
-    /// time as the version, from a folder that is shared for the moment. Returns the ended job.
-    pub(crate) async fn send_dated(&self, dir: &Path, (name, time): (&str, u32), to: &Self) -> JobView {
-        let [outbox] = folders();
-        let version = (1_800_000_000 + time).to_string();
-        copy_tree(dir, &outbox.path().join("package"));
-        let sentinel = format!("name=\"{name}\"\nversion={version}\nunpack=none\n");
-        fs::write(outbox.path().join("package/version.ini"), sentinel).expect("writes");
-        fs::write(outbox.path().join(".banyan-outbox"), "").expect("writes");
-        self.library().add_root(outbox.path()).await.expect("shares");
-        self.has(name, &version, Some("complete")).await;
-        let (package, to) = (select(&format!("{name}@{version}")), Targets::Peer(to.node.peer_id()));
-        let job = eventually("the target's library is known", async || {
-            let job = self.ended(self.library().push(&package, &to, None).await.ok()?).await;
-            job.sources.iter().all(|target| !target.state.contains("no library")).then_some(job)
-        });
-        let job = job.await;
-        self.library().remove_root(outbox.path()).await.expect("is shared");
-        job
     }
 
     pub(crate) async fn ended(&self, job: JobView) -> JobView {

@@ -1,5 +1,5 @@
 //! An evening at three nodes, randomised by a seed: an author who releases versions, and two guests who play, save, delete,
-//! update, push and crash. They also copy and rename folders, and are sent things under the game's name.
+//! update, push and crash. They also copy and rename folders.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,8 +35,6 @@ struct Evening {
     kept: [BTreeSet<String>; 3],
     /// The folders that users have copied or renamed, with their files at that time.
     copies: BTreeMap<PathBuf, BTreeMap<PathBuf, Vec<u8>>>,
-    /// The folder and the content of what was sent last, by (receiver, sender).
-    sent: BTreeMap<(usize, usize), (PathBuf, String)>,
 }
 
 /// The contents of the files below a folder, without the library's records.
@@ -58,19 +56,17 @@ impl Evening {
         &self.nodes[&node].shared
     }
 
-    /// The game's folder at a node: the first with its name that is neither a copy nor was sent. It may not exist.
+    /// The game's folder at a node: the first with its name that is no copy. It may not exist.
     fn game(&self, node: usize) -> PathBuf {
-        let is_other = |dir: &PathBuf| self.copies.contains_key(dir) || self.sent.values().any(|(sent, _)| sent == dir);
+        let is_other = |dir: &PathBuf| self.copies.contains_key(dir);
         let names = (1..STEPS).map(|number| if number == 1 { "game".to_owned() } else { format!("game ({number})") });
         let dirs: Vec<_> = names.map(|name| self.node(node).folder.join(name)).filter(|dir| !is_other(dir)).collect();
         dirs.iter().find(|dir| dir.exists()).unwrap_or(&dirs[0]).clone()
     }
 
-    /// The user copies or renames the game's folder or one that was sent, to a name that sorts before or after it.
+    /// The user copies or renames the game's folder, to a name that sorts before or after it.
     fn keep_copy(&mut self, node: usize, step: usize) {
-        let sender = self.rng.usize(..3);
-        let sent = self.sent.get(&(node, sender)).map(|(dir, _)| dir.clone());
-        let from = sent.unwrap_or_else(|| self.game(node));
+        let from = self.game(node);
         if !from.is_dir() {
             return;
         }
@@ -83,27 +79,10 @@ impl Evening {
             copy_tree(&from, &to);
         } else {
             fs::rename(&from, &to).expect("renames");
-            self.sent.retain(|_, (dir, _)| *dir != from);
             let moved = contents(&to);
             self.kept[node].retain(|text| !moved.contains(text));
         }
         self.copies.insert(to.clone(), tree(&to));
-    }
-
-    /// The author or the other guest sends a folder that is called like the game.
-    async fn send(&mut self, node: usize, step: usize) {
-        let sender = if self.rng.bool() { AUTHOR } else { 3 - node };
-        let (dir, text) = (self.dir.path().join(format!("sent {step}")), format!("sent by {sender} step {step}"));
-        write(&dir.join(PATHS[0]), &text);
-        let job = self.node(sender).send_dated(&dir, ("game", step as u32), self.node(node)).await;
-        assert_eq!(job.state, "done", "BANYAN_SEEDS={}, step {step}: {:?}", self.seed, job.error);
-        self.shared_ids.extend(job.package);
-        let dirs = fs::read_dir(&self.node(node).folder).expect("lists").map(|entry| entry.expect("lists").path());
-        let mut dirs = dirs.filter(|dir| fs::read_to_string(dir.join(PATHS[0])).is_ok_and(|found| found == text));
-        let dir = dirs.next().expect("it has arrived");
-        if let Some((before, _)) = self.sent.insert((node, sender), (dir.clone(), text)) {
-            assert_eq!(before, dir, "BANYAN_SEEDS={}, step {step}: it replaces what this sender has sent", self.seed);
-        }
     }
 
     async fn start(&mut self, node: usize) {
@@ -249,11 +228,6 @@ impl Evening {
         for (dir, files) in &self.copies {
             assert!(tree(dir) == *files, "{context}: {} was touched", dir.display());
         }
-        for (dir, text) in self.sent.values() {
-            let mut found = contents(dir);
-            found.retain(|found| !found.starts_with("name="));
-            assert_eq!(found, [text.clone()].into(), "{context}: {} is not what was sent", dir.display());
-        }
         for node in 0..3 {
             let found = contents(&self.game(node));
             let lost: Vec<_> = self.kept[node].difference(&found).collect();
@@ -288,7 +262,6 @@ async fn live_an_evening(seed: u64) {
         written: Default::default(),
         kept: Default::default(),
         copies: BTreeMap::new(),
-        sent: BTreeMap::new(),
     };
     for node in 0..3 {
         evening.start(node).await;
@@ -306,7 +279,6 @@ async fn live_an_evening(seed: u64) {
             }
             5..13 => evening.begin(guest).await,
             13..16 => evening.keep_copy(guest, step),
-            16..19 => evening.send(guest, step).await,
             19 => evening.remove(guest).await,
             _ => evening.play(guest, step),
         }

@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{
     Holdings, Packages,
-    root::{OUTBOX_MARKER, Presence, Root, new_id},
+    root::{Presence, Root, new_id},
 };
 use crate::library::error::LibraryError;
 
@@ -200,7 +200,7 @@ impl Packages {
     pub(crate) async fn share(self: &Arc<Self>, path: &Path) -> Result<(), LibraryError> {
         let (mut memory, path) = (self.memory.lock().await, absolute(path));
         let mut lists = memory.lists.clone();
-        if !lists.added.contains(&path) && !path.join(OUTBOX_MARKER).exists() {
+        if !lists.added.contains(&path) {
             lists.added.push(path.clone());
         }
         if lists.added.len() > REMEMBERED_MAX {
@@ -318,10 +318,6 @@ impl Packages {
                     Ok(Presence::Gone) => self.close(&path, &root),
                     Ok(Presence::Emptied) if is_needed || root.is_quiet() => self.close(&path, &root),
                     _ => continue,
-                }
-                if root.is_outbox {
-                    lock(&self.holdings).folders.retain(|folder| folder.path != path);
-                    continue;
                 }
                 root.wait_until_released().await;
             }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::{PeerId, sort};
+use banyan_gossip::sort;
 use banyan_library::{
     Sender,
     catalog::{AllowList, Catalog, ENTRIES_MAX, Entry, Holding},
@@ -67,9 +67,9 @@ impl Inventory {
         self.announced.entry(package).is_some() || self.unlisted.contains(&package)
     }
 
-    /// The successor of this inventory for `holdings`, on the node `me`.
-    pub(super) fn refreshed(&self, holdings: &Holdings, me: PeerId, allow: &AllowList) -> Self {
-        let Gathered { intact, withheld, damaged, senders } = Gathered::new(holdings, me);
+    /// The successor of this inventory for `holdings`.
+    pub(super) fn refreshed(&self, holdings: &Holdings, allow: &AllowList) -> Self {
+        let Gathered { intact, withheld, damaged, senders } = Gathered::new(holdings);
         let (mut offered, held): (Vec<Entry>, BTreeMap<PackageId, Held>) =
             intact.into_iter().map(|(package, (entry, held))| (entry, (package, held))).unzip();
         // A copy that differs from its manifest is listed for the node's user, but not offered to peers.
@@ -89,7 +89,7 @@ impl Inventory {
             holdings.parcels.values().filter(|it| it.attributes.is_for_all() && !held.contains_key(&it.manifest.id()));
         offered.extend(parcels.map(|parcel| Entry::new(&parcel.manifest, parcel.heading.title(), Holding::Complete)));
         sort::by_key(&mut offered, |entry| entry.package);
-        // Version 0.1.1 sends with the time as the version, which peers would take for an author's newest.
+        // A stored sending may have a time as its version, which peers would take for an author's newest.
         for entry in &mut offered {
             if let Some(sender) = senders.get(&entry.package) {
                 entry.title.version = sender.version();
@@ -147,7 +147,7 @@ struct Gathered {
 }
 
 impl Gathered {
-    fn new(holdings: &Holdings, me: PeerId) -> Self {
+    fn new(holdings: &Holdings) -> Self {
         let mut all = Self::default();
         for (package, partial) in &holdings.partials {
             let sender = Sender::of_package(&partial.title, &partial.manifest, &partial.authors);
@@ -157,8 +157,7 @@ impl Gathered {
         }
         for root in holdings.roots() {
             for (folder, local) in &*root.packages() {
-                let sender = if root.is_outbox { Some(Sender::of_peer(me)) } else { local.sender() };
-                all.senders.extend(sender.map(|sender| (local.package(), sender)));
+                all.senders.extend(local.sender().map(|sender| (local.package(), sender)));
                 all.add(root, folder, local);
             }
         }

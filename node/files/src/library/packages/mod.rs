@@ -99,7 +99,7 @@ impl Packages {
     fn change(&self, change: impl FnOnce(&mut Holdings)) {
         let mut holdings = lock(&self.holdings);
         change(&mut holdings);
-        let next = holdings.inventory.refreshed(&holdings, self.cx.me, &self.allow);
+        let next = holdings.inventory.refreshed(&holdings, &self.allow);
         if next.changes != holdings.inventory.changes {
             self.digest_changed.notify_one();
         }

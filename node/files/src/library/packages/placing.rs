@@ -18,7 +18,6 @@ impl Packages {
     /// The roots that packages can be fetched into, in order. Empty only while the node stops.
     pub(crate) fn writable_roots(&self) -> Result<Vec<Arc<Root>>, LibraryError> {
         let mut roots = self.roots();
-        roots.retain(|root| !root.is_outbox);
         if roots.is_empty() && !self.cx.stop.is_cancelled() {
             return Err(self.no_root());
         }

@@ -50,9 +50,6 @@ use crate::{
     library::{context::Context, error::LibraryError},
 };
 
-/// The file that marks a library folder as an *outbox*, which the `banyan send` of version 0.1.1 shares for a single
-/// push. Nothing is fetched into an outbox, and it is not shared again after a restart.
-pub(super) const OUTBOX_MARKER: &str = ".banyan-outbox";
 /// The version given to a folder that the user turns into a package.
 const FIRST_VERSION: &str = "1";
 /// The file that caches the hashes of unchanged files.
@@ -86,8 +83,6 @@ pub(crate) type DiskLibrary = transaction::Library<FsStore>;
 pub(crate) struct Root {
     pub(crate) path: PathBuf,
     pub(crate) library: Arc<DiskLibrary>,
-    /// Whether this root is shared only for a single push. See [`OUTBOX_MARKER`].
-    pub(crate) is_outbox: bool,
     /// The packages, by folder.
     packages: Mutex<BTreeMap<String, Local>>,
     /// The records of what was sent, by the path of its top. Those that are there are also in `packages`.
@@ -151,7 +146,6 @@ impl Root {
         }
         let checks = Checks::load(&library, &path);
         let root = Self {
-            is_outbox: path.join(OUTBOX_MARKER).exists(),
             path,
             library,
             packages: Mutex::default(),
@@ -187,7 +181,7 @@ impl Root {
         if canonical(path).ok().is_none_or(|now| now != self.path) || store.is_replaced() {
             return Presence::Gone;
         }
-        let is_emptied = !self.is_read_only() && !self.is_outbox && matches!(store.metadata(OWNER), Ok(None));
+        let is_emptied = !self.is_read_only() && matches!(store.metadata(OWNER), Ok(None));
         if is_emptied { Presence::Emptied } else { Presence::There }
     }
 

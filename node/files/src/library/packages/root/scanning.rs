@@ -266,8 +266,6 @@ impl Root {
         let Some(dir) = self.library.place(folder)? else { return Ok(Reading::Nothing) };
         let Some(title) = self.title(&dir, folder)? else { return Ok(Reading::Nothing) };
         let contents = scan::contents(store, &dir)?;
-        // An outbox is complete before it is shared.
-        let due = if self.is_outbox { ScanReason::Requested } else { due };
         let size = (contents.files.len(), contents.files.iter().map(|file| file.metadata.size).sum::<u64>());
         let last = lock(&self.remarks).get(folder).and_then(|remarks| remarks.busy);
         let is_trickle = last.is_some_and(|(files, bytes)| files == size.0 && bytes.abs_diff(size.1) < TRICKLE_BYTES);

@@ -64,10 +64,9 @@ impl Sender {
         let complete = [Some(Holding::Complete), Some(Holding::Installed)];
         let found = self.packages.find(selector, |version| complete.contains(&version.here))?;
         let package = found.version.package;
-        let (root, _, local) = self.packages.find_local(package)?;
-        // For `banyan send`, the target `all` means every node. Otherwise it means only the nodes that share a folder.
-        let is_strict = *to != Targets::All || root.is_outbox;
-        absent.retain(|absent| is_strict || !without_library.contains(&absent.peer));
+        let (_, _, local) = self.packages.find_local(package)?;
+        // The target `all` means only the nodes that share a folder.
+        absent.retain(|absent| *to != Targets::All || !without_library.contains(&absent.peer));
         let inventory = self.packages.inventory();
         let Some(Held::Complete { manifest, .. }) = inventory.held.get(&package).cloned() else {
             let damage = local.damage().unwrap_or_default();
@@ -79,7 +78,7 @@ impl Sender {
                 found.name
             )));
         }
-        if peers.is_empty() && (!root.is_outbox || absent.is_empty()) {
+        if peers.is_empty() {
             let why = join_clauses(absent.iter().map(Absent::describe));
             return Err(LibraryError::NotFound(format!("no other node with a shared folder matches{why}")));
         }
@@ -111,7 +110,6 @@ impl Sender {
             left_out: BTreeMap::new(),
             sending: None,
             offers: None,
-            asks_for_paths: root.is_outbox,
         };
         self.cx.spawn(push.run());
         Ok(job.view())
@@ -144,8 +142,6 @@ struct Push {
     sending: Option<Arc<Sending>>,
     /// During a round: the pieces offered to each target. The server reads them.
     offers: Option<watch::Sender<Offers>>,
-    /// Whether to ask each target at the end for the path at which it stored the package.
-    asks_for_paths: bool,
 }
 
 impl Push {
@@ -198,7 +194,7 @@ impl Push {
                 target.bytes = offers.have_bytes(peer);
             }
         }
-        if self.asks_for_paths {
+        if self.sending.is_some() {
             let (paths, outcomes) = join(self.ask_for_paths(&served), self.ask_for_outcomes(&answered)).await;
             for (peer, (place, remark)) in paths {
                 if let Some(target) = self.targets.get_mut(&peer) {

@@ -53,7 +53,6 @@ impl Sender {
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
             offers: None,
-            asks_for_paths: true,
             sending: Some(Arc::clone(&sending)),
         };
         let result = push.serve_all().await;
