@@ -288,15 +288,6 @@ impl Attributes {
         crate::cbor::encode(self)
     }
 
-    /// Encodes the attributes for a node of any version. The exact modes and times are left out if version 0.1.1 would
-    /// refuse the size, and so make private files readable for all.
-    #[must_use]
-    pub fn encode_for_any(&self, manifest: &Manifest) -> Vec<u8> {
-        Some(self.encode())
-            .filter(|bytes| bytes.len() <= Self::bytes_max(manifest))
-            .unwrap_or_else(|| Self { exact_files: Vec::new(), exact_entries: Vec::new(), ..self.clone() }.encode())
-    }
-
     /// Decodes attributes. `None` if they are malformed or do not match the files and folders of `manifest`.
     #[must_use]
     pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
@@ -386,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn exact_modes_of_many_private_folders_are_kept_and_older_nodes_get_the_private_ones() {
+    fn exact_modes_of_many_private_folders_are_kept() {
         let manifest = Manifest::new(vec![FileEntry::empty_folder(&["folder"; 20].join("/")).expect("short enough")]);
         let manifest = manifest.expect("valid");
         let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
@@ -395,10 +386,8 @@ mod tests {
             .with_single_file(true)
             .with_stored_bytes(Some(u64::MAX));
         let entries = private.map(|(path, mode)| (path, mode, i64::MAX)).collect();
-        let exact = plain.clone().with_exact(&manifest, [0o400].into_iter(), entries);
+        let exact = plain.with_exact(&manifest, [0o400].into_iter(), entries);
         assert_eq!(Attributes::decode(&exact.encode(), &manifest).map(|it| it.exact_entries.len()), Some(21));
-        let for_any = exact.encode_for_any(&manifest);
-        assert!(for_any.len() <= Attributes::bytes_max(&manifest) && for_any == plain.encode());
     }
 
     #[test]
@@ -414,7 +403,7 @@ mod tests {
                 .with_nested(true)
                 .with_stored_bytes(Some(u64::MAX))
                 .with_terms(Terms { removal: Removal::Allowed, source: u64::MAX, serial: u32::MAX });
-            assert!(attributes.encode_for_any(&manifest).len() <= Attributes::bytes_max(&manifest), "{count}");
+            assert!(attributes.encode().len() <= Attributes::bytes_max(&manifest), "{count}");
             let passed_on = attributes.into_pushed().into_second_hand();
             assert_eq!((passed_on.removal(), passed_on.was_pushed()), (Removal::Allowed, false));
         }

@@ -42,14 +42,6 @@ impl Author {
     }
 }
 
-/// Encodes the response to a request for a package's authors, as CBOR.
-#[must_use]
-pub fn encode(authors: &[Author]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    ciborium::into_writer(authors, &mut bytes).expect("writing to memory does not fail");
-    bytes
-}
-
 /// Decodes a list of authors. A malformed or overlong list gives an empty one.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Vec<Author> {
@@ -69,7 +61,7 @@ pub fn merge(known: &mut Vec<Author>, more: impl IntoIterator<Item = Author>) {
 /// Where a package comes from: its authors, and the peers that offer it.
 #[derive(Debug, Clone, Default)]
 pub struct Provenance {
-    /// The authors. Empty if only nodes of version 0.1.0 have the package, since those nodes report no authors.
+    /// The authors. Empty if no peer has named any.
     pub authors: Vec<Author>,
     /// Peers that currently offer the complete package.
     pub holders: Vec<PeerId>,
@@ -114,6 +106,7 @@ mod tests {
     use std::cmp::Ordering::{Equal, Greater, Less};
 
     use super::*;
+    use crate::cbor::encode;
 
     fn peer(number: u8) -> PeerId {
         PeerId::from_key_bytes([number; 32])

@@ -1,9 +1,9 @@
-//! The encoding of the library's records.
+//! The encoding of the library's records and answers.
 
 use serde::Serialize;
 
 /// `record` as CBOR.
-pub(crate) fn encode(record: &(impl Serialize + ?Sized)) -> Vec<u8> {
+pub fn encode(record: &(impl Serialize + ?Sized)) -> Vec<u8> {
     let mut bytes = Vec::new();
     ciborium::into_writer(record, &mut bytes).expect("writing to memory does not fail");
     bytes

@@ -9,11 +9,9 @@
 
 use crate::{
     author::Author,
-    manifest::{Manifest, PackageId},
-    question::{Place, Question},
+    manifest::Manifest,
     sending::{Heading, Sender, Subject},
     sentinel::{SENTINEL, Title},
-    wire::Ask,
 };
 
 /// The beginning of a sending's version. The sender follows.
@@ -22,21 +20,6 @@ const VERSION_PREFIX: &str = "sent-by-";
 const DRY_RUN: &str = "-dry-run";
 /// Number of digits of a Unix time, from 2001 to 2286.
 const TIME_DIGITS: usize = 10;
-
-const KNOWS_QUESTIONS: [u8; 32] = *b"banyan: are questions plain?  1.";
-const KNOWS_LINKS: [u8; 32] = *b"banyan: are link lists known? 1.";
-const KNOWS_MIRRORS: [u8; 32] = *b"banyan: are mirrors in place? 1.";
-// The masks in requests for catalogs.
-const PLACE: u8 = 0xff;
-const REMARK: u8 = 0x55;
-const ANCHORS: u8 = 0x33;
-// The masks in requests for manifests.
-const ATTRIBUTES: u8 = 0xff;
-const EXACT_ATTRIBUTES: u8 = 0x0f;
-const WISHES: u8 = 0x3c;
-const OUTCOME: u8 = 0x66;
-/// The first character of a [`Place::Inbox`].
-const IN_INBOX: char = '\0';
 
 impl Subject {
     /// What the title of an offer, a catalog entry or a record stands for.
@@ -116,84 +99,6 @@ fn is_time(version: &str) -> bool {
     version.len() == TIME_DIGITS && version.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-impl Question {
-    /// The request with the number `id` that asks this. `None` if no release knows the question.
-    pub(crate) fn disguised(self, id: u64) -> Option<Ask> {
-        Some(match self {
-            Self::Sendings
-            | Self::KnowsExact
-            | Self::KnowsRecords
-            | Self::RecordDigests
-            | Self::Records(_)
-            | Self::TakeRecords(_)
-            | Self::Reports(_)
-            | Self::Description(_) => return None,
-            Self::KnowsQuestions => Ask::Catalog(id, KNOWS_QUESTIONS),
-            Self::Catalog(digest) => Ask::Catalog(id, digest),
-            Self::KnowsLinks => Ask::Catalog(id, KNOWS_LINKS),
-            Self::KnowsMirrors => Ask::Catalog(id, KNOWS_MIRRORS),
-            Self::Authors(package) => Ask::Catalog(id, package.0),
-            Self::Place(package) => Ask::Catalog(id, masked(package, PLACE).0),
-            Self::Remark(package) => Ask::Catalog(id, masked(package, REMARK).0),
-            Self::Anchors(package) => Ask::Catalog(id, masked(package, ANCHORS).0),
-            Self::Manifest(package) => Ask::Manifest(id, package),
-            Self::Attributes(package) => Ask::Manifest(id, masked(package, ATTRIBUTES)),
-            Self::ExactAttributes(package) => Ask::Manifest(id, masked(package, EXACT_ATTRIBUTES)),
-            Self::Wishes(package) => Ask::Manifest(id, masked(package, WISHES)),
-            Self::Outcome(package) => Ask::Manifest(id, masked(package, OUTCOME)),
-        })
-    }
-
-    /// The questions that `ask` may be. Only a node that knows the package can tell which it is: the others name a package
-    /// that does not exist.
-    pub(crate) fn readings(ask: &Ask) -> Vec<Self> {
-        match *ask {
-            Ask::Catalog(_, KNOWS_QUESTIONS) => vec![Self::KnowsQuestions],
-            Ask::Catalog(_, KNOWS_LINKS) => vec![Self::KnowsLinks],
-            Ask::Catalog(_, KNOWS_MIRRORS) => vec![Self::KnowsMirrors],
-            Ask::Catalog(_, digest) => vec![
-                Self::Catalog(digest),
-                Self::Authors(PackageId(digest)),
-                Self::Place(masked(PackageId(digest), PLACE)),
-                Self::Remark(masked(PackageId(digest), REMARK)),
-                Self::Anchors(masked(PackageId(digest), ANCHORS)),
-            ],
-            Ask::Manifest(_, package) => vec![
-                Self::Manifest(package),
-                Self::Attributes(masked(package, ATTRIBUTES)),
-                Self::ExactAttributes(masked(package, EXACT_ATTRIBUTES)),
-                Self::Wishes(masked(package, WISHES)),
-                Self::Outcome(masked(package, OUTCOME)),
-            ],
-            _ => Vec::new(),
-        }
-    }
-}
-
-fn masked(package: PackageId, mask: u8) -> PackageId {
-    PackageId(package.0.map(|byte| byte ^ mask))
-}
-
-impl Place {
-    /// The text of the answer.
-    #[must_use]
-    pub fn encode(self) -> String {
-        match self {
-            Self::Folder(path) => path,
-            Self::Inbox(path) => format!("{IN_INBOX}{path}"),
-        }
-    }
-
-    /// Reads the text of an answer.
-    #[must_use]
-    pub fn decode(text: &str) -> Self {
-        match text.strip_prefix(IN_INBOX) {
-            Some(path) => Self::Inbox(path.to_owned()),
-            None => Self::Folder(text.to_owned()),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use banyan_gossip::PeerId;
@@ -204,30 +109,6 @@ mod tests {
         piece::FileHasher,
         transaction::LibraryId,
     };
-
-    #[test]
-    fn questions_have_the_released_forms_and_are_among_their_own_readings() {
-        let package = PackageId([0x80; 32]);
-        for (question, ask) in [
-            (Question::Catalog([1; 32]), Ask::Catalog(7, [1; 32])),
-            (Question::KnowsLinks, Ask::Catalog(7, *b"banyan: are link lists known? 1.")),
-            (Question::KnowsMirrors, Ask::Catalog(7, *b"banyan: are mirrors in place? 1.")),
-            (Question::Authors(package), Ask::Catalog(7, [0x80; 32])),
-            (Question::Place(package), Ask::Catalog(7, [0x7f; 32])),
-            (Question::Remark(package), Ask::Catalog(7, [0xd5; 32])),
-            (Question::Anchors(package), Ask::Catalog(7, [0xb3; 32])),
-            (Question::Manifest(package), Ask::Manifest(7, package)),
-            (Question::Attributes(package), Ask::Manifest(7, PackageId([0x7f; 32]))),
-            (Question::ExactAttributes(package), Ask::Manifest(7, PackageId([0x8f; 32]))),
-            (Question::Wishes(package), Ask::Manifest(7, PackageId([0xbc; 32]))),
-            (Question::Outcome(package), Ask::Manifest(7, PackageId([0xe6; 32]))),
-        ] {
-            assert!(
-                question.disguised(7).as_ref() == Some(&ask) && Question::readings(&ask).contains(&question),
-                "{question:?}"
-            );
-        }
-    }
 
     #[test]
     fn titles_tell_packages_sendings_and_dry_runs_apart() {

@@ -17,7 +17,7 @@ pub mod author;
 pub mod bitfield;
 pub mod cancel;
 pub mod catalog;
-mod cbor;
+pub mod cbor;
 mod changes;
 mod disguise;
 pub mod download;
@@ -30,7 +30,6 @@ pub mod manifest;
 pub mod path;
 pub mod piece;
 pub mod push;
-mod question;
 mod records;
 mod repositories;
 pub mod scan;
@@ -54,7 +53,6 @@ pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path,
 pub use link_paths::{Hop, resolves};
 pub use path::fold;
 pub use piece::{hash_piece, hashes_of_pieces};
-pub use question::{Dialect, Place, Question, Request};
 pub use records::{
     Body, KnownReceiver, Location, MissedTransfer, Record, SignedRecord, Signer, StandingTransfer, Withdrawal,
     description::{Description, DescriptionId, Permits},
@@ -66,7 +64,7 @@ pub use sending::{
     audience::{Audience, Known, Names, Standing},
     reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
     recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
-    roll::{Respondents, Roll, Signal, TARGETS_MAX},
+    roll::{Roll, Signal, TARGETS_MAX},
     rounds::{Condition, Ending, Rounds, Step},
     summary::{SUMMARIES_MAX, Summary},
 };
@@ -82,4 +80,5 @@ pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified,
 pub use transaction::mirror::{
     Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
 };
+pub use wire::{Place, Platform, PushReport, Question};
 pub use wishes::{LINK_LIST_TOLD_BYTES_MAX, Wishes};

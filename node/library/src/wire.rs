@@ -14,7 +14,12 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use banyan_gossip::PeerId;
 
-use super::{manifest::PackageId, serve::BLOCK_BYTES};
+use crate::{
+    Buckets, DescriptionId, Outcome, TABLE_BYTES_MAX,
+    catalog::CATALOG_BYTES_MAX,
+    manifest::{MANIFEST_BYTES_MAX, PackageId},
+    serve::BLOCK_BYTES,
+};
 
 /// Size of a frame's header, in bytes.
 pub const HEAD_BYTES: usize = 5;
@@ -75,10 +80,8 @@ pub struct Head {
 /// A request. The first field of each variant is the request id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Requests a catalog: (request id, the catalog's digest). Answered by a blob.
-    Catalog(u64, #[serde(with = "serde_bytes")] [u8; 32]),
-    /// Requests a package's manifest: (request id, package). Answered by a blob.
-    Manifest(u64, PackageId),
+    /// Requests a blob, such as a catalog or a manifest.
+    Question(u64, Question),
     /// Subscribes to the set of pieces that the peer has of a package. Answered by a blob with the current set, and
     /// then by [`Answer::Has`] as pieces arrive.
     Follow(u64, PackageId),
@@ -95,6 +98,66 @@ pub enum Ask {
     Install(u64),
     /// Cancels a push. The peer removes the fetched data, unless the package is already in place.
     Withdraw(u64),
+}
+
+/// What an [`Ask::Question`] requests. The answer is a blob, or [`Answer::Gone`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Question {
+    /// The catalog with this digest.
+    Catalog(#[serde(with = "serde_bytes")] [u8; 32]),
+    /// The peer's [`Platform`].
+    Platform,
+    /// A package's manifest.
+    Manifest(PackageId),
+    /// Who has made a package.
+    Authors(PackageId),
+    /// The anchors of a package's pieces.
+    Anchors(PackageId),
+    /// The dates and modes of a package.
+    Attributes(PackageId),
+    /// The wishes for a sending.
+    Wishes(PackageId),
+    /// The [`PushReport`] on a package that was pushed to the peer.
+    PushReport(PackageId),
+    /// The summaries of the sendings that the peer holds, and that were meant for the asking node too.
+    Sendings,
+    /// The digests of the buckets of the peer's transfer records.
+    RecordDigests,
+    /// The peer's transfer records in these buckets.
+    Records(Buckets),
+    /// Asks the peer to fetch the asking node's transfer records, which have this digest. The answer is empty.
+    TakeRecords(u64),
+    /// The same, and then the reports on the peer's duties.
+    Reports(u64),
+    /// The description of a transfer that the peer holds, and that was meant for the asking node too.
+    Description(DescriptionId),
+}
+
+/// What a node's operating system can store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Platform {
+    /// Whether it can create what a link list names. Windows cannot.
+    pub holds_links: bool,
+}
+
+/// What a push has done at a target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PushReport {
+    /// Where the package lies. `None` if it is not there.
+    pub place: Option<Place>,
+    /// A remark, such as on files that had to make way. Empty if there is none.
+    pub remark: String,
+    /// What the last sending of the package has changed.
+    pub outcome: Option<Outcome>,
+}
+
+/// Where a node has put something that was pushed, as an absolute path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Place {
+    /// The package's folder.
+    Folder(String),
+    /// The file in the node's inbox.
+    Inbox(String),
 }
 
 /// A package that is pushed.
@@ -179,7 +242,7 @@ fn put_head(out: &mut Vec<u8>, kind: Kind, bytes: usize) {
     out.extend_from_slice(&u32::try_from(bytes).expect("frames are small").to_be_bytes());
 }
 
-pub(crate) fn put_control(out: &mut Vec<u8>, message: &impl Serialize) {
+fn put_control(out: &mut Vec<u8>, message: &impl Serialize) {
     let start = out.len();
     put_head(out, Kind::Control, 0);
     ciborium::into_writer(message, &mut *out).expect("writing to memory does not fail");
@@ -187,7 +250,7 @@ pub(crate) fn put_control(out: &mut Vec<u8>, message: &impl Serialize) {
     out[start + 1..start + HEAD_BYTES].copy_from_slice(&bytes.to_be_bytes());
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, WireError> {
+fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, WireError> {
     let message = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 8)
         .map_err(|error| WireError::Malformed(error.to_string()))?;
     if bytes.is_empty() { Ok(message) } else { Err(WireError::Malformed("bytes follow it".to_owned())) }
@@ -209,6 +272,27 @@ impl Ask {
                 Err(WireError::Malformed("too many peers".into()))
             }
             ask => Ok(ask),
+        }
+    }
+}
+
+impl Question {
+    /// The size limit of the answer, in bytes.
+    #[must_use]
+    pub const fn answer_bytes_max(self) -> usize {
+        match self {
+            Self::Manifest(_) | Self::Attributes(_) | Self::Wishes(_) | Self::PushReport(_) | Self::Description(_) => {
+                MANIFEST_BYTES_MAX
+            }
+            Self::Records(_) => TABLE_BYTES_MAX,
+            Self::Catalog(_)
+            | Self::Platform
+            | Self::Authors(_)
+            | Self::Anchors(_)
+            | Self::Sendings
+            | Self::RecordDigests
+            | Self::TakeRecords(_)
+            | Self::Reports(_) => CATALOG_BYTES_MAX,
         }
     }
 }
@@ -335,8 +419,9 @@ mod tests {
     fn messages_are_read_as_they_were_written() {
         let package = PackageId([7; 32]);
         for ask in [
-            Ask::Catalog(1, [9; 32]),
-            Ask::Manifest(2, package),
+            Ask::Question(1, Question::Catalog([9; 32])),
+            Ask::Question(2, Question::Manifest(package)),
+            Ask::Question(2, Question::Platform),
             Ask::Follow(3, package),
             Ask::Unfollow(3),
             Ask::Pieces(u64::MAX, package, 5, u32::MAX),

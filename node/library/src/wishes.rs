@@ -43,7 +43,7 @@ pub struct Wishes {
     pub link_list: Vec<u8>,
     /// The Unix time at which the sending began, by the clock of the node that holds these wishes.
     pub begun_ms: Option<i64>,
-    /// Stands for `begun_ms` on the way to another node, so that no two clocks are compared. Version 0.3.0 tells none.
+    /// Stands for `begun_ms` on the way to another node, so that no two clocks are compared.
     pub age_ms: Option<u64>,
     /// The Unix time at which the sending began, by its sender's clock. A holder whose clock has stood still tells a wrong age.
     pub sent_ms: Option<i64>,

@@ -1,7 +1,7 @@
 //! Passes the requests of peers to the part of the library that they concern.
 
 use banyan_gossip::PeerId;
-use banyan_library::{Question, wire::Offer};
+use banyan_library::{Platform, Question, cbor, wire::Offer};
 use futures::future::BoxFuture;
 
 use super::{
@@ -15,33 +15,28 @@ impl Handler for Library {
         Box::pin(async move {
             match question {
                 Question::Catalog(digest) => packages.own_catalog(digest),
-                Question::KnowsLinks if cfg!(unix) => Some(Vec::new()),
-                Question::KnowsLinks => None,
-                Question::KnowsQuestions | Question::KnowsMirrors | Question::KnowsExact | Question::KnowsRecords => {
-                    Some(Vec::new())
-                }
+                Question::Platform => Some(cbor::encode(&Platform { holds_links: cfg!(unix) })),
                 Question::Manifest(package) => {
                     let held = packages.held(package)?;
                     self.cx.spawn_blocking(move || held.manifest().encode()).await.ok()
                 }
                 Question::Authors(package) => packages.authors_blob(package),
                 Question::Anchors(package) => packages.anchors_blob(package).await,
-                Question::Attributes(package) => packages.attributes_blob(package, false).await,
-                Question::ExactAttributes(package) => packages.attributes_blob(package, true).await,
+                Question::Attributes(package) => packages.attributes_blob(package).await,
                 Question::Wishes(package) => receiver.wishes_blob(&peer, package),
-                Question::Sendings => receiver.summaries_blob(&peer),
-                Question::Place(_) | Question::Remark(_) | Question::Outcome(_) if !receiver.accepts(&peer) => None,
-                Question::Place(package) => receiver.place_blob(package),
-                Question::Remark(package) => receiver.remark_blob(package),
-                Question::Outcome(package) => receiver.outcome_blob(package),
+                Question::Sendings => Some(receiver.summaries_blob(&peer)),
+                Question::PushReport(package) if receiver.accepts(&peer) => {
+                    Some(cbor::encode(&receiver.push_report(package)))
+                }
+                Question::PushReport(_) => None,
                 Question::RecordDigests => Some(records.state().table.bucket_digests()),
-                Question::Records(buckets) => records.records_blob(buckets),
+                Question::Records(buckets) => Some(records.records_blob(buckets)),
                 Question::TakeRecords(digest) => records.pull(peer, digest).await.map(|()| Vec::new()),
                 Question::Reports(digest) => {
                     records.pull(peer, digest).await?;
                     receiver.reports_blob().await
                 }
-                Question::Description(id) => receiver.description_blob(&peer, id).await,
+                Question::Description(id) => Some(cbor::encode(&receiver.description(&peer, id).await?)),
             }
         })
     }

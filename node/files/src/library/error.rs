@@ -67,7 +67,7 @@ pub enum LibraryError {
     #[error("{0}")]
     NoTarget(String),
     /// A node that is meant by a sending cannot hold its links.
-    #[error("a receiver cannot hold links or such names: it has version 0.1.1 or older, or runs on Windows")]
+    #[error("a receiver cannot hold links or such names: it runs on Windows")]
     NoLinks,
     /// A sending has not ended within its time.
     #[error("{0}")]

@@ -27,8 +27,6 @@ struct Survey {
     known: Known,
     /// The reports of the nodes that have answered, by version.
     reports: BTreeMap<PeerId, BTreeMap<u64, Report>>,
-    /// The live nodes whose version keeps transfer records.
-    keepers: BTreeSet<PeerId>,
 }
 
 impl Library {
@@ -166,23 +164,22 @@ impl Library {
     async fn survey(&self) -> Result<Survey, LibraryError> {
         let mut known = self.sender.known_nodes().await?;
         let rows = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
-        let mut keepers: BTreeSet<PeerId> =
-            rows.rows.iter().filter(|row| row.records.is_some()).map(|row| row.peer).collect();
+        let keepers: Vec<PeerId> =
+            rows.rows.into_iter().filter(|row| row.records.is_some()).map(|row| row.peer).collect();
         let by_version = |reports: Vec<Report>| reports.into_iter().map(|report| (report.version, report)).collect();
 
         let own = self.receiver.reports().await?.into_iter().map(|(_, report)| report).collect();
         let mut reports = BTreeMap::from([(self.cx.me, by_version(own))]);
         let question = Question::Reports(self.records.state().table.digest());
         let ask = |peer| async move { (peer, timeout(TIMEOUT.0, self.transfers.ask(peer, question)).await) };
-        let mut answers = stream::iter(keepers.clone()).map(ask).buffer_unordered(ASKED_MAX);
+        let mut answers = stream::iter(keepers).map(ask).buffer_unordered(ASKED_MAX);
         let deadline = Instant::now() + TIMEOUT.1;
         while let Ok(Some((peer, answer))) = timeout_at(deadline, answers.next()).await {
             reports.extend(answer.ok().flatten().map(|answer| (peer, by_version(answer))));
         }
 
         known.insert(self.cx.me, self.sender.own_entry().await?);
-        keepers.insert(self.cx.me);
-        Ok(Survey { known, reports, keepers })
+        Ok(Survey { known, reports })
     }
 }
 
@@ -210,12 +207,7 @@ impl Survey {
                 (None, Standing::Gone) => ("offline", None),
                 (None, Standing::NoLibrary) if !audience.includes(&peer, names) => continue,
                 (None, Standing::NoLibrary) => ("failed", Some("it has no library".to_owned())),
-                (None, Standing::Able) if self.keepers.contains(&peer) => {
-                    ("unknown", Some("it does not answer".to_owned()))
-                }
-                (None, Standing::Able) => {
-                    ("unsupported", Some("its version cannot keep a standing transfer".to_owned()))
-                }
+                (None, Standing::Able) => ("unknown", Some("it does not answer".to_owned())),
             };
             let bytes = report.map(|report| report.bytes).filter(|_| state == "fetching");
             nodes.push(HolderView {

@@ -62,7 +62,7 @@ pub enum DutyState {
     Waiting,
     /// The node does not accept the record's signer.
     Refused,
-    /// The last attempt has failed. A word of a later version means this too.
+    /// The last attempt has failed. An unknown word means this too.
     #[serde(other)]
     Failed,
 }

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::audience::Standing;
 use crate::{
     changes::{Change, Changes},
-    question::Place,
-    wire::PushState,
+    wire::{Place, PushState},
 };
 
 /// The reason for which a node without a library refuses.

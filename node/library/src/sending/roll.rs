@@ -46,15 +46,6 @@ pub enum Signal {
     Detach,
 }
 
-/// The targets to ask after a round.
-#[derive(Debug, Default)]
-pub struct Respondents {
-    /// Those that have got the package, and know its path.
-    pub served: Vec<PeerId>,
-    /// Those that know what a sending has changed.
-    pub answered: Vec<PeerId>,
-}
-
 impl Deref for Roll {
     type Target = BTreeMap<PeerId, Recipient>;
 
@@ -204,21 +195,18 @@ impl Roll {
         Some(if done >= needed { Ok(()) } else { Err(format!("{done} of {all} have it")) })
     }
 
-    /// Ends the offers of the round, and withdraws them if that `has_failed`.
-    pub fn end_round(&mut self, has_failed: bool) -> Respondents {
-        let mut respondents = Respondents::default();
+    /// Ends the offers of the round, and withdraws them if that `has_failed`. Returns the targets that have something to report.
+    pub fn end_round(&mut self, has_failed: bool) -> Vec<PeerId> {
+        let mut respondents = Vec::new();
         for (peer, target) in self.recipients.iter_mut().filter(|(_, target)| target.is_attached) {
             if has_failed && target.can_succeed() {
                 self.signals.push_back((*peer, Signal::Withdraw));
             }
             self.signals.push_back((*peer, Signal::Detach));
             target.is_attached = false;
-            if target.is_done() {
-                respondents.served.push(*peer);
-            }
             // One that has failed may have changed some files.
             if matches!(target.state, State::Reported(PushState::Done | PushState::Failed(_))) {
-                respondents.answered.push(*peer);
+                respondents.push(*peer);
             }
         }
         respondents

@@ -57,11 +57,12 @@ impl Receipt {
     pub(super) fn encode(&self) -> Vec<u8> {
         let title = self.title.clone().map(|title| (title.name, title.version));
         let attributes = self.attributes.as_ref().map(|attributes| attributes.encode().into());
-        let stored =
-            Stored { title, attributes, authors: self.authors.clone(), manifest: self.manifest.encode().into() };
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&stored, &mut bytes).expect("writing to memory does not fail");
-        bytes
+        crate::cbor::encode(&Stored {
+            title,
+            attributes,
+            authors: self.authors.clone(),
+            manifest: self.manifest.encode().into(),
+        })
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {

@@ -55,7 +55,7 @@ pub struct HolderView {
     /// The node's display name.
     pub label: Option<String>,
     /// `has`, `fetching`, `lacks` while no source is online, `failed`, `refused`, `replaced` by a later transfer, `offline`,
-    /// `unsupported` by its version, or `unknown` if it does not answer. After a withdrawal also `deleting` and `deleted`.
+    /// or `unknown` if it does not answer. After a withdrawal also `deleting` and `deleted`.
     pub state: String,
     /// Why the node does not have it, or what it has kept after a withdrawal.
     pub reason: Option<String>,

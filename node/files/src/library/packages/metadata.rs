@@ -1,15 +1,13 @@
 //! Tells peers what a package's manifest lacks: its authors, the attributes of its files, and the anchors of its pieces.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use banyan_library::{
     ANCHOR_BYTES, anchor,
     attributes::Attributes,
-    author::{self, Author},
+    author::Author,
     catalog::CATALOG_BYTES_MAX,
+    cbor,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     piece::Piece,
 };
@@ -34,25 +32,23 @@ impl Packages {
             Held::Partial(partial) => partial.authors.clone(),
             Held::Sent(_) => vec![Author::of_sender(self.cx.me)],
         };
-        Some(author::encode(&authors))
+        Some(cbor::encode(&authors))
     }
 
-    /// The attributes of `package`, in a size that every version takes unless `is_exact`. `None` if they are unknown.
-    pub(crate) async fn attributes_blob(&self, package: PackageId, is_exact: bool) -> Option<Vec<u8>> {
+    /// The attributes of `package`. `None` if they are unknown.
+    pub(crate) async fn attributes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         // The terms of a running sending are newer than those of a copy here.
         let held = self.parcel(package).map(Held::Sent).or_else(|| self.held(package))?;
-        let manifest = Arc::clone(held.manifest());
-        let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {
                 Content::Made(manifest, known, _) => {
                     let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
                     known.get_or_init(read).clone()
                 }
-                _ => Some(encoded(&local.receipt()?.attributes.clone()?.into_second_hand())),
+                _ => Some(local.receipt()?.attributes.clone()?.into_second_hand().encode()),
             },
-            Held::Partial(partial) => Some(encoded(&partial.attributes.clone()?.into_second_hand())),
-            Held::Sent(parcel) => Some(encoded(&parcel.attributes)),
+            Held::Partial(partial) => Some(partial.attributes.clone()?.into_second_hand().encode()),
+            Held::Sent(parcel) => Some(parcel.attributes.encode()),
         };
         self.cx.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
     }

@@ -58,13 +58,9 @@ impl Receiver {
             let (authors, mut informed) = self.ask_authors(job.package, peers).await;
             // Ask authors first, since they have the latest attributes.
             sort::by_key(&mut informed, |peer| !authors.iter().any(|author| author.peer == *peer));
-            for (attempt, peer) in (1..=ATTEMPTS_MAX).zip(informed.into_iter().cycle()) {
-                // An older node that pushes a sending on knows only the other request.
+            for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
                 let is_pushed = job.is_sending() && job.pusher() == Some(peer);
-                let is_exact = is_pushed && attempt < ATTEMPTS_MAX;
-                let question =
-                    if is_exact { Question::ExactAttributes(job.package) } else { Question::Attributes(job.package) };
-                let asked = timeout(TIMEOUT, self.transfers.question(peer, question));
+                let asked = timeout(TIMEOUT, self.transfers.question(peer, Question::Attributes(job.package)));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) =
                     self.cx.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await

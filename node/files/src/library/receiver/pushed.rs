@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    NO_LIBRARY, Place, Subject,
+    NO_LIBRARY, Place, PushReport, Subject,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::PackageId,
@@ -170,28 +170,23 @@ impl Receiver {
         job.map(Handling::By).map_err(|error| error.to_string())
     }
 
-    /// Where the pushed `package` lies. `None` if it is not here.
-    pub(crate) fn place_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let (root, folder, _) = self.packages.find_local(package).ok()?;
+    /// What the last job on the pushed `package` has done here.
+    pub(crate) fn push_report(&self, package: PackageId) -> PushReport {
         let job = self.jobs.last_on_package(package);
-        // Several mirrors may hold the same sending.
-        let top = job.as_ref().and_then(|job| job.outcome()).map(|outcome| outcome.top);
-        let place = match job.as_ref().and_then(|job| job.delivered.get()) {
-            Some(file) => Place::Inbox(file.display().to_string()),
-            None => Place::Folder(top.unwrap_or_else(|| root.path.join(folder).display().to_string())),
-        };
-        Some(place.encode().into_bytes())
-    }
-
-    /// The remark on the pushed `package`. It is empty if there is nothing to say.
-    pub(crate) fn remark_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        Some(shortened(self.jobs.last_on_package(package)?.remark()).into_bytes())
+        let outcome = job.as_ref().and_then(|job| job.outcome());
+        let place = self.packages.find_local(package).ok().map(|(root, folder, _)| {
+            match (job.as_ref().and_then(|job| job.delivered.get()), &outcome) {
+                (Some(file), _) => Place::Inbox(file.display().to_string()),
+                // Several mirrors may hold the same sending.
+                (None, Some(outcome)) => Place::Folder(outcome.top.clone()),
+                (None, None) => Place::Folder(root.path.join(folder).display().to_string()),
+            }
+        });
+        PushReport { place, remark: job.map(|job| shortened(job.remark())).unwrap_or_default(), outcome }
     }
 }
 
 fn shortened(mut reason: String) -> String {
-    while reason.len() > REASON_BYTES_MAX {
-        reason.pop();
-    }
+    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     reason
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{Buckets, Question};
+use banyan_library::{Buckets, Question, cbor};
 use banyan_system::lock;
 use futures::future::join_all;
 use serde_bytes::{ByteBuf, Bytes};
@@ -110,10 +110,10 @@ impl Records {
     }
 
     /// The answer to [`Question::Records`].
-    pub(crate) fn records_blob(&self, buckets: Buckets) -> Option<Vec<u8>> {
-        let (state, mut bytes) = (self.state(), Vec::new());
+    pub(crate) fn records_blob(&self, buckets: Buckets) -> Vec<u8> {
+        let state = self.state();
         let records: Vec<&Bytes> = state.table.in_buckets(buckets).map(|record| Bytes::new(record.bytes())).collect();
-        ciborium::into_writer(&records, &mut bytes).ok().map(|()| bytes)
+        cbor::encode(&records)
     }
 
     /// The `advertised` digests that this node has not merged, each with one of its peers.

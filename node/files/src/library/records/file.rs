@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use banyan_library::{Body, KnownReceiver, Names, REMEMBERED_S, Signer, TABLE_BYTES_MAX, Table};
+use banyan_library::{Body, KnownReceiver, Names, REMEMBERED_S, Signer, TABLE_BYTES_MAX, Table, cbor};
 use banyan_system::state_file::{Loss, StateFile};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -73,13 +73,7 @@ impl Files {
     pub(super) fn save(&self, state: &State) -> io::Result<()> {
         let Some([file, _]) = &self.0 else { return Ok(()) };
         let records = state.table.iter().map(|record| ByteBuf::from(record.bytes())).collect();
-        let mut bytes = Vec::new();
-        ciborium::into_writer(
-            &Stored { records, settled: state.settled.clone(), moved_at: state.moved_at },
-            &mut bytes,
-        )
-        .map_err(io::Error::other)?;
-        file.write(&bytes)
+        file.write(&cbor::encode(&Stored { records, settled: state.settled.clone(), moved_at: state.moved_at }))
     }
 
     /// Blocks briefly.

@@ -19,7 +19,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Audience, Question, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes,
+    Audience, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes,
     catalog::{Entry, Holding},
     manifest::PackageId,
 };
@@ -58,7 +58,7 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 pub struct Order {
     /// What is sent.
     pub listing: Listing,
-    /// The choices of an [`Audience`]. A node of version 0.2.0 misses `to` and refuses the order, instead of ignoring the rest.
+    /// The choices of an [`Audience`]. Saved orders have it under any of these names.
     #[serde(rename = "audience", alias = "choices", alias = "to")]
     pub to: Vec<String>,
     /// The sending fails if it has not ended after this time.
@@ -210,10 +210,7 @@ impl Sender {
             order.wishes.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();
         }
         order.wishes.part_of = order.listing.folders_above_among(order.wishes.into.as_deref().unwrap_or_default());
-        if order.can_copy_links
-            && order.listing.has_links()
-            && !self.unaware_of(Question::KnowsLinks, able.clone()).await.is_empty()
-        {
+        if order.can_copy_links && order.listing.has_links() && !self.without_links(able.clone()).await.is_empty() {
             return Err(LibraryError::NoLinks);
         }
         let is_lasting = order.detach || order.keep_offering.is_some();

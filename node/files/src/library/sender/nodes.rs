@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{Audience, Known, Names, Question, Standing};
+use banyan_library::{Audience, Known, Names, Platform, Question, Standing};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +16,7 @@ use crate::library::{error::LibraryError, packages::now_s, port::Rows};
 
 /// A node that has just started gets this long to learn of a node that is meant.
 const MEETING_TIME: Duration = Duration::from_secs(2);
-/// Timeout for the question whether a node knows a feature.
+/// Timeout for a node to tell its platform.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Sender {
@@ -103,43 +103,25 @@ impl Sender {
         }
     }
 
-    /// Those of `peers` whose version or system does not know `question`. A peer that does not answer at all is not among them.
-    pub(super) async fn unaware_of(self: &Arc<Self>, question: Question, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let is_without = |peer| async move { (!self.knows(peer, question).await?).then_some(peer) };
+    /// Those of `peers` that cannot hold links. A peer that does not answer in time is not among them.
+    pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let is_without = |peer| async move { (!self.platform_of(peer).await?.holds_links).then_some(peer) };
         let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
         asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
     }
 
-    /// Whether `peer` knows `question`. It does not if it answers only another one. `None` if it has no library or is gone.
-    pub(super) async fn knows(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<bool> {
-        while self.transfers.question(peer, question).await.is_none() {
-            let catalog = self.cx.port.rows(None).await?.rows.into_iter().find(|row| row.peer == peer)?.library?;
-            if self.transfers.question(peer, Question::Catalog(catalog.digest)).await.is_some() {
-                // The first question may have been lost with a stream.
-                return Some(self.transfers.question(peer, question).await.is_some());
+    /// The platform of `peer`. `None` if it has no library or is gone.
+    async fn platform_of(self: &Arc<Self>, peer: PeerId) -> Option<Platform> {
+        loop {
+            if let Some(platform) = self.transfers.ask(peer, Question::Platform).await {
+                return Some(platform);
             }
-            // Its catalog may have just changed, as by an earlier sending.
+            if !self.cx.port.rows(None).await?.rows.iter().any(|row| row.peer == peer && row.library.is_some()) {
+                return None;
+            }
+            // The question may have been lost with a stream.
             sleep(POLL_INTERVAL).await;
         }
-        Some(true)
-    }
-
-    /// Those of `peers` that do not confirm in time that they carry out link lists.
-    pub(super) async fn unconfirmed_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let ask = |peer| async move {
-            let confirmed = async {
-                while !self.holds_links(peer).await {
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
-            timeout(QUESTION_TIMEOUT, confirmed).await.is_err().then_some(peer)
-        };
-        join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect()
-    }
-
-    /// Whether `peer` answers that it carries out link lists.
-    async fn holds_links(self: &Arc<Self>, peer: PeerId) -> bool {
-        self.transfers.question(peer, Question::KnowsLinks).await.is_some()
     }
 
     /// Fails if the records may lack receivers, so that a sending cannot tell whether all that are meant have it.

@@ -18,15 +18,6 @@ use crate::fs_store::{name_of, text_of};
 pub(super) struct Outward {
     /// The path from the source.
     pub(super) path: String,
-    /// Whether it needs something in or near the destination. An absolute link usually leads to a part of the system.
-    pub(super) needs_neighbour: bool,
-}
-
-/// How a link leaves what is sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Exit {
-    Relative,
-    Absolute,
 }
 
 /// What is at the absolute `path`. Something that may not be looked at is assumed to exist. Blocks.
@@ -56,21 +47,17 @@ fn is_excluded(path: &str, inside: &str, excludes: &Excludes) -> bool {
     !inside.is_empty() && !excludes.is_empty() && excludes.matches(inside, is_folder())
 }
 
-/// How the link at `place` first leaves what is sent of `source`. `None` if it never does. Blocks.
-pub(super) fn exit_of(place: &Path, (source, excludes): (&Path, &Excludes)) -> Option<Exit> {
+/// Whether the link at `place` leaves what is sent of `source` on the way to its target. Blocks.
+pub(super) fn is_outward(place: &Path, (source, excludes): (&Path, &Excludes)) -> bool {
     let source = text(source);
-    let mut exit = None;
+    let mut has_left = false;
     resolves(&text(place), &mut |path| {
-        if within(path, &source).is_none_or(|inside| is_excluded(path, inside, excludes)) {
-            exit.get_or_insert(Exit::Relative);
-        }
-        let hop = if exit.is_some() { Hop::Missing } else { hop_on_disk(path) };
-        if matches!(&hop, Hop::Link(text) if text.starts_with('/')) {
-            exit = Some(Exit::Absolute);
-        }
+        has_left |= within(path, &source).is_none_or(|inside| is_excluded(path, inside, excludes));
+        let hop = if has_left { Hop::Missing } else { hop_on_disk(path) };
+        has_left |= matches!(&hop, Hop::Link(text) if text.starts_with('/'));
         hop
     });
-    exit
+    has_left
 }
 
 /// Whether the text of the link at `path` alone shows that its target is sent, and is below the first `floor` folders
@@ -90,11 +77,6 @@ pub(super) fn stays_inside((path, text): (&str, &str), floor: usize, is_folder: 
 }
 
 impl Listing {
-    /// Whether links need something in or near the destination that the command does not send.
-    pub fn depends_on_neighbours(&self) -> bool {
-        self.outward_links.iter().any(|link| link.needs_neighbour)
-    }
-
     /// The paths in the package of the outward links.
     pub(super) fn outward_paths(&self) -> Vec<String> {
         self.outward_links.iter().map(|link| path_of(&self.place, &link.path)).collect()
@@ -104,10 +86,9 @@ impl Listing {
     pub fn find_companions(listings: &mut [(Self, Excludes)]) {
         let sources: BTreeMap<String, usize> = listings.iter().map(|(it, _)| text(&it.source)).zip(0..).collect();
         for own in 0..listings.len() {
-            let mut links = std::mem::take(&mut listings[own].0.outward_links);
             let source = &listings[own].0.source;
             let (mut entered, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
-            for link in &mut links {
+            for link in &listings[own].0.outward_links {
                 let (mut other, mut is_sent) = (None, true);
                 resolves(&path_of(&text(source), &link.path), &mut |path| {
                     other = other.or(sources.get_key_value(path).filter(|(_, other)| **other != own));
@@ -120,15 +101,12 @@ impl Listing {
                 });
                 let Some((_, &other)) = other else { continue };
                 entered.insert(other);
-                let companion = &listings[other].0;
                 if !is_sent {
                     incomplete.insert(other);
-                } else if companion.source == source.with_file_name(&companion.name) {
-                    link.needs_neighbour = false;
                 }
             }
             let companions = entered.difference(&incomplete).map(|other| listings[*other].0.name.clone()).collect();
-            (listings[own].0.outward_links, listings[own].0.companions) = (links, companions);
+            listings[own].0.companions = companions;
         }
     }
 }

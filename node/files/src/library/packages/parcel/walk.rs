@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
-    outward::{Exit, Outward, exit_of, stays_inside},
+    outward::{Outward, is_outward, stays_inside},
     read_ahead::{Entries, ReadAhead},
 };
 use crate::{
@@ -195,11 +195,8 @@ impl Walk<'_> {
         } else if !self.is_copied(&path, place) {
             match fs::read_link(place).map(|text| text_of(text.as_os_str())) {
                 Ok(Some(text)) => {
-                    if let Some(exit) = exit_of(place, (&self.listing.source, self.excludes))
-                        && place.exists()
-                    {
-                        let needs_neighbour = self.links == Links::Kept && exit == Exit::Relative;
-                        self.listing.outward_links.push(Outward { path: path.clone(), needs_neighbour });
+                    if is_outward(place, (&self.listing.source, self.excludes)) && place.exists() {
+                        self.listing.outward_links.push(Outward { path: path.clone() });
                     }
                     if leads_out(&path, &text) {
                         self.listing.stray_links.push(path);
@@ -233,7 +230,7 @@ impl Walk<'_> {
         let Some(text) = fs::read_link(place).ok().and_then(|text| text_of(text.as_os_str())) else { return false };
         // A link to another link of the source stays. That one is judged on its own.
         !stays_inside((path, &text), self.floor, place.is_dir(), self.excludes)
-            && (self.floor > 0 || exit_of(place, (&self.listing.source, self.excludes)).is_some())
+            && (self.floor > 0 || is_outward(place, (&self.listing.source, self.excludes)))
     }
 
     /// Lists a file, whose path in the package is `own`.

@@ -1,13 +1,12 @@
-//! The questions between a sender and its receivers beyond those of a push: the sender's wishes, and each receiver's outcome.
+//! The questions between a sender and its receivers beyond those of a push, such as for the sender's wishes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
     Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes,
-    attributes::Attributes, manifest::PackageId, transaction::Receipt,
+    attributes::Attributes, cbor, manifest::PackageId, transaction::Receipt,
 };
-use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::library::{
@@ -68,18 +67,18 @@ impl Receiver {
     /// The wishes for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
     pub(crate) fn wishes_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
         if let Some(parcel) = self.packages.parcel(package) {
-            return encode(&(parcel.terms.serial, parcel.wishes.clone().told(now_ms())));
+            return Some(cbor::encode(&(parcel.terms.serial, parcel.wishes.clone().told(now_ms()))));
         }
         let Held::Complete { local, .. } = self.packages.held(package)? else { return None };
         let Content::Sent(mirror, _) = &local.content else { return None };
         if !may_pass_on(mirror, peer) {
             return None;
         }
-        encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, told_wishes(mirror)))
+        Some(cbor::encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, told_wishes(mirror))))
     }
 
     /// The description `id`, if an unchanged copy of that transfer is here and may be passed on to `peer`.
-    pub(super) async fn description(&self, peer: &PeerId, id: DescriptionId) -> Option<Description> {
+    pub(crate) async fn description(&self, peer: &PeerId, id: DescriptionId) -> Option<Description> {
         let mut mirrors = Vec::new();
         for local in self.sent_here().into_iter().filter(|local| id.is_of(local.package())) {
             if let Content::Sent(mirror, _) = &local.content
@@ -98,19 +97,14 @@ impl Receiver {
         self.cx.spawn_blocking(find).await.ok()?
     }
 
-    /// The same, encoded.
-    pub(crate) async fn description_blob(&self, peer: &PeerId, id: DescriptionId) -> Option<Vec<u8>> {
-        encode(&self.description(peer, id).await?)
-    }
-
     /// The reports on this node's standing transfers and their withdrawals.
     pub(crate) async fn reports_blob(&self) -> Option<Vec<u8>> {
         let reports = self.reports().await.ok()?.into_iter().filter(|(duty, _)| duty.record.location().is_some());
-        encode(&reports.map(|(_, report)| report).collect::<Vec<_>>())
+        Some(cbor::encode(&reports.map(|(_, report)| report).collect::<Vec<_>>()))
     }
 
     /// The summaries of the sendings here that may be passed on to `peer`, the newest first.
-    pub(crate) fn summaries_blob(&self, peer: &PeerId) -> Option<Vec<u8>> {
+    pub(crate) fn summaries_blob(&self, peer: &PeerId) -> Vec<u8> {
         let mut summaries = Vec::new();
         for local in self.sent_here() {
             if let Content::Sent(mirror, _) = &local.content
@@ -133,7 +127,7 @@ impl Receiver {
         }
         sort::by_key(&mut summaries, |summary| summary.age_ms);
         summaries.truncate(SUMMARIES_MAX);
-        encode(&summaries)
+        cbor::encode(&summaries)
     }
 
     /// The mirrors of all libraries, as they were last scanned.
@@ -143,11 +137,6 @@ impl Receiver {
             sent.extend(root.packages().values().filter(|local| matches!(local.content, Content::Sent(..))).cloned());
         }
         sent
-    }
-
-    /// What the sending `package` has done here.
-    pub(crate) fn outcome_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        encode(&self.jobs.last_on_package(package)?.outcome()?)
     }
 }
 
@@ -172,9 +161,4 @@ fn may_pass_on(mirror: &Mirror, peer: &PeerId) -> bool {
 pub(super) fn author_of(receipt: &Receipt) -> Option<PeerId> {
     let sender = Sender::of_version(&receipt.title.as_ref()?.version)?;
     receipt.authors.iter().map(|author| author.peer).find(|peer| Sender::of_peer(*peer) == sender)
-}
-
-fn encode(answer: &impl Serialize) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    ciborium::into_writer(answer, &mut bytes).ok().map(|()| bytes)
 }

@@ -296,7 +296,7 @@ impl Receiver {
         self.fetch_or_repair(job, false).await
     }
 
-    /// What `peers` have that was meant for this node, the newest first. Those of version 0.3.0 or older tell nothing.
+    /// What `peers` have that was meant for this node, the newest first.
     async fn candidates(self: &Arc<Self>, peers: &[PeerId]) -> Vec<Candidate> {
         let ask = |peer: PeerId| async move {
             let told = timeout(TIMEOUT, self.transfers.ask::<Vec<Summary>>(peer, Question::Sendings)).await;

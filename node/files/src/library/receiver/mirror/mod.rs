@@ -96,7 +96,7 @@ impl Coming {
         self.receipt.attributes = Some(attributes.with_wishes(wishes));
     }
 
-    /// The sender's wishes. Older senders have none.
+    /// The sender's wishes. A copy that was only passed on may have none.
     fn wishes(&self) -> &Wishes {
         static NONE: LazyLock<Wishes> = LazyLock::new(Wishes::default);
         self.attributes().wishes().unwrap_or(&NONE)

@@ -61,7 +61,7 @@ impl Receiver {
                 fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update{cure}")))?;
             return self.get_found(Kind::Update, &found(fetching), false);
         };
-        // Peers of version 0.3.0 do not tell which of two sendings is the newer.
+        // The version of a sending names its sender, and has no order.
         let order = |version: &ListedVersion| {
             if is_sent { Ordering::Equal } else { compare_versions(&version.version, &here.version) }
         };

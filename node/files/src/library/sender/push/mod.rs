@@ -13,20 +13,18 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Place, Question, Recipient, Respondents, Roll, Signal, Standing, Subject, Surroundings, TARGETS_MAX,
+    Recipient, Roll, Signal, Standing, Subject, Surroundings, TARGETS_MAX,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::Manifest,
-    path::PATH_BYTES_MAX,
     push::{Offers, Targets},
     wire::{OFFER_PEERS_MAX, Offer, PushState},
 };
 use banyan_proto::views::library::{JobView, SourceView};
 use banyan_system::text::some_of;
-use futures::future::{join, join_all};
 use tokio::{
     sync::{mpsc, watch},
-    time::{MissedTickBehavior, interval, timeout},
+    time::{MissedTickBehavior, interval},
 };
 
 use super::{
@@ -44,8 +42,6 @@ use crate::library::{
 
 /// The interval between progress reports.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout for a target to report the path at which it stored the package.
-const PATH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of nodes listed in a message; `banyan library jobs ID` shows all targets.
 const NAMED_MAX: usize = 20;
 /// Maximum number of queued events that are handled before more pieces are offered.
@@ -184,7 +180,7 @@ impl Push {
         if let Some(own) = self.own.take() {
             own.withdraw();
         }
-        let Respondents { served, answered } = self.targets.end_round(result.is_err());
+        let answered = self.targets.end_round(result.is_err());
         self.send_signals();
         self.commands.clear();
         self.sender.transfers.set_offers(self.manifest.id(), None);
@@ -194,33 +190,8 @@ impl Push {
                 target.bytes = offers.have_bytes(peer);
             }
         }
-        if self.sending.is_some() {
-            let (paths, outcomes) = join(self.ask_for_paths(&served), self.ask_for_outcomes(&answered)).await;
-            for (peer, (place, remark)) in paths {
-                if let Some(target) = self.targets.get_mut(&peer) {
-                    (target.place, target.remark) = (place.as_deref().map(Place::decode), remark);
-                }
-            }
-            for (peer, outcome) in answered.into_iter().zip(outcomes) {
-                if let Some(target) = self.targets.get_mut(&peer) {
-                    target.outcome = outcome;
-                }
-            }
-        }
+        self.collect_reports(&answered).await;
         result
-    }
-
-    /// Asks the `served` targets where they have stored the package, and what had to make way.
-    async fn ask_for_paths(&self, served: &[PeerId]) -> Vec<(PeerId, (Option<String>, Option<String>))> {
-        let (sender, package) = (&self.sender, self.manifest.id());
-        let text = |peer, what| async move {
-            let bytes = timeout(PATH_TIMEOUT, sender.transfers.question(peer, what)).await.ok()??.ok()?;
-            String::from_utf8(bytes).ok().filter(|text| text.len() <= PATH_BYTES_MAX)
-        };
-        let ask = |peer| async move {
-            (peer, join(text(peer, Question::Place(package)), text(peer, Question::Remark(package))).await)
-        };
-        join_all(served.iter().copied().map(ask)).await
     }
 
     /// The offer for a target that may also fetch from the other targets `peers`.

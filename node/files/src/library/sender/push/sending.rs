@@ -8,7 +8,8 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Change, Condition, Ending, Known, Outcome, Question, Recipient, Roll, Rounds, Step, raw_names::shown,
+    Change, Condition, Ending, Known, Place, PushReport, Question, Recipient, Roll, Rounds, Step, path::PATH_BYTES_MAX,
+    raw_names::shown,
 };
 use banyan_proto::views::{
     library::SourceView,
@@ -31,9 +32,6 @@ const SKIPPED_LISTED_MAX: usize = 1000;
 /// The reason given for a target whose identity two machines have.
 const TWINS: &str = "two machines have its identity, and at most one was reached: its data directory was copied; \
                      on the clone, stop the node and remove the file `identity` there";
-/// The reason given for a target that has all files, and may have dead links.
-const UNCHECKED_LINKS: &str = "its version takes the files, but cannot check the links that lead out of the folder: \
-                               upgrade it, or use --copy-unsafe-links";
 
 impl Sender {
     /// Carries out the job of a sending, and ends it.
@@ -133,9 +131,8 @@ impl Push {
                 Step::Check => {
                     if sending.parcel.has_links() {
                         let others = self.targets.pending().filter(|peer| *peer != self.sender.cx.me).collect();
-                        let unable = self.sender.unaware_of(Question::KnowsLinks, others).await;
-                        self.targets
-                            .fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
+                        let unable = self.sender.without_links(others).await;
+                        self.targets.fail(&unable, "it cannot hold links or such names: use --copy-links");
                     }
                     rounds.handle_checked(Instant::now(), &mut self.targets)
                 }
@@ -209,19 +206,8 @@ impl Push {
         if self.targets.values().filter_map(Recipient::reason).any(|it| it.ends_with("while it was being sent")) {
             self.sender.distrust_hashes(sending);
         }
-        let mut served = self.targets.those_of(asked, Recipient::has_files);
-        if !served.is_empty() {
+        if !self.targets.those_of(asked, Recipient::has_files).is_empty() {
             self.left_out.extend(sending.parcel.skipped.iter().cloned());
-        }
-        served.retain(|peer| *peer != self.sender.cx.me);
-        if sending.parcel.listing().depends_on_neighbours() {
-            let unable = self.sender.unaware_of(Question::KnowsExact, served.clone()).await;
-            self.targets.fail(&unable, UNCHECKED_LINKS);
-        }
-        if sending.parcel.has_links() {
-            // An older node that could not be asked before has taken the link list for a plain file.
-            let unsure = self.sender.unconfirmed_links(served).await;
-            self.targets.fail(&unsure, "it has the files, but does not confirm their links");
         }
         self.save_done().await;
         // One that has failed or was cut off is meant tomorrow, too.
@@ -230,14 +216,22 @@ impl Push {
         self.sender.remember_receivers(took).await;
     }
 
-    /// Asks each of `targets` what this command has done there.
-    pub(super) async fn ask_for_outcomes(&self, targets: &[PeerId]) -> Vec<Option<Outcome>> {
-        let ask = |peer: PeerId| async move {
-            let serial = self.sending.as_ref()?.parcel.terms.serial;
-            let outcome: Outcome = self.sender.transfers.ask(peer, Question::Outcome(self.manifest.id())).await?;
-            (outcome.serial == serial).then_some(outcome)
-        };
-        join_all(targets.iter().copied().map(ask)).await
+    /// Asks each of `targets` what this command has done there, if this is the push of a sending.
+    pub(super) async fn collect_reports(&mut self, targets: &[PeerId]) {
+        let Some(sending) = &self.sending else { return };
+        let question = Question::PushReport(self.manifest.id());
+        let reports = join_all(targets.iter().map(|peer| self.sender.transfers.ask(*peer, question))).await;
+        for (peer, report) in targets.iter().zip(reports) {
+            let (Some(target), Some(PushReport { place, remark, outcome })) = (self.targets.get_mut(peer), report)
+            else {
+                continue;
+            };
+            target.outcome = outcome.filter(|outcome| outcome.serial == sending.parcel.terms.serial);
+            if target.is_done() {
+                target.place = place.filter(|(Place::Folder(path) | Place::Inbox(path))| path.len() <= PATH_BYTES_MAX);
+                target.remark = Some(remark).filter(|remark| remark.len() <= PATH_BYTES_MAX);
+            }
+        }
     }
 
     /// Updates the job's receivers, if this is the push of a sending. `views` has the targets, then the unknown choices.

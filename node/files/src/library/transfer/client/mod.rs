@@ -288,7 +288,6 @@ impl PeerClient {
         moved: &AtomicBool,
     ) -> Result<(), StreamError> {
         let mut out = Vec::new();
-        let greeted = lock(table).greet(&mut out);
         for (job, attached) in &self.jobs {
             lock(table).attach(*job, attached.clone(), &mut out);
         }
@@ -309,15 +308,7 @@ impl PeerClient {
             if moved.load(Ordering::Relaxed) && !lock(table).has_questions() {
                 return Err(StreamError::Moved);
             }
-            let received = tokio::select! {
-                biased;
-                () = greeted.notified() => {
-                    lock(table).ask_unasked(&mut out);
-                    continue;
-                }
-                received = timeout(IDLE_TIMEOUT, self.queue.recv()) => received,
-            };
-            let command = match received {
+            let command = match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
                 Ok(Some(command)) => command,
                 Ok(None) => return Err(StreamError::Idle),
                 Err(_) if self.jobs.is_empty() && !lock(table).has_questions() => return Err(StreamError::Idle),

@@ -1,29 +1,20 @@
 //! Tracks the requests on one stream to a peer, and matches the peer's responses to them.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_library::{
-    Dialect, Question,
     bitfield::PieceSet,
     download::{End, RequestId},
     piece::Piece,
     wire::{Answer, Ask, Blob, Offer, WireError},
 };
-use tokio::sync::Notify;
 
 use super::{Attachment, OpenQuestion, SourceEvent};
-
-/// The request id of the question with which a stream begins.
-const GREETING: u64 = 0;
 
 /// The pending requests on one stream, by request id.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     next: u64,
-    /// The form in which the peer takes questions. Until it has answered the greeting, they wait in `unasked`.
-    dialect: Option<Dialect>,
-    unasked: Vec<OpenQuestion>,
-    greeted: Arc<Notify>,
     pub(super) questions: BTreeMap<u64, (OpenQuestion, Blob)>,
     /// The follow and push requests, each as (job id, attachment, response blob).
     follows: BTreeMap<u64, (u64, Attachment, Blob)>,
@@ -41,19 +32,6 @@ impl Table {
     /// Whether any caller still waits for the response to a blob request.
     pub(super) fn has_questions(&self) -> bool {
         self.questions.values().any(|(question, _)| !question.answer.is_closed())
-            || self.unasked.iter().any(|question| !question.answer.is_closed())
-    }
-
-    /// Asks for the peer's dialect. Once the result is notified, call [`Self::ask_unasked`].
-    pub(super) fn greet(&self, out: &mut Vec<u8>) -> Arc<Notify> {
-        Question::KnowsQuestions.put(GREETING, Dialect::Disguised, out);
-        Arc::clone(&self.greeted)
-    }
-
-    pub(super) fn ask_unasked(&mut self, out: &mut Vec<u8>) {
-        for question in std::mem::take(&mut self.unasked) {
-            self.question(question, out);
-        }
     }
 
     pub(crate) fn attach(&mut self, job: u64, attached: Attachment, out: &mut Vec<u8>) {
@@ -85,15 +63,11 @@ impl Table {
     }
 
     pub(crate) fn question(&mut self, question: OpenQuestion, out: &mut Vec<u8>) {
-        let Some(dialect) = self.dialect else {
-            // A silent peer must not let the questions pile up that their callers have given up.
-            self.unasked.retain(|question| !question.answer.is_closed());
-            return self.unasked.push(question);
-        };
+        // A silent peer must not let the questions pile up that their callers have given up.
+        self.questions.retain(|_, (question, _)| !question.answer.is_closed());
         let id = self.id();
-        if question.what.put(id, dialect, out) {
-            self.questions.insert(id, (question, Blob::default()));
-        }
+        Ask::Question(id, question.what).put(out);
+        self.questions.insert(id, (question, Blob::default()));
     }
 
     pub(crate) fn pieces(
@@ -127,11 +101,6 @@ impl Table {
     pub(super) fn on_answer(&mut self, answer: Answer) -> Result<JobEvent, WireError> {
         let unasked = || WireError::Unasked("an answer to what was not asked");
         match answer {
-            Answer::Blob(GREETING, _) | Answer::Gone(GREETING) => {
-                self.dialect = Some(if answer == Answer::Gone(GREETING) { Dialect::Disguised } else { Dialect::Plain });
-                self.greeted.notify_one();
-                Ok(None)
-            }
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
                     blob.expect(bytes, question.what.answer_bytes_max())?;

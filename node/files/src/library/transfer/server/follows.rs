@@ -93,7 +93,7 @@ impl Follows {
                     push.receiver.withdraw();
                 }
             }
-            Ask::Catalog(..) | Ask::Manifest(..) | Ask::Pieces(..) | Ask::Cancel(..) => {}
+            Ask::Question(..) | Ask::Pieces(..) | Ask::Cancel(..) => {}
         }
         out
     }

@@ -12,7 +12,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Question, Request,
+    Question,
     wire::{Answer, Ask, HEAD_BYTES, Head, Kind, Offer, WireError},
 };
 use banyan_system::{activity::Activity, lock, logging};
@@ -102,10 +102,21 @@ impl Requests<'_> {
             stream.read_exact(&mut frame).await?;
             activity.note();
             // A failed send means that the session is ending.
-            match Request::decode(&frame)? {
-                Request::Question(id, readings) => answer(self.handler, self.peer, (id, readings), self.answers).await,
-                Request::Ask(ask @ (Ask::Pieces(..) | Ask::Cancel(..))) => drop(self.asks.send(ask).await),
-                Request::Ask(ask) => {
+            match Ask::decode(&frame)? {
+                Ask::Question(id, question) => match self.handler.answer(self.peer, question).await {
+                    Some(bytes) => {
+                        for frame in blob_frames(id, &bytes) {
+                            let _ = self.answers.send(frame).await;
+                        }
+                    }
+                    None => {
+                        let mut gone = Vec::new();
+                        Answer::Gone(id).put(&mut gone);
+                        let _ = self.answers.send(gone).await;
+                    }
+                },
+                ask @ (Ask::Pieces(..) | Ask::Cancel(..)) => drop(self.asks.send(ask).await),
+                ask => {
                     let out = lock(self.follows).handle(ask, self.handler);
                     if !out.is_empty() {
                         let _ = self.answers.send(out).await;
@@ -114,25 +125,4 @@ impl Requests<'_> {
             }
         }
     }
-}
-
-/// Answers the request `id` of `peer` by the first of its `readings` that `handler` has an answer to, or else by `Gone`.
-async fn answer(
-    handler: &dyn Handler,
-    peer: PeerId,
-    (id, readings): (u64, Vec<Question>),
-    answers: &mpsc::Sender<Vec<u8>>,
-) {
-    // A failed send means that the stream has ended.
-    for question in readings {
-        if let Some(bytes) = handler.answer(peer, question).await {
-            for frame in blob_frames(id, &bytes) {
-                let _ = answers.send(frame).await;
-            }
-            return;
-        }
-    }
-    let mut gone = Vec::new();
-    Answer::Gone(id).put(&mut gone);
-    let _ = answers.send(gone).await;
 }
