@@ -127,7 +127,7 @@ pub(super) async fn answer(
         Route::Library => json_view(library.view().await?),
         Route::Package(package) => json_view(library.package(&package).await?),
         Route::Jobs => json_view(library.jobs().await?),
-        Route::Job(id) => json_view(library.report(id)?),
+        Route::Job(id) => json_view(library.job(id).await?),
         Route::Explain(id) => json_view(library.explain(id).await?),
         Route::Cancel(id) => json_view(library.cancel(id).await?),
         Route::Roots => {

@@ -41,10 +41,7 @@ use banyan_library::{
     catalog::AllowList,
     push::{Accept, Targets},
 };
-use banyan_proto::views::{
-    library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
-    sending::JobReport,
-};
+use banyan_proto::views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
@@ -308,19 +305,14 @@ impl Library {
     /// [`LibraryError::Unavailable`].
     pub async fn jobs(&self) -> Result<JobsView, LibraryError> {
         self.check_running()?;
-        Ok(JobsView { jobs: self.jobs.views() })
+        Ok(JobsView::new(self.jobs.views()))
     }
 
-    /// One job.
+    /// One job, with what it has changed at each receiver if it is a sending.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Unavailable`].
     pub async fn job(&self, id: u64) -> Result<JobView, LibraryError> {
-        Ok(self.find(id)?.view())
-    }
-
-    /// One job, with what it has changed at each receiver if it is a sending.
-    pub fn report(&self, id: u64) -> Result<JobReport, LibraryError> {
         Ok(self.find(id)?.report())
     }
 

@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::View;
+use super::{
+    View,
+    sending::{ReceiverView, SkippedView, VerdictView, any_changed},
+};
 
 /// `GET /v1/library`: the packages of the whole mesh, as far as this node knows them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -96,16 +99,28 @@ impl View for PackageView {
 /// `GET /v1/library/jobs`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobsView {
+    /// In the output of `banyan send` for several paths: as in each job, for all of them together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed: Option<bool>,
     /// The running jobs and the most recently ended ones, newest first.
     pub jobs: Vec<JobView>,
+}
+
+impl JobsView {
+    /// The list of `jobs`.
+    #[must_use]
+    pub fn new(jobs: Vec<JobView>) -> Self {
+        Self { changed: any_changed(jobs.iter().map(|job| job.changed)), jobs }
+    }
 }
 
 impl View for JobsView {
     const SCHEMA: &'static str = "banyan.jobs/v1";
 }
 
-/// `GET /v1/library/jobs/{id}`, and the response to every request that starts a job.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+/// `GET /v1/library/jobs/{id}`, and the response to every request that starts a job. Only the former has the fields of
+/// `banyan send`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JobView {
     /// The job's id on this node.
     pub id: u64,
@@ -142,6 +157,30 @@ pub struct JobView {
     pub note: Option<String>,
     /// The peers that the job fetches from, or the targets of a push.
     pub sources: Vec<SourceView>,
+    /// Whether `banyan send` has changed anything at any receiver so far. Missing for other jobs, and if only a
+    /// receiver that has not reported its changes may have any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed: Option<bool>,
+    /// The nodes that `banyan send` is meant for, in the order of `sources`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub receivers: Vec<ReceiverView>,
+    /// The first 1,000 paths that `banyan send` has left out because they changed, vanished or cannot be sent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SkippedView>,
+    /// Whether this is `banyan send --dry-run`, so that all changes are only those that it would make.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    /// Whether `banyan send` has succeeded, once it has ended. Missing for other jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<VerdictView>,
+}
+
+impl JobView {
+    /// The job as a list shows it: without the fields of `banyan send`.
+    #[must_use]
+    pub fn brief(self) -> Self {
+        Self { changed: None, receivers: Vec::new(), skipped: Vec::new(), dry_run: false, verdict: None, ..self }
+    }
 }
 
 impl View for JobView {

@@ -5,11 +5,6 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    View,
-    library::{JobView, JobsView},
-};
-
 /// `POST /v1/library/send`: sends a file or folder. The fields mean what the flags of `banyan send` do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -73,30 +68,6 @@ pub enum LinkTreatment {
     CopyUnsafe,
 }
 
-/// `GET /v1/library/jobs/{id}`: a job, and for one of `banyan send` what it has changed.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct JobReport {
-    /// The job.
-    #[serde(flatten)]
-    pub job: JobView,
-    /// Whether `banyan send` has changed anything at any receiver so far. Missing for other jobs, and if only a
-    /// receiver that has not reported its changes may have any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changed: Option<bool>,
-    /// The nodes that `banyan send` is meant for, in the order of `sources`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub receivers: Vec<ReceiverView>,
-    /// The first 1,000 paths that `banyan send` has left out because they changed, vanished or cannot be sent.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skipped: Vec<SkippedView>,
-    /// Whether this is `banyan send --dry-run`, so that all changes are only those that it would make.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
-    /// Whether `banyan send` has succeeded, once it has ended. Missing for other jobs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verdict: Option<VerdictView>,
-}
-
 /// The node's judgement of a transfer that has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VerdictView {
@@ -106,20 +77,6 @@ pub struct VerdictView {
     pub message: String,
     /// What to do, unless it is complete.
     pub hint: Option<String>,
-}
-
-/// The output of `banyan send` for several paths: a list of jobs.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct JobReports {
-    /// As in each job, for all of them together.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changed: Option<bool>,
-    /// The jobs, in the order of the paths.
-    pub jobs: Vec<JobReport>,
-}
-
-impl View for JobReports {
-    const SCHEMA: &'static str = JobsView::SCHEMA;
 }
 
 /// A path that a transfer has left out.
@@ -140,10 +97,6 @@ pub struct ChangeView {
     pub path: String,
 }
 
-impl View for JobReport {
-    const SCHEMA: &'static str = JobView::SCHEMA;
-}
-
 /// A node that a transfer is meant for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReceiverView {
@@ -158,7 +111,7 @@ pub struct ReceiverView {
     /// The path of the file or folder at the node.
     pub path: Option<String>,
     /// Whether a file or folder was added, changed or removed there. Null if the node has the transfer but has not reported
-    /// its changes, as version 0.2.0 does not.
+    /// its changes.
     pub changed: Option<bool>,
     /// The counts, once the node has reported them.
     pub files: Option<FileCounts>,
@@ -182,25 +135,9 @@ pub struct FileCounts {
     pub kept: u32,
 }
 
-impl JobReport {
-    /// The report on `job`, which is a sending if it has `receivers`.
-    #[must_use]
-    pub fn new(job: JobView, receivers: Vec<ReceiverView>) -> Self {
-        let changed = any_changed(&receivers.iter().map(|receiver| receiver.changed).collect::<Vec<_>>());
-        Self { job, changed, receivers, skipped: Vec::new(), dry_run: false, verdict: None }
-    }
-}
-
-impl JobReports {
-    /// The report on all `jobs`.
-    #[must_use]
-    pub fn new(jobs: Vec<JobReport>) -> Self {
-        Self { changed: any_changed(&jobs.iter().map(|job| job.changed).collect::<Vec<_>>()), jobs }
-    }
-}
-
 /// Whether any of `parts` has changed. `None` if only a part that has not told may have.
-fn any_changed(parts: &[Option<bool>]) -> Option<bool> {
+pub fn any_changed(parts: impl Iterator<Item = Option<bool>>) -> Option<bool> {
+    let parts: Vec<_> = parts.collect();
     if parts.contains(&Some(true)) {
         Some(true)
     } else if parts.is_empty() || parts.contains(&None) {

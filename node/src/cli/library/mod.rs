@@ -24,7 +24,6 @@ use super::{
 use crate::views::{
     View,
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView, RootRequest, StartRequest, TitleView},
-    sending::JobReport,
 };
 
 pub(crate) use args::Library;
@@ -97,8 +96,8 @@ async fn send_folder_request(method: Method, what: &str, Root { path, show }: Ro
 }
 
 async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
-    let line = |report: &JobReport| items(JobReport::SCHEMA, std::slice::from_ref(report));
-    let table = |style, report: &JobReport| render::job(style, &report.job) + &render::changes(report);
+    let line = |report: &JobView| items(JobView::SCHEMA, std::slice::from_ref(report));
+    let table = |style, report: &JobView| render::job(style, report) + &render::changes(report);
     let lines = |jobs: &JobsView| items(JobView::SCHEMA, &jobs.jobs);
     match id {
         Some(id) => read(&how, &format!("/v1/library/jobs/{id}"), table, line).await,
@@ -146,7 +145,7 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
 /// The running job of this `kind` on the package that `selector` names: that of the same command, given earlier.
 async fn running_job(client: &Client, kind: &str, selector: &str) -> Option<JobView> {
     let id = find_package(client, selector).await.ok()?.version.package;
-    let JobsView { jobs } = client.view::<JobsView>("/v1/library/jobs").await.ok()?;
+    let JobsView { jobs, .. } = client.view::<JobsView>("/v1/library/jobs").await.ok()?;
     let job = jobs.into_iter().find(|job| wait::is_running(job) && job.package.as_ref() == Some(&id))?;
     let is_same = match kind {
         // A restart of the node makes `get --install` a job of the kind `install`.

@@ -38,8 +38,8 @@ use crate::{
         signals::Signals,
     },
     views::{
-        library::JobView,
-        sending::{JobReport, JobReports, VerdictView},
+        library::{JobView, JobsView},
+        sending::VerdictView,
     },
 };
 
@@ -181,7 +181,7 @@ pub(crate) async fn send(args: Send) -> Outcome {
         failure.view.hint = Some(format!("--to @{file} reads the names from that file"));
     }
     if let Some(jobs) = output.gathered {
-        print_view(Format::Json, JobReports::new(jobs), |_, _| String::new())?;
+        print_view(Format::Json, JobsView::new(jobs), |_, _| String::new())?;
     }
     sent
 }
@@ -380,7 +380,7 @@ fn warn(text: &str, paths: &[String]) {
 }
 
 /// The job `id`, with what it has changed at each receiver.
-async fn report(client: &Client, id: u64) -> Outcome<JobReport> {
+async fn report(client: &Client, id: u64) -> Outcome<JobView> {
     client.view(&format!("/v1/library/jobs/{id}")).await
 }
 
@@ -388,12 +388,12 @@ async fn report(client: &Client, id: u64) -> Outcome<JobReport> {
 struct Output {
     format: Format,
     /// Set if the jobs are printed together at the end.
-    gathered: Option<Vec<JobReport>>,
+    gathered: Option<Vec<JobView>>,
 }
 
 impl Output {
     /// Shows how far the ended job has come at each node.
-    fn show(&mut self, report: JobReport) -> Outcome {
+    fn show(&mut self, report: JobView) -> Outcome {
         match &mut self.gathered {
             Some(gathered) => gathered.push(report),
             None => print_view(self.format, report, deliveries)?,
@@ -404,15 +404,15 @@ impl Output {
     /// Shows a job that the command does not wait for.
     fn show_begun(&mut self, job: JobView) -> Outcome {
         if self.gathered.is_some() {
-            return self.show(JobReport::new(job, Vec::new()));
+            return self.show(job);
         }
         print_view(self.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
     }
 }
 
 /// The node's verdict on the ended job, as the command's outcome.
-fn outcome(JobReport { job, verdict, .. }: &JobReport) -> Outcome {
-    match verdict {
+fn outcome(job: &JobView) -> Outcome {
+    match &job.verdict {
         Some(verdict) if verdict.result == "complete" => Ok(()),
         Some(VerdictView { result, message, hint }) => {
             let exit = if result == "timeout" { Exit::Timeout } else { Exit::Partial };

@@ -127,7 +127,7 @@ impl Report {
             }
             Self::JsonLines(timer) => {
                 if timer.is_due(job, Instant::now()) {
-                    return print(&items(JobView::SCHEMA, std::slice::from_ref(job)));
+                    return print(&items(JobView::SCHEMA, &[job.clone().brief()]));
                 }
             }
             Self::Nothing => {}
@@ -198,7 +198,7 @@ mod tests {
             took_s: 0.0,
             error: None,
             note: None,
-            sources: Vec::new(),
+            ..JobView::default()
         }
     }
 

@@ -269,7 +269,7 @@ async fn live_an_evening(seed: u64) {
     evening.release().await;
     for step in 0..STEPS {
         let guest = evening.rng.usize(1..3);
-        match evening.rng.u8(..31) {
+        match evening.rng.u8(..28) {
             0..2 => evening.release().await,
             2 => evening.remove(guest).await,
             3..5 => {
@@ -279,7 +279,7 @@ async fn live_an_evening(seed: u64) {
             }
             5..13 => evening.begin(guest).await,
             13..16 => evening.keep_copy(guest, step),
-            19 => evening.remove(guest).await,
+            16 => evening.remove(guest).await,
             _ => evening.play(guest, step),
         }
         evening.settle().await;

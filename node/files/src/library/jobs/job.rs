@@ -20,7 +20,7 @@ use banyan_library::{
 use banyan_proto::views::{
     Event,
     library::{ExplainView, JobView, SourceView},
-    sending::{JobReport, ReceiverView, SkippedView, VerdictView},
+    sending::{ReceiverView, SkippedView, VerdictView, any_changed},
 };
 use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
@@ -198,12 +198,13 @@ impl Job {
     }
 
     /// The job, with what it has changed at each receiver if it is a sending.
-    pub(crate) fn report(&self) -> JobReport {
+    pub(crate) fn report(&self) -> JobView {
         // The job is read first: once it has ended, its receivers are final.
         let view = self.view();
         let Findings { receivers, skipped, .. } = &lock(&self.status).findings;
         let (skipped, verdict) = (skipped.clone(), self.verdict.get().cloned());
-        JobReport { skipped, verdict, dry_run: self.is_dry_run(), ..JobReport::new(view, receivers.clone()) }
+        let changed = any_changed(receivers.iter().map(|receiver| receiver.changed));
+        JobView { changed, receivers: receivers.clone(), skipped, dry_run: self.is_dry_run(), verdict, ..view }
     }
 
     /// Adds `peers` to those that have had the complete package.
@@ -271,6 +272,7 @@ impl Job {
             error: status.error.as_ref().map(LibraryError::view),
             note: status.note.clone(),
             sources: status.sources.clone(),
+            ..JobView::default()
         }
     }
 

@@ -155,7 +155,8 @@ impl World {
             }
         };
         let mut fetching: BTreeSet<PeerId> = roll.pending().collect();
-        for peer in roll.end_round(result.is_err()).served {
+        let answered = roll.end_round(result.is_err());
+        for peer in roll.those_of(&answered, Recipient::is_done) {
             let machine = self.machines.get_mut(&peer).expect("it was offered");
             machine.has_it = machine.unconfirmed == 0;
             machine.unconfirmed = machine.unconfirmed.saturating_sub(1);

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     cli::exit::one_line,
     views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
-    views::sending::{ChangeView, FileCounts, JobReport, ReceiverView, SkippedView},
+    views::sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 
 /// Number of digits of a package id shown in tables.
@@ -177,15 +177,14 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
 }
 
 /// The outcome of a sending at each target, its changes, and the job's note.
-pub(crate) fn deliveries(style: Style, report: &JobReport) -> String {
-    let job = &report.job;
+pub(crate) fn deliveries(style: Style, job: &JobView) -> String {
     let row = |(target, receiver): (&SourceView, &ReceiverView)| {
-        vec![receiver_name(receiver).to_owned(), delivery(target, receiver.path.as_deref(), report.dry_run)]
+        vec![receiver_name(receiver).to_owned(), delivery(target, receiver.path.as_deref(), job.dry_run)]
     };
-    let mut rows: Vec<_> = job.sources.iter().zip(&report.receivers).map(row).collect();
+    let mut rows: Vec<_> = job.sources.iter().zip(&job.receivers).map(row).collect();
     sort::ascending(&mut rows);
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
-    table(style, &["NODE", "OUTCOME"], &rows) + &changes(report) + &note
+    table(style, &["NODE", "OUTCOME"], &rows) + &changes(job) + &note
 }
 
 fn receiver_name(receiver: &ReceiverView) -> &str {
@@ -193,9 +192,9 @@ fn receiver_name(receiver: &ReceiverView) -> &str {
 }
 
 /// What a sending has changed and left out. Receivers with the same changes share their lines.
-pub(crate) fn changes(report: &JobReport) -> String {
+pub(crate) fn changes(job: &JobView) -> String {
     let mut groups: BTreeMap<(FileCounts, &[ChangeView]), Vec<&str>> = BTreeMap::new();
-    for receiver in &report.receivers {
+    for receiver in &job.receivers {
         if let Some(files) = receiver.files {
             groups.entry((files, &receiver.would)).or_default().push(receiver_name(receiver));
         }
@@ -204,12 +203,12 @@ pub(crate) fn changes(report: &JobReport) -> String {
     for ((FileCounts { added, changed, removed, kept }, would), mut names) in groups {
         sort::ascending(&mut names);
         let kept = if kept > 0 { format!(", {kept} kept") } else { String::new() };
-        let lead = if report.dry_run { "dry run" } else { "files" };
+        let lead = if job.dry_run { "dry run" } else { "files" };
         let names = one_line(&names.join(", "));
         lines.push(format!("{lead} at {names}: {added} added, {changed} changed, {removed} removed{kept}\n"));
         lines.extend(would.iter().map(|it| format!("  {:<7} {}\n", one_line(&it.change), one_line(&it.path))));
     }
-    for SkippedView { path, reason } in &report.skipped {
+    for SkippedView { path, reason } in &job.skipped {
         lines.push(one_line(&format!("left out {path}: {reason}")) + "\n");
     }
     lines.concat()

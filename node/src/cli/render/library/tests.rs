@@ -56,6 +56,7 @@ fn running() -> JobView {
         error: None,
         note: None,
         sources: vec![source(Some("kitchen"), "sending"), source(None, "quarantined: wrong bytes")],
+        ..JobView::default()
     }
 }
 
@@ -98,7 +99,7 @@ fn lines_fit_narrow_terminals() {
     let style = Style { colours: false, width: Some(30) };
     let texts = [
         titles(style, &library()),
-        jobs(style, &JobsView { jobs: vec![running()] }),
+        jobs(style, &JobsView::new(vec![running()])),
         job(style, &running()),
         explanation(style, &explained()),
     ];
@@ -142,7 +143,7 @@ JOB  KIND  PACKAGE     STATE     DONE   RATE         TO GO       TOOK
 7    get   models 2.0  fetching  33 %   128.0 MiB/s  1 min 15 s  8.2 s
 6    get   models 2.0  done      100 %  -            -           24 s
 ";
-    assert_eq!(jobs(Style::PLAIN, &JobsView { jobs: vec![running(), done] }), expected);
+    assert_eq!(jobs(Style::PLAIN, &JobsView::new(vec![running(), done])), expected);
     let expected = "\
 job      7
 kind     get
