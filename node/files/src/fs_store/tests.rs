@@ -87,9 +87,6 @@ fn links_within_a_package_are_taken_for_what_they_lead_to() {
     fs::create_dir_all(root.join("p/more/empty")).expect("makes");
     fs::write(root.join("p/more/file"), "x").expect("writes");
     link("../more");
-    #[expect(deprecated, reason = "it stays what it was")]
-    let files = scan::files(&store, "p").expect("scans");
-    assert_eq!(files[1].0.as_str(), "bin/run");
     let paths: Vec<_> = scan().expect("scans").files().iter().map(|file| file.path.to_string()).collect();
     let expected =
         ["bin/link/empty/.banyan-folder", "bin/link/file", "bin/run", "more/empty/.banyan-folder", "more/file"];
@@ -209,7 +206,7 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
         let download = library.download("p", Arc::clone(&manifest)).expect("goes on");
         let install: Option<(&dyn banyan_library::unpack::Unpacker, Limits)> =
             Some((&Archives::ALL, Limits::default()));
-        download.commit(install, &Cancel::default()).expect("commits");
+        download.commit("p", Vec::new(), install, &Cancel::default()).expect("commits");
         assert_eq!(library.owned("p").expect("looks"), Some(manifest.id()));
         assert_eq!(library.installed("p").expect("looks"), Some(manifest.id()));
         let run = dir.path().join("p/local/bin/run");

@@ -62,6 +62,7 @@ pub use self::{
     receiver::RemoveRecording,
     records::set_records_aside,
     sender::{Declaration, Order},
+    standing::leave_transfers,
 };
 
 /// Capacity of the queue of incoming streams that wait to be served.

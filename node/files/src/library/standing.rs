@@ -71,11 +71,6 @@ impl Library {
         }
     }
 
-    /// Forgets the transfers and receivers of the mesh that the node has just left. The files stay.
-    pub async fn leave_transfers(&self) {
-        self.records.clear().await;
-    }
-
     /// Why this node does not have the standing transfer called `name`. `None` if it has the current revision.
     ///
     /// # Errors
@@ -181,6 +176,11 @@ impl Library {
         known.insert(self.cx.me, self.sender.own_entry().await?);
         Ok(Survey { known, reports })
     }
+}
+
+/// Makes `library` forget the transfers and receivers of the mesh that its node has just left. The files stay.
+pub async fn leave_transfers(library: &Library) {
+    library.records.clear().await;
 }
 
 impl Survey {

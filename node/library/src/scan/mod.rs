@@ -79,15 +79,6 @@ pub fn contents<S: Store>(store: &S, dir: &str) -> Result<Contents, ScanError> {
     Ok(contents)
 }
 
-/// The files of the package in `dir`, sorted.
-///
-/// # Errors
-/// [`ScanError`].
-#[deprecated(note = "`contents` also tells where files are and which folders are empty")]
-pub fn files<S: Store>(store: &S, dir: &str) -> Result<Vec<(PackagePath, Metadata)>, ScanError> {
-    Ok(contents(store, dir)?.files.into_iter().map(|found| (found.path, found.metadata)).collect())
-}
-
 /// The path in the store of a file of the package in `dir`.
 ///
 /// # Errors

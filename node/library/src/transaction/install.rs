@@ -17,28 +17,13 @@ use crate::{
 
 impl<S: Store> Library<S> {
     /// Unpacks a package into its `local/`. An earlier installation by this library is replaced once the new one is
-    /// durable. Users' files stay.
+    /// durable. Users' files stay. Reports which existing files were kept, renamed or removed.
     ///
     /// # Errors
     /// The package is missing or busy, `local/` is not this library's, unpacking fails or is cancelled, or the disk is
     /// full or fails. Nothing has changed then, unless the disk failed after the commit, in which case recovery
     /// finishes the install.
     pub fn install(
-        self: &Arc<Self>,
-        name: &str,
-        package: PackageId,
-        unpacker: &dyn Unpacker,
-        limits: Limits,
-        cancel: &Cancel,
-    ) -> Result<(), TransactionError> {
-        self.install_reporting(name, package, (unpacker, limits), cancel).map(drop)
-    }
-
-    /// As [`Library::install`], and reports which existing files were kept, renamed or removed.
-    ///
-    /// # Errors
-    /// As [`Library::install`].
-    pub fn install_reporting(
         self: &Arc<Self>,
         name: &str,
         package: PackageId,

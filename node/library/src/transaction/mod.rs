@@ -40,7 +40,7 @@
 //! Without an intent it clears the work folder, but keeps a download so that it can resume.
 //!
 //! Without an exchange, after the existing folder has moved and until `new/` is in place, the package is in `old/`. [`Library::place`] finds
-//! it there, and [`Library::installed_place`] finds the installed files. So during an update the old version stays
+//! it there. So during an update the old version stays
 //! usable until the new one is in place and durable.
 //!
 //! A removal with a `new/` leaves the user's files in place (`kept`). Apart from such a folder, nothing without a marker of
@@ -259,23 +259,6 @@ impl<S: Store> Library<S> {
         }
         // The new version may have been moved into place since the first check.
         Ok(self.is_complete(name)?.then(|| name.to_owned()))
-    }
-
-    /// The folder of a package's installation: `local/`, or its temporary location during a reinstall. `None` if
-    /// nothing is installed.
-    ///
-    /// # Errors
-    /// The name is not valid, or the disk fails.
-    pub fn installed_place(&self, name: &str) -> Result<Option<String>, TransactionError> {
-        let Some(place) = self.place(name)? else { return Ok(None) };
-        let local = layout::local(&place);
-        if self.store.metadata(&local)?.is_some() {
-            return Ok((!self.is_kept(&local)?).then_some(local));
-        }
-        if let Some(old) = self.old_folder_place(Area::Do, name)? {
-            return Ok(Some(old));
-        }
-        Ok(self.store.metadata(&local)?.map(|_| local))
     }
 
     /// The temporary location of the old folder during a replacement. `None` if nothing is being replaced.

@@ -5,7 +5,7 @@
 
 use std::{fs, io, path::Path};
 
-use banyan_files::library::set_records_aside;
+use banyan_files::library::{leave_transfers, set_records_aside};
 use banyan_gossip::PeerId;
 use banyan_proto::{
     admission::{Fingerprint, Keyring, KeyringError, MeshKey, Token},
@@ -70,7 +70,7 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Invited { addresses: addresses.clone(), has_moved, reply }))
             .await?;
         if has_moved {
-            self.sender().leave_transfers().await;
+            leave_transfers(&self.sender()).await;
         }
         self.dial(addresses, &token.inviter.to_string()).await
     }

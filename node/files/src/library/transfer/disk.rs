@@ -310,7 +310,11 @@ mod tests {
         for (bytes, piece) in pieces {
             disk.store(ONE, Piece(piece), received(bytes));
         }
-        disk.finish().await.expect("is written").commit(None, &Default::default()).expect("is complete");
+        disk.finish()
+            .await
+            .expect("is written")
+            .commit("p", Vec::new(), None, &Default::default())
+            .expect("is complete");
         assert!(fs::read(folder.path().join("p/file")).expect("is there") == content);
     }
 }

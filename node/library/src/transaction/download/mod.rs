@@ -275,11 +275,9 @@ impl<S: Store> Download<S> {
         Ok(())
     }
 
-    /// Reads a stored piece, to serve it to a peer.
-    ///
-    /// # Errors
-    /// The piece is missing or corrupt, or the disk fails.
-    pub fn read_piece(&self, piece: Piece) -> Result<Vec<u8>, TransactionError> {
+    /// Reads a stored piece, and verifies it.
+    #[cfg(test)]
+    pub(super) fn read_piece(&self, piece: Piece) -> Result<Vec<u8>, TransactionError> {
         let at = self.manifest.locate(piece).filter(|_| self.have.contains(piece));
         let at = at.ok_or(piece::PieceError::NoSuchPiece(piece.0))?;
         let file = self.store().open(&self.staged(at.file), Access::Read)?;
@@ -307,23 +305,14 @@ impl<S: Store> Download<S> {
     }
 
     /// Puts the complete package in place, replacing any existing version. With `install` the package is unpacked
-    /// first, which is required if the existing version is installed.
+    /// first, which is required if the existing version is installed. `authors` is saved in the receipt, and `title` too if
+    /// the sentinel has no name. Reports which existing files were kept, renamed or removed.
     ///
     /// # Errors
     /// Pieces are missing, also if a file kept from the old version has changed; unpacking fails; the commit was cancelled; the existing folder is not this library's; or the
     /// disk is full or fails. All pieces are kept for a retry. If the disk failed after the intent was written,
     /// recovery finishes the commit.
-    pub fn commit(self, install: Option<(&dyn Unpacker, Limits)>, cancel: &Cancel) -> Result<(), TransactionError> {
-        let name = self.claim.name.clone();
-        self.commit_reporting(&name, Vec::new(), install, cancel).map(drop)
-    }
-
-    /// As [`Download::commit`], and reports which existing files were kept, renamed or removed. `authors` is saved in
-    /// the receipt. `title` is saved as the package's name if the sentinel has no name.
-    ///
-    /// # Errors
-    /// As [`Download::commit`].
-    pub fn commit_reporting(
+    pub fn commit(
         mut self,
         title: &str,
         authors: Vec<Author>,

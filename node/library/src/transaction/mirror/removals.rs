@@ -26,8 +26,6 @@ impl<S: Store> Planner<'_, S> {
             && !mirror.wishes.name.is_empty()
             && mirror.wishes.excludes != self.wishes.excludes
             && self.wishes.skipped.is_empty();
-        // These folders stay on record, to go once they are empty. So do those above a spared path.
-        let above_inner = folders_of(self.inner.iter().map(String::as_str));
         let (mut lost, mut spared) = (Vec::new(), Vec::new());
         for (path, entry) in &mirror.entries {
             let is_folder = entry.item == Item::Folder;
@@ -44,7 +42,7 @@ impl<S: Store> Planner<'_, S> {
                 if is_newly_excluded && !is_folder {
                     self.excluded.push(path.clone());
                 }
-            } else if attributes.removal() == Removal::Never || above_inner.contains(path.as_str()) {
+            } else if attributes.removal() == Removal::Never {
                 self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
                 // What has to make way is told as an old copy. Only so do instalments count what one update would.
                 if !is_folder && self.tree.displacer(path).is_none() {
@@ -54,10 +52,11 @@ impl<S: Store> Planner<'_, S> {
                 lost.push((path, entry));
             }
         }
-        let above_spared = folders_of(spared);
-        for (path, entry) in lost
-            .extract_if(.., |(path, _)| above_spared.contains(path.as_str()) && !self.tree.wanted.contains_key(*path))
-        {
+        // The folders above an inner mirror or a spared path stay on record, to go once they are empty.
+        let mut occupied = folders_of(spared);
+        occupied.retain(|folder| !self.tree.wanted.contains_key(*folder));
+        occupied.extend(folders_of(self.inner.iter().map(String::as_str)));
+        for (path, entry) in lost.extract_if(.., |(path, _)| occupied.contains(path.as_str())) {
             self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
         }
         self.plan_lost(lost)

@@ -97,9 +97,11 @@ impl World {
         }
         match self.case {
             Case::Open => Ok(()),
-            Case::Download => fetch(&library, self.origin(), saved)?.commit(None, &Cancel::default()),
+            Case::Download => {
+                fetch(&library, self.origin(), saved)?.commit("p", Vec::new(), None, &Cancel::default()).map(drop)
+            }
             Case::Update | Case::DownloadPlayed => {
-                fetch(&library, self.origin(), saved)?.commit(COPY, &Cancel::default())
+                fetch(&library, self.origin(), saved)?.commit("p", Vec::new(), COPY, &Cancel::default()).map(drop)
             }
             Case::Install | Case::Reinstall => install(&library, self.origin()),
             Case::Uninstall | Case::UninstallPlayed => library.uninstall("p"),

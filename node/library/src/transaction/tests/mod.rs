@@ -70,6 +70,22 @@ impl Origin {
     }
 }
 
+impl Library<SimStore> {
+    /// The folder of a package's installation: `local/`, or its temporary location during a reinstall. `None` if
+    /// nothing is installed.
+    fn installed_place(&self, name: &str) -> Result<Option<String>, TransactionError> {
+        let Some(place) = self.place(name)? else { return Ok(None) };
+        let local = layout::local(&place);
+        if self.store.metadata(&local)?.is_some() {
+            return Ok((!self.is_kept(&local)?).then_some(local));
+        }
+        if let Some(old) = self.old_folder_place(Area::Do, name)? {
+            return Ok(Some(old));
+        }
+        Ok(self.store.metadata(&local)?.map(|_| local))
+    }
+}
+
 fn open(disk: &SimStore) -> Arc<Library<SimStore>> {
     let (library, recovered) = Library::open(disk.clone(), "version.ini", ID).expect("opens");
     assert!(recovered.failed.is_empty(), "{recovered:?}");
@@ -105,7 +121,7 @@ const COPY: Option<(&dyn Unpacker, Limits)> =
     Some((&Archives::COPY, Limits { bytes_max: 1 << 20, entries_max: 100, ratio_max: 10 }));
 
 fn install(library: &Arc<Library<SimStore>>, origin: &Origin) -> Result<(), TransactionError> {
-    library.install("p", origin.id(), &Archives::COPY, Limits::default(), &Cancel::default())
+    library.install("p", origin.id(), (&Archives::COPY, Limits::default()), &Cancel::default()).map(drop)
 }
 
 /// A library with the package in place.
@@ -113,7 +129,7 @@ fn with_package(origin: &Origin, installed: bool) -> SimStore {
     let disk = SimStore::new();
     let library = open(&disk);
     let download = fetch(&library, origin, &mut Vec::new()).expect("fetches");
-    download.commit(None, &Cancel::default()).expect("commits");
+    download.commit("p", Vec::new(), None, &Cancel::default()).expect("commits");
     if installed {
         install(&library, origin).expect("installs");
     }

@@ -38,7 +38,7 @@ fn cancelled_install_leaves_nothing() {
     let disk = with_package(&origin, false);
     let library = open(&disk);
     let cancel = Cancel::default();
-    let outcome = library.install("p", origin.id(), &Cancels(cancel.clone()), Limits::default(), &cancel);
+    let outcome = library.install("p", origin.id(), (&Cancels(cancel.clone()), Limits::default()), &cancel);
     assert!(matches!(outcome, Err(TransactionError::Cancelled)), "{outcome:?}");
     assert!(disk.list(".banyan/do").expect("lists").is_empty() && library.installed("p").expect("looks").is_none());
     install(&library, &origin).expect("installs afterwards");
@@ -46,12 +46,12 @@ fn cancelled_install_leaves_nothing() {
     let next = Origin::new(2);
     let download = fetch(&library, &next, &mut Vec::new()).expect("fetches");
     let cancel = Cancel::default();
-    let outcome = download.commit(Some((&Cancels(cancel.clone()), Limits::default())), &cancel);
+    let outcome = download.commit("p", Vec::new(), Some((&Cancels(cancel.clone()), Limits::default())), &cancel);
     assert!(matches!(outcome, Err(TransactionError::Cancelled)), "{outcome:?}");
     assert!(origin.is_in(&disk, "p") && origin.is_in(&disk, "p/local"));
     let download = library.download("p", Arc::clone(&next.manifest)).expect("goes on");
     assert!(download.have().is_full());
-    download.commit(COPY, &Cancel::default()).expect("updates afterwards");
+    download.commit("p", Vec::new(), COPY, &Cancel::default()).expect("updates afterwards");
     assert!(next.is_in(&disk, "p") && next.is_in(&disk, "p/local"));
 }
 
@@ -161,7 +161,7 @@ fn full_disk_in_the_middle_is_told_and_the_download_goes_on() {
     disk.limit_space(u64::MAX);
     let download = fetch(&library, &origin, &mut saved).expect("goes on");
     assert!(download.have().is_full());
-    download.commit(None, &Cancel::default()).expect("commits");
+    download.commit("p", Vec::new(), None, &Cancel::default()).expect("commits");
     assert!(origin.is_in(&disk, "p"));
 }
 
@@ -175,7 +175,7 @@ fn wrong_piece_is_never_written() {
     let outcome = download.write_piece(Instant::now(), Piece(0), &bytes);
     assert!(matches!(outcome, Err(TransactionError::Piece(_))));
     assert!(download.have().is_empty() && download.read_piece(Piece(0)).is_err());
-    assert!(matches!(download.commit(None, &Cancel::default()), Err(TransactionError::Incomplete(4))));
+    assert!(matches!(download.commit("p", Vec::new(), None, &Cancel::default()), Err(TransactionError::Incomplete(4))));
 }
 
 #[test]
@@ -193,7 +193,10 @@ fn file_that_has_vanished_is_fetched_again() {
     let download = library.download("p", Arc::clone(&origin.manifest)).expect("goes on");
     assert_eq!(download.have().missing().count(), 2);
     drop(download);
-    fetch(&library, &origin, &mut Vec::new()).expect("goes on").commit(None, &Cancel::default()).expect("commits");
+    fetch(&library, &origin, &mut Vec::new())
+        .expect("goes on")
+        .commit("p", Vec::new(), None, &Cancel::default())
+        .expect("commits");
     assert!(origin.is_in(&disk, "p"));
 }
 
@@ -216,7 +219,7 @@ fn update_of_an_installed_version_needs_an_unpacker() {
     let disk = with_package(&Origin::new(1), true);
     let library = open(&disk);
     let download = fetch(&library, &Origin::new(2), &mut Vec::new()).expect("fetches");
-    assert!(matches!(download.commit(None, &Cancel::default()), Err(TransactionError::Installed(_))));
+    assert!(matches!(download.commit("p", Vec::new(), None, &Cancel::default()), Err(TransactionError::Installed(_))));
 }
 
 #[test]
@@ -229,7 +232,7 @@ fn package_keeps_its_id_on_a_disk_without_modes() {
         }
         let library = open(&disk);
         let download = fetch(&library, &origin, &mut Vec::new()).expect("fetches");
-        download.commit(None, &Cancel::default()).expect("commits");
+        download.commit("p", Vec::new(), None, &Cancel::default()).expect("commits");
         let scanned = scan::scan(&disk, "p", &mut Index::default(), 1 << 60, |_| true).expect("scans");
         assert_eq!(scanned.id(), origin.id(), "{without_modes}");
         assert_eq!(disk.metadata("p/.banyan-manifest").expect("looks").is_some(), without_modes);
@@ -245,7 +248,7 @@ fn empty_folders_arrive_and_are_installed() {
     let disk = SimStore::new();
     let library = open(&disk);
     let download = fetch(&library, &origin, &mut Vec::new()).expect("fetches");
-    download.commit(COPY, &Cancel::default()).expect("commits");
+    download.commit("p", Vec::new(), COPY, &Cancel::default()).expect("commits");
     for folder in ["p/logs", "p/a/saves", "p/local/logs", "p/local/a/saves"] {
         assert!(disk.list(folder).expect("is there").is_empty(), "{folder}");
     }
@@ -295,7 +298,7 @@ fn what_the_user_has_in_an_install_goes_on_to_the_next_version() {
     let library = open(&disk);
     for _ in 0..2 {
         let download = fetch(&library, &version(2, &next), &mut Vec::new()).expect("fetches");
-        download.commit(COPY, &Cancel::default()).expect("updates");
+        download.commit("p", Vec::new(), COPY, &Cancel::default()).expect("updates");
         let here =
             |path: &str| read(&disk, &format!("p/local/{path}")).map(|bytes| String::from_utf8(bytes).expect("text"));
         let expected = [
@@ -322,7 +325,10 @@ fn what_an_earlier_release_has_installed_is_told_from_the_users_by_its_content()
     write(&disk, "p/local/save", b"level 3");
     let library = open(&disk);
     let next = Origin::new(2);
-    fetch(&library, &next, &mut Vec::new()).expect("fetches").commit(COPY, &Cancel::default()).expect("updates");
+    fetch(&library, &next, &mut Vec::new())
+        .expect("fetches")
+        .commit("p", Vec::new(), COPY, &Cancel::default())
+        .expect("updates");
     assert!(next.is_in(&disk, "p/local"));
     assert_eq!(read(&disk, "p/local/save").as_deref(), Some(&b"level 3"[..]));
     assert_eq!(disk.metadata("p/local/a/b/one").expect("looks"), None, "the old version has left nothing");
@@ -341,12 +347,14 @@ fn failed_install_leaves_nothing_in_the_package() {
     let disk = SimStore::new();
     let library = open(&disk);
     let download = fetch(&library, &origin, &mut Vec::new()).expect("fetches");
-    download.commit(Some((&Fails, Limits::default())), &Cancel::default()).expect_err("it cannot be unpacked");
+    download
+        .commit("p", Vec::new(), Some((&Fails, Limits::default())), &Cancel::default())
+        .expect_err("it cannot be unpacked");
     assert_eq!(disk.metadata(".banyan/get/p/new/local").expect("looks"), None, "it takes no room");
     // As a crash leaves it.
     write(&disk, ".banyan/get/p/new/local/half", b"content");
     let download = library.download("p", Arc::clone(&origin.manifest)).expect("goes on");
-    download.commit(None, &Cancel::default()).expect("commits");
+    download.commit("p", Vec::new(), None, &Cancel::default()).expect("commits");
     assert_eq!(disk.metadata("p/local").expect("looks"), None);
 }
 
@@ -368,7 +376,7 @@ fn changed_package_is_fetched_without_what_is_the_same() {
     assert_eq!(download.have().count(), 3, "the pieces of the file that is the same");
     drop(download);
     let download = fetch(&library, &second, &mut Vec::new()).expect("fetches the rest");
-    download.commit(None, &Cancel::default()).expect("commits");
+    download.commit("p", Vec::new(), None, &Cancel::default()).expect("commits");
     assert!(second.is_in(&disk, "p"));
     let scanned = scan::scan(&disk, "p", &mut Index::default(), 1 << 60, |_| true).expect("scans");
     assert_eq!(scanned.id(), second.id(), "nothing of the other version is left");
@@ -382,7 +390,7 @@ fn download_that_was_decided_before_is_not_begun_again() {
     let download = fetch(&library, &next, &mut Vec::new()).expect("fetches");
     // A file in the old version is open, as only Windows minds.
     let open = disk.open("p/data.bin", Access::Read).expect("opens");
-    download.commit(None, &Cancel::default()).expect_err("the old version is in use");
+    download.commit("p", Vec::new(), None, &Cancel::default()).expect_err("the old version is in use");
     drop(open);
     let outcome = library.download("p", Arc::clone(&next.manifest)).map(|_| ());
     assert!(matches!(outcome, Err(TransactionError::InPlace(_))), "{outcome:?}");
@@ -400,7 +408,7 @@ fn settings_of_the_same_length_outlive_every_update() {
     let library = open(&disk);
     for number in 2..5 {
         let download = fetch(&library, &version(number), &mut Vec::new()).expect("fetches");
-        download.commit(COPY, &Cancel::default()).expect("updates");
+        download.commit("p", Vec::new(), COPY, &Cancel::default()).expect("updates");
         assert_eq!(read(&disk, "p/local/keys.cfg").as_deref(), Some(&b"esdf"[..]), "version {number}");
     }
 }

@@ -23,7 +23,7 @@ fn version(number: u8, files: &[(&str, &str)]) -> Origin {
 
 fn put(library: &Arc<Library<SimStore>>, origin: &Origin, installs: bool) -> Result<Report, TransactionError> {
     let install = COPY.filter(|_| installs);
-    fetch(library, origin, &mut Vec::new())?.commit_reporting("p", Vec::new(), install, &Cancel::default())
+    fetch(library, origin, &mut Vec::new())?.commit("p", Vec::new(), install, &Cancel::default())
 }
 
 fn audit(library: &Library<SimStore>, depth: Depth) -> Audit {
@@ -297,7 +297,7 @@ fn renamed_folder_and_its_installation_are_the_users() {
     let library = open(&disk);
     disk.rename("p", "P").expect("renames");
     let before = disk.image();
-    let install = library.install("P", origin.id(), &Archives::COPY, Limits::default(), &Cancel::default());
+    let install = library.install("P", origin.id(), (&Archives::COPY, Limits::default()), &Cancel::default()).map(drop);
     let download = library.download("P", Arc::clone(&origin.manifest)).map(drop);
     for outcome in [library.remove("P"), library.uninstall("P"), install, download] {
         assert!(matches!(outcome, Err(TransactionError::NotOwned(_))), "{outcome:?}");
@@ -334,7 +334,7 @@ fn kept_file_that_the_user_changes_during_the_download_is_neither_cut_nor_taken(
         if !renames {
             append();
         }
-        let outcome = download.commit(None, &Cancel::default());
+        let outcome = download.commit("p", Vec::new(), None, &Cancel::default());
         assert!(matches!(outcome, Err(TransactionError::Incomplete(1))), "{outcome:?}");
         put(&library, &new, false).expect("updates");
         if renames {

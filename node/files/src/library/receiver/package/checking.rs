@@ -78,7 +78,7 @@ impl Receiver {
                 job.set_running(Phase::Unpacking);
                 let running = Arc::clone(job);
                 let install = move |root: &Root| {
-                    let done = root.library.install_reporting(&folder, running.package, unpacker(), &running.cancel);
+                    let done = root.library.install(&folder, running.package, unpacker(), &running.cancel);
                     root.refresh_record(&folder);
                     done
                 };

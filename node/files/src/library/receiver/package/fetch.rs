@@ -249,14 +249,14 @@ impl Receiver {
                 // An existing installation is updated together with the package.
                 Some(download) => {
                     let unpacker = (install || installed.is_some()).then(unpacker);
-                    download.commit_reporting(&job.name, authors, unpacker, &job.cancel).inspect_err(|error| {
+                    download.commit(&job.name, authors, unpacker, &job.cancel).inspect_err(|error| {
                         if matches!(error, TransactionError::Incomplete(_)) {
                             job.stop_linking();
                         }
                     })?
                 }
                 None if install && installed != Some(job.package) => {
-                    root.library.install_reporting(&folder, job.package, unpacker(), &job.cancel)?
+                    root.library.install(&folder, job.package, unpacker(), &job.cancel)?
                 }
                 None => Report::default(),
             };
