@@ -167,7 +167,7 @@ fn drive_streams(input: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The queue of what is owed to peers that ask and cancel anything.
+/// The queue of what is owed to a peer that asks and cancels anything.
 pub fn serve(data: &[u8]) {
     let _ = drive_serve(&mut Unstructured::new(data));
 }
@@ -182,25 +182,21 @@ fn drive_serve(input: &mut Unstructured<'_>) -> Result<()> {
     let mut serve = Serve::new(serve::Config::default());
     // An input at its end yields zeros for ever.
     while !input.is_empty() {
-        let (from, id) = (peer(input.int_in_range(1..=4)?), RequestId(input.int_in_range(0..=20)?));
-        match input.int_in_range(0..=4u8)? {
-            0 | 1 => {
-                let range = input.int_in_range(0..=25)?..input.int_in_range(0..=25)?;
-                let _ = serve.handle_request(from, id, &manifest, range);
-            }
-            2 => serve.handle_cancel(from, id, Piece(input.int_in_range(0..=25)?)),
-            3 => serve.handle_ready(from, input.arbitrary()?),
-            _ => serve.handle_down(from),
+        let id = RequestId(input.int_in_range(0..=20)?);
+        if input.arbitrary()? {
+            let range = input.int_in_range(0..=25)?..input.int_in_range(0..=25)?;
+            let _ = serve.handle_request(id, &manifest, range);
+        } else {
+            serve.handle_cancel(id, Piece(input.int_in_range(0..=25)?));
         }
         if input.arbitrary()? {
             let mut outputs = 0;
-            while serve.poll_output().is_some() {
+            while serve.poll_output(u64::MAX).is_some() {
                 outputs += 1;
                 assert!(outputs < 100_000, "no more is sent than was asked for");
             }
+            assert_eq!(serve.queued_bytes(), 0, "all that was owed is sent");
         }
-        let owed: u64 = (1..=4).map(|number| serve.queued_bytes(&peer(number)).0).sum();
-        assert_eq!(owed, serve.queued_bytes(&from).1, "what is owed in all is owed to somebody");
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! A network of nodes that download from each other: links with a rate each way, a delay, disks with a rate. What
-//! leaves a node leaves block by block, as its [`Serve`] says; what comes to a node queues before its link.
+//! leaves a node leaves block by block, from one [`Serve`] after the other; what comes to a node queues before its link.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -86,11 +86,37 @@ pub(super) struct Node {
     pub(super) longest_pause: Duration,
     /// When 99 % were stored.
     pub(super) nearly: Option<Instant>,
-    serve: Serve,
+    /// The requests of other nodes, and the order in which those are served.
+    queues: BTreeMap<usize, Serve>,
+    turns: VecDeque<usize>,
     uplink_busy: bool,
     down_free: Instant,
     disk_free: Instant,
     timer: Option<Instant>,
+}
+
+impl Node {
+    /// The next message, and which of the `ready` nodes it is for. They take turns, one block each.
+    fn next_output(&mut self, ready: &[usize]) -> Option<(usize, serve::Output)> {
+        for to in ready {
+            if !self.turns.contains(to) {
+                self.turns.push_back(*to);
+            }
+        }
+        while let Some(to) = self.turns.pop_front() {
+            let Some(queue) = self.queues.get_mut(&to).filter(|_| ready.contains(&to)) else { continue };
+            let Some(output) = queue.poll_output(u64::MAX) else {
+                self.queues.remove(&to);
+                continue;
+            };
+            match output {
+                serve::Output::Block { .. } => self.turns.push_back(to),
+                serve::Output::End { .. } => self.turns.push_front(to),
+            }
+            return Some((to, output));
+        }
+        None
+    }
 }
 
 #[derive(Debug)]
@@ -176,7 +202,8 @@ impl Sim {
             heard: self.now,
             longest_pause: Duration::ZERO,
             nearly: None,
-            serve: Serve::new(serve::Config::default()),
+            queues: BTreeMap::new(),
+            turns: VecDeque::new(),
             uplink_busy: false,
             down_free: self.now,
             disk_free: self.now,
@@ -241,7 +268,7 @@ impl Sim {
     }
 
     pub(super) fn disconnect(&mut self, node: usize, source: usize) {
-        self.nodes[source].serve.handle_down(peer(node));
+        self.nodes[source].queues.remove(&node);
         self.input(node, Input::SourceDown { source: peer(source) });
     }
 
@@ -374,7 +401,7 @@ impl Sim {
                 let answer = match node.manners {
                     Manners::SendsNothing => return self.send(from, to, Message::End(request, End::Sent)),
                     Manners::Busy => Err(Refused::Busy(Duration::from_millis(100))),
-                    _ => node.serve.handle_request(source, request, &manifest, pieces),
+                    _ => node.queues.entry(from).or_default().handle_request(request, &manifest, pieces),
                 };
                 match answer {
                     Ok(()) => self.upload(to),
@@ -382,7 +409,7 @@ impl Sim {
                     Err(Refused::Invalid) => panic!("an honest node asks for what exists"),
                 }
             }
-            Message::Cancel(request, piece) => node.serve.handle_cancel(source, request, piece),
+            Message::Cancel(request, piece) => node.queues.entry(from).or_default().handle_cancel(request, piece),
             Message::Block(request, piece, bytes) => {
                 node.longest_pause = node.longest_pause.max(now - node.heard);
                 node.heard = now;
@@ -405,38 +432,35 @@ impl Sim {
         if self.nodes[from].uplink_busy || !self.nodes[from].alive || manners == Manners::Stalls {
             return;
         }
-        let mut waiting = false;
-        for to in 0..self.nodes.len() {
+        let is_ready = |to: &usize| {
             // Flows through a trunk share it equally: each has a block or two under way.
-            let has_window = self.arrivals.get(&(from, to)).is_none_or(|last| *last <= now + DELAY + QUEUE);
-            let ready = has_window && self.nodes[to].down_free <= now + DELAY + QUEUE;
-            let serve = &mut self.nodes[from].serve;
-            waiting |= !ready && serve.queued_bytes(&peer(to)).0 > 0;
-            serve.handle_ready(peer(to), ready);
-        }
+            let has_window = self.arrivals.get(&(from, *to)).is_none_or(|last| *last <= now + DELAY + QUEUE);
+            has_window && self.nodes[*to].down_free <= now + DELAY + QUEUE
+        };
+        let (ready, waiting): (Vec<usize>, Vec<usize>) = self.nodes[from].queues.keys().copied().partition(is_ready);
         let mut wait = Duration::from_millis(1);
-        match self.nodes[from].serve.poll_output() {
-            Some(serve::Output::Block { peer: to, request, piece, bytes, offset, .. }) => {
+        match self.nodes[from].next_output(&ready) {
+            Some((to, serve::Output::Block { request, piece, bytes, offset, .. })) => {
                 let node = &mut self.nodes[from];
                 node.sent += u64::from(bytes);
                 wait = Duration::from_secs_f64(f64::from(bytes) / node.up);
                 let size = self.manifest.locate(piece).map_or(0, |at| at.bytes);
                 if manners != Manners::SendsShort || offset + bytes < size {
-                    self.send(index(to), from, Message::Block(request, piece, bytes));
+                    self.send(to, from, Message::Block(request, piece, bytes));
                 }
                 match manners {
-                    Manners::Oversends => self.send(index(to), from, Message::Block(request, piece, size)),
+                    Manners::Oversends => self.send(to, from, Message::Block(request, piece, size)),
                     Manners::SendsUnasked if offset + bytes == size => {
-                        self.send(index(to), from, Message::Block(request, piece, bytes));
+                        self.send(to, from, Message::Block(request, piece, bytes));
                     }
                     _ => {}
                 }
             }
-            Some(serve::Output::End { peer: to, request }) => {
-                self.send(index(to), from, Message::End(request, End::Sent));
+            Some((to, serve::Output::End { request })) => {
+                self.send(to, from, Message::End(request, End::Sent));
                 wait = Duration::ZERO;
             }
-            None if waiting => {}
+            None if !waiting.is_empty() => {}
             None => return,
         }
         self.nodes[from].uplink_busy = true;
@@ -482,7 +506,7 @@ impl Sim {
                 Output::Discard { .. } => {}
                 Output::Quarantine { source, fault } => {
                     self.nodes[node].quarantined.insert(source, fault);
-                    self.nodes[index(source)].serve.handle_down(peer(node));
+                    self.nodes[index(source)].queues.remove(&node);
                 }
                 Output::Complete => self.nodes[node].done = Some(self.now),
             }

@@ -62,7 +62,7 @@ impl Transfers {
             let ((answers, answered), (asks, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
             let follows = Mutex::new(Follows::new(Arc::clone(&transfers), peer));
             let requests = Requests { peer, handler: &*handler, follows: &follows, answers: &answers, asks };
-            let upload = Upload::new(Arc::clone(&transfers), peer, session);
+            let upload = Upload::new(Arc::clone(&transfers), session);
             let result = tokio::select! {
                 () = ended.cancelled() => Ok(()),
                 result = requests.read(from_peer, &activity) => result,

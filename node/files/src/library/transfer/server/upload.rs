@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::PeerId;
 use banyan_library::{
     download::RequestId,
     manifest::PackageId,
@@ -50,7 +49,6 @@ const BATCH_PARTS_MAX: usize = 1024;
 /// The writing half of a session.
 pub(crate) struct Upload {
     transfers: Arc<Transfers>,
-    peer: PeerId,
     session: SessionId,
     /// The queue of the peer's requests.
     serve: Serve,
@@ -77,10 +75,9 @@ struct Blocks {
 }
 
 impl Upload {
-    pub(crate) fn new(transfers: Arc<Transfers>, peer: PeerId, session: SessionId) -> Self {
+    pub(crate) fn new(transfers: Arc<Transfers>, session: SessionId) -> Self {
         Self {
             transfers,
-            peer,
             session,
             serve: Serve::default(),
             waiting: None,
@@ -133,7 +130,7 @@ impl Upload {
             }
             Ask::Cancel(id, piece) => {
                 let cancelled = (RequestId(id), Piece(piece));
-                self.serve.handle_cancel(self.peer, cancelled.0, cancelled.1);
+                self.serve.handle_cancel(cancelled.0, cancelled.1);
                 self.passing.remove(&cancelled);
                 self.waiting.take_if(
                     |it| matches!(it, Output::Block { request, piece, .. } if (*request, *piece) == cancelled),
@@ -150,7 +147,7 @@ impl Upload {
         let held = self.transfers.packages.held(package).filter(|held| self.transfers.promises(held, pieces.clone()));
         let Some(held) = held else { return Ok(Some(Answer::Gone(id.0))) };
         let admitted = self.transfers.sessions.admit(self.session);
-        match admitted.and_then(|()| self.serve.handle_request(self.peer, id, held.manifest(), pieces.clone())) {
+        match admitted.and_then(|()| self.serve.handle_request(id, held.manifest(), pieces.clone())) {
             Ok(()) => self.subscribe(id, package, pieces),
             Err(Refused::Busy(after)) => return Ok(Some(Answer::Busy(id.0, after.as_millis() as u32))),
             Err(Refused::Invalid) => return Err(SessionError::Invalid),
@@ -164,7 +161,7 @@ impl Upload {
     }
 
     fn note_progress(&self, served_bytes: u64) {
-        self.transfers.sessions.note(self.session, served_bytes, self.serve.queued_bytes(&self.peer).0);
+        self.transfers.sessions.note(self.session, served_bytes, self.serve.queued_bytes());
     }
 
     /// Waits for the next batch. `None` if there may be one to prepare by now. Cancel-safe.
@@ -222,16 +219,13 @@ impl Upload {
     /// Dequeues the parts of a batch, up to the first byte that has not arrived here. Returns them with their size.
     fn take_parts(&mut self) -> (Vec<Part>, u64) {
         let (mut parts, mut total, mut held) = (Vec::new(), 0, None::<Held>);
-        self.serve.limit_blocks(self.peer, self.batch_bytes);
         while total < self.batch_bytes
             && parts.len() < BATCH_PARTS_MAX
-            && let Some(output) = self.waiting.take().or_else(|| self.serve.poll_output())
+            && let Some(output) = self.waiting.take().or_else(|| self.serve.poll_output(self.batch_bytes))
         {
-            let (peer, request, manifest, piece, offset, bytes) = match output {
-                Output::Block { peer, request, manifest, piece, offset, bytes } => {
-                    (peer, request, manifest, piece, offset, bytes)
-                }
-                Output::End { request, .. } => {
+            let (request, manifest, piece, offset, bytes) = match output {
+                Output::Block { request, manifest, piece, offset, bytes } => (request, manifest, piece, offset, bytes),
+                Output::End { request } => {
                     parts.push(Part::End(request.0));
                     continue;
                 }
@@ -246,14 +240,8 @@ impl Upload {
                 None => 0,
             };
             if taken < bytes {
-                self.waiting = Some(Output::Block {
-                    peer,
-                    request,
-                    manifest,
-                    piece,
-                    offset: offset + taken,
-                    bytes: bytes - taken,
-                });
+                self.waiting =
+                    Some(Output::Block { request, manifest, piece, offset: offset + taken, bytes: bytes - taken });
             } else if manifest.locate(piece).is_none_or(|at| offset + bytes == at.bytes) {
                 self.passing.remove(&(request, piece));
             }
