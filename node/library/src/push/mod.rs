@@ -30,23 +30,15 @@ mod turns;
 /// Maximum number of peers in one push. Each peer takes two bits of memory per piece.
 pub const PEERS_MAX: usize = 4096;
 
-/// Budget for the bytes that are offered but not yet fetched, summed over all peers.
+/// Maximum bytes that a peer is offered beyond those that it has fetched.
 const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
-/// Minimum budget of one peer for bytes that are offered but not yet fetched. A small package may lower it.
+/// Minimum of the same.
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
 /// (factor, minimum): a peer is late after this multiple of the average time per piece, but not before the minimum.
 const LATE_THRESHOLD: (u32, Duration) = (3, Duration::from_secs(1));
 /// The time assumed for a piece before any was fetched.
 const INITIAL_PIECE_TIME: Duration = Duration::from_secs(3);
-
-/// The bytes to offer each of `peers` beyond those that it has fetched. This is half a second of a fast link. For a
-/// small package it is little more than the peer's share, so that each piece leaves the source once.
-#[must_use]
-pub fn ahead_bytes(package_bytes: u64, peers: usize) -> u64 {
-    let peers = peers.max(1) as u64;
-    (AHEAD_BYTES / peers).max(PEER_AHEAD_BYTES_MIN).min((package_bytes / peers).max(1024 * 1024))
-}
 
 /// The pieces that a package's source offers to each peer. Takes about 8 bytes a piece.
 #[derive(Debug)]
@@ -58,7 +50,6 @@ pub struct Offers {
     had: Box<[u16]>,
     /// The pieces that a peer has got after it was offered them.
     sent: PieceSet,
-    ahead_bytes: u64,
     /// The time that a peer waits for a piece from the source, as an exponentially weighted moving average.
     time: Duration,
     peers: BTreeMap<PeerId, Peer>,
@@ -67,7 +58,7 @@ pub struct Offers {
     /// Targets that see all pieces and are offered none. Their pieces count neither in `copies` nor in `had`.
     exempt: BTreeSet<PeerId>,
     none: PieceSet,
-    /// Whether the targets form a ring. Otherwise all of them are fed at once.
+    /// Whether the targets form a ring. A single target does not, and is offered everything at once.
     is_ring: bool,
     turn: Option<Turn>,
 }
@@ -108,14 +99,10 @@ impl Peer {
 }
 
 impl Offers {
-    /// Creates the state of a push to the targets `meant`, for a package with pieces of `sizes`. Each peer is offered
-    /// about `ahead_bytes` more than it has fetched, so that it never waits for an offer.
+    /// Creates the state of a push to the targets `meant`, for a package with pieces of `sizes`.
     #[must_use]
-    pub fn new(
-        sizes: impl IntoIterator<Item = u32>,
-        ahead_bytes: u64,
-        meant: impl IntoIterator<Item = PeerId>,
-    ) -> Self {
+    pub fn new(sizes: impl IntoIterator<Item = u32>, meant: impl IntoIterator<Item = PeerId>) -> Self {
+        let meant: BTreeSet<PeerId> = meant.into_iter().collect();
         let sizes: Box<[u32]> = sizes.into_iter().collect();
         let counts: Box<[u16]> = vec![0; sizes.len()].into();
         Self {
@@ -124,22 +111,13 @@ impl Offers {
             sent: PieceSet::empty(sizes.len() as u32),
             none: PieceSet::empty(sizes.len() as u32),
             sizes,
-            ahead_bytes: ahead_bytes.max(1),
             time: INITIAL_PIECE_TIME,
             peers: BTreeMap::new(),
-            meant: meant.into_iter().collect(),
+            is_ring: meant.len() != 1,
+            meant,
             exempt: BTreeSet::new(),
-            is_ring: false,
             turn: None,
         }
-    }
-
-    /// Creates the state of a push to targets that form a ring.
-    #[must_use]
-    pub fn for_ring(sizes: impl IntoIterator<Item = u32>, meant: impl IntoIterator<Item = PeerId>) -> Self {
-        let offers = Self::new(sizes, u64::MAX, meant);
-        // A single target is offered everything at once.
-        Self { is_ring: offers.meant.len() != 1, ..offers }
     }
 
     /// Lets the target `peer` see all pieces for the rest of the push. The pieces that it was offered are offered to others.
@@ -259,14 +237,8 @@ impl Offers {
         self.is_ring && self.exempt.is_empty() && best > 0 && self.peers.values().all(keeps_up)
     }
 
-    /// The number of peers that have the whole package, and the number of all peers.
-    #[must_use]
-    pub fn complete(&self) -> (usize, usize) {
-        (self.peers.values().filter(|peer| peer.have.is_full()).count(), self.peers.len())
-    }
-
-    /// The next offer, as (peer, pieces). Pieces that were never offered go first, to the peer with the fewest pending
-    /// bytes. After that, overdue pieces are offered a second time.
+    /// The next offer, as (peer, pieces). Pieces that were never offered go first, to the peer whose turn
+    /// it is. After that, overdue pieces are offered a second time.
     pub fn poll_offer(&mut self, now: Instant) -> Option<(PeerId, Range<u32>)> {
         let fresh = self.copies.iter().position(|copies| *copies == 0);
         let (id, first, most) = match fresh {
@@ -274,13 +246,7 @@ impl Offers {
                 let (id, bytes) = self.next_fed(now)?;
                 (id, first as u32, bytes)
             }
-            Some(first) => {
-                let ahead_bytes = if self.is_scarce() { 1 } else { self.ahead_bytes };
-                let open = self.offered().filter(|(_, peer)| peer.open_bytes < ahead_bytes);
-                let (id, _) = open.min_by_key(|(_, peer)| peer.open_bytes)?;
-                // Offer half of `ahead_bytes`, so that the next offer arrives before the peer has fetched this one.
-                (*id, first as u32, self.ahead_bytes.div_ceil(2))
-            }
+            Some(first) => (*self.offered().next()?.0, first as u32, u64::MAX),
             None => {
                 let (id, piece) = self.second(now)?;
                 // The ring's targets have few other ways to a run of small pieces.
@@ -299,13 +265,6 @@ impl Offers {
             end += 1;
         }
         Some((id, first..end))
-    }
-
-    /// Whether the pieces that were never offered are needed as first offers for the targets that are still to come. Only idle
-    /// peers get them then. Targets without an offer would all fetch the same piece from the first peer that has one.
-    fn is_scarce(&self) -> bool {
-        let awaited = self.meant.len().saturating_sub(self.peers.len());
-        self.copies.iter().filter(|copies| **copies == 0).nth(awaited).is_none()
     }
 
     /// A peer and an overdue piece for a second offer.

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
@@ -9,56 +9,44 @@ fn peer(number: u8) -> PeerId {
 }
 
 #[test]
-fn each_piece_leaves_once_before_any_leaves_twice() {
-    let mut now = Instant::now();
-    let mut offers = Offers::new([10; 40], 80, []);
-    (0..5).for_each(|number| assert!(offers.handle_up(now, peer(number), PieceSet::empty(40))));
-    let first: Vec<_> = std::iter::from_fn(|| offers.poll_offer(now)).collect();
-    // Five peers, 8 pieces each, 4 at a time.
-    assert_eq!(first.len(), 10);
-    let mut offered: Vec<u32> = first.iter().flat_map(|(_, pieces)| pieces.clone()).collect();
-    offered.sort_unstable();
-    assert_eq!(offered, (0..40).collect::<Vec<_>>());
-    // Who has fetched all of it gets the rest from the others.
-    let (who, _) = first[0].clone();
-    now += Duration::from_millis(500);
-    first.iter().filter(|(peer, _)| *peer == who).for_each(|(_, pieces)| offers.handle_has(now, &who, pieces.clone()));
-    assert_eq!(offers.poll_offer(now), None);
-    // The others are slow, all at once: each piece of theirs goes to it, one by one, and to nobody else.
-    now += LATE_THRESHOLD.0 * INITIAL_PIECE_TIME;
-    let (again, more) = offers.poll_offer(now).expect("more");
-    assert_eq!((again, more.len()), (who, 1));
-    assert!(first.iter().any(|(peer, pieces)| *peer != who && pieces.contains(&more.start)));
-    assert_eq!(offers.poll_offer(now), None);
+fn a_single_target_is_offered_everything_at_once() {
+    let now = Instant::now();
+    let mut offers = Offers::new([PIECE_BYTES; 200], [peer(1)]);
+    assert!(offers.handle_up(now, peer(1), PieceSet::empty(200)));
+    assert_eq!([offers.poll_offer(now), offers.poll_offer(now)], [Some((peer(1), 0..200)), None]);
 }
 
 #[test]
-fn what_a_slow_peer_was_offered_goes_to_another_soon_after_what_is_usual() {
+fn each_piece_leaves_once_before_any_leaves_twice() {
     let mut now = Instant::now();
-    let mut offers = Offers::new([10; 40], 10, []);
-    (0..2).for_each(|number| assert!(offers.handle_up(now, peer(number), PieceSet::empty(40))));
-    // Each fetches a piece of the source in half a second, and at once what the other has.
-    let (slow, quick, last) = loop {
-        let (to, pieces) = offers.poll_offer(now).expect("more");
-        let other = if to == peer(0) { peer(1) } else { peer(0) };
-        if pieces.end == 40 {
-            break (to, other, pieces);
-        }
+    let mut offers = Offers::new([PIECE_BYTES; 40], (0..5).map(peer));
+    (0..5).for_each(|number| assert!(offers.handle_up(now, peer(number), PieceSet::empty(40))));
+    let mut offered = Vec::new();
+    // No target passes anything on.
+    while offered.len() < 40 {
         now += Duration::from_millis(500);
-        [to, other].iter().for_each(|peer| offers.handle_has(now, peer, pieces.clone()));
-    };
-    assert_ne!(slow, quick);
-    now += Duration::from_millis(700);
-    assert_eq!(offers.poll_offer(now), None);
-    now += Duration::from_secs(2);
-    assert_eq!(offers.poll_offer(now), Some((quick, last)));
-    assert_eq!(offers.poll_offer(now), None);
+        if let Some((to, pieces)) = offers.poll_offer(now) {
+            offered.extend(pieces.clone());
+            offers.handle_has(now, &to, pieces);
+        }
+    }
+    assert_eq!(offered, (0..40).collect::<Vec<_>>());
+}
+
+#[test]
+fn what_a_slow_peer_was_offered_goes_to_another() {
+    let mut now = Instant::now();
+    let mut offers = Offers::new([PIECE_BYTES], (0..2).map(peer));
+    (0..2).for_each(|number| assert!(offers.handle_up(now, peer(number), PieceSet::empty(1))));
+    assert_eq!([offers.poll_offer(now), offers.poll_offer(now)], [Some((peer(1), 0..1)), None]);
+    now += LATE_THRESHOLD.0 * INITIAL_PIECE_TIME;
+    assert_eq!([offers.poll_offer(now), offers.poll_offer(now)], [Some((peer(0), 0..1)), None]);
 }
 
 #[test]
 fn a_ring_that_has_paused_is_not_fed_everywhere_at_once() {
     let mut now = Instant::now();
-    let mut offers = Offers::for_ring([PIECE_BYTES; 4], (0..20).map(peer));
+    let mut offers = Offers::new([PIECE_BYTES; 4], (0..20).map(peer));
     assert!(offers.handle_up(now, peer(0), PieceSet::full(4)));
     for number in 1..20 {
         assert!(offers.handle_up(now, peer(20 - number), PieceSet::empty(4)));
@@ -78,7 +66,7 @@ fn a_ring_that_has_paused_is_not_fed_everywhere_at_once() {
 #[test]
 fn a_ring_that_is_updated_keeps_up_by_the_new_pieces_alone() {
     let now = Instant::now();
-    let mut offers = Offers::for_ring([PIECE_BYTES; 100], (0..3).map(peer));
+    let mut offers = Offers::new([PIECE_BYTES; 100], (0..3).map(peer));
     for number in 0..3 {
         assert!(offers.handle_up(now, peer(number), PieceSet::empty(100)));
         offers.handle_has(now, &peer(number), 0..90);
@@ -97,7 +85,7 @@ fn a_ring_that_is_updated_keeps_up_by_the_new_pieces_alone() {
 #[test]
 fn who_gets_nothing_from_others_gets_all_from_the_source() {
     let mut now = Instant::now();
-    let mut offers = Offers::new([10; 20], 40, []);
+    let mut offers = Offers::new([PIECE_BYTES; 20], [peer(1), peer(2)]);
     assert!(offers.handle_up(now, peer(1), PieceSet::full(20)));
     assert!(offers.handle_up(now, peer(2), PieceSet::empty(20)));
     assert_eq!(offers.poll_offer(now), None);
@@ -106,87 +94,30 @@ fn who_gets_nothing_from_others_gets_all_from_the_source() {
         let (to, pieces) = offers.poll_offer(now).expect("more");
         assert_eq!((to, pieces.len()), (peer(2), 1));
         offers.handle_has(now, &to, pieces);
-        assert_eq!(offers.have_bytes(&to), 10 * count);
+        assert_eq!(offers.have_bytes(&to), u64::from(PIECE_BYTES) * count);
     }
-    assert_eq!(offers.complete(), (2, 2));
 }
 
 #[test]
 fn what_left_with_its_peer_is_offered_again() {
     let now = Instant::now();
-    let mut offers = Offers::new([10; 4], 1000, []);
+    let mut offers = Offers::new([10; 4], [peer(1), peer(2)]);
     assert!(offers.handle_up(now, peer(1), PieceSet::empty(4)));
     assert_eq!(offers.poll_offer(now), Some((peer(1), 0..4)));
     assert!(offers.handle_up(now, peer(2), PieceSet::empty(4)));
-    assert_eq!((offers.poll_offer(now), offers.complete()), (None, (0, 2)));
+    assert_eq!(offers.poll_offer(now), None);
     offers.handle_down(&peer(1));
     assert_eq!(offers.poll_offer(now), Some((peer(2), 0..4)));
     offers.handle_has(now, &peer(2), 0..9);
-    assert_eq!(offers.complete(), (1, 1));
+    assert_eq!(offers.have_bytes(&peer(2)), 40);
     assert!(!offers.handle_up(now, peer(3), PieceSet::empty(5)));
-}
-
-/// Simulates a push in steps of 100 ms. In each step the source sends one offered piece, and each peer sends one piece
-/// that another peer lacks. Returns the steps until all are complete, and the number of pieces that the source sent.
-fn spread(peers: usize, pieces: u32) -> (u32, u32) {
-    const PIECE: u32 = 1024 * 1024;
-    let mut now = Instant::now();
-    let bytes = u64::from(pieces) * u64::from(PIECE);
-    let mut offers = Offers::new((0..pieces).map(|_| PIECE), ahead_bytes(bytes, peers), []);
-    let ids: Vec<PeerId> = (0..peers).map(|number| peer(number as u8)).collect();
-    ids.iter().for_each(|id| assert!(offers.handle_up(now, *id, PieceSet::empty(pieces))));
-    let mut offered = vec![VecDeque::new(); peers];
-    let mut have = vec![PieceSet::empty(pieces); peers];
-    let (mut steps, mut sent) = (0, 0);
-    while have.iter().any(|have| !have.is_full()) {
-        while let Some((to, run)) = offers.poll_offer(now) {
-            offered[ids.iter().position(|id| *id == to).expect("a peer")].extend(run);
-        }
-        let mut came = Vec::new();
-        for turn in 0..peers {
-            let to = (steps as usize + turn) % peers;
-            while offered[to].pop_front_if(|piece| have[to].contains(Piece(*piece))).is_some() {}
-            if let Some(piece) = offered[to].pop_front() {
-                came.push((to, piece));
-                sent += 1;
-                break;
-            }
-        }
-        for from in 0..peers {
-            let lacks = |to: usize, piece: u32| !have[to].contains(Piece(piece)) && !came.contains(&(to, piece));
-            let turns = (0..peers).map(|turn| (from + steps as usize + turn) % peers);
-            let copies = |piece: &Piece| have.iter().filter(|have| have.contains(*piece)).count();
-            let find = |to: usize| {
-                let useful = have[from].iter().filter(|piece| lacks(to, piece.0));
-                useful.min_by_key(copies).map(|piece| (to, piece.0))
-            };
-            let found = turns.filter(|to| *to != from).find_map(find);
-            came.extend(found);
-        }
-        now += Duration::from_millis(100);
-        for (to, piece) in came {
-            have[to].insert(Piece(piece));
-            offers.handle_has(now, &ids[to], piece..piece + 1);
-        }
-        steps += 1;
-    }
-    (steps, sent)
-}
-
-#[test]
-fn source_sends_little_more_than_one_copy_to_many() {
-    for (peers, pieces) in [(2, 60), (5, 100), (20, 128), (40, 100)] {
-        let (steps, sent) = spread(peers, pieces);
-        assert!(sent * 10 <= pieces * 13, "{peers} peers: {sent} pieces sent of {pieces}");
-        assert!(steps * 10 <= pieces * 14, "{peers} peers: {steps} steps for {pieces} pieces");
-    }
 }
 
 proptest! {
     #[test]
     fn the_counts_are_those_of_the_peers(steps in prop::collection::vec((0u8..5, 0u8..4, 0u32..30, 0u32..9), 0..99)) {
         let mut now = Instant::now();
-        let mut offers = Offers::new([7; 30], 70, []);
+        let mut offers = Offers::new([7; 30], (0..4).map(peer));
         for (step, number, first, count) in steps {
             match step {
                 0 => {
@@ -221,7 +152,7 @@ proptest! {
 #[test]
 fn who_is_meant_knows_of_nothing_before_it_is_offered_something() {
     let now = Instant::now();
-    let mut offers = Offers::new([10; 4], 20, [peer(1), peer(2)]);
+    let mut offers = Offers::new([PIECE_BYTES; 4], [peer(1), peer(2)]);
     let counts = |offers: &Offers| [1, 2, 3].map(|number| offers.known(&peer(number)).map(PieceSet::count));
     assert_eq!((counts(&offers), offers.poll_offer(now)), ([Some(0), Some(0), None], None));
     assert!(offers.handle_up(now, peer(1), PieceSet::empty(4)));

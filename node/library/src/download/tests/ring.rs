@@ -28,7 +28,7 @@ impl Room {
     fn new(pieces: u32, targets: usize, link: f64, seed: u64) -> Self {
         let mut sim = Sim::new(large_file(pieces), seed);
         sim.add_full(link, link);
-        let mut offers = Offers::for_ring(sim.manifest.piece_sizes(), (1..=targets).map(peer));
+        let mut offers = Offers::new(sim.manifest.piece_sizes(), (1..=targets).map(peer));
         for node in 1..=targets {
             sim.add_empty(link, link);
             sim.download(node, Config::default());

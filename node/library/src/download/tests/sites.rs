@@ -65,7 +65,7 @@ impl Campus {
     fn pushed(mut self) -> Self {
         let sim = &mut self.sim;
         let targets = 1..sim.nodes.len();
-        let mut offers = Offers::for_ring(sim.manifest.piece_sizes(), targets.clone().map(peer));
+        let mut offers = Offers::new(sim.manifest.piece_sizes(), targets.clone().map(peer));
         targets.for_each(|node| assert!(offers.handle_up(sim.now, peer(node), sim.nodes[node].have.clone())));
         sim.nodes[0].offers = Some(offers);
         self

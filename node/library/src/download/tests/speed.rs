@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use super::sim::*;
-use crate::{
-    download::{Config, Why},
-    push::{Offers, ahead_bytes},
-};
+use crate::download::{Config, Why};
 
 /// A receiver on 4 Gbit/s and sources with these uplinks; all is connected and runs.
 fn world(pieces: u32, uplinks: &[f64], seed: u64) -> (Sim, usize) {
@@ -101,45 +98,6 @@ fn a_source_that_becomes_slow_does_not_hold_up_the_end() {
         );
         assert!(end <= sim.since_start() / 50 + Duration::from_secs(1), "{end:?} of {:?}", sim.since_start());
         assert!(duplicate_bytes(&sim, receiver) <= sim.manifest.bytes() / 100);
-    }
-}
-
-/// Pushes a package to twenty nodes on 1 Gbit/s. Returns the times of one copy that it took, and the sizes that the
-/// source sent.
-fn push_to_twenty(pieces: u32, uplink: f64) -> (f64, f64) {
-    let mut sim = Sim::new(large_file(pieces), 1);
-    let source = sim.add_full(uplink, GBIT);
-    let ahead = ahead_bytes(sim.manifest.bytes(), 20);
-    let mut offers = Offers::new(sim.manifest.piece_sizes(), ahead, []);
-    for node in 1..=20 {
-        sim.add_empty(GBIT, GBIT);
-        sim.download(node, Config::default());
-        offers.handle_up(sim.now, peer(node), sim.nodes[node].have.clone());
-    }
-    sim.nodes[source].offers = Some(offers);
-    for node in 1..=20 {
-        (0..=20).filter(|other| *other != node).for_each(|other| sim.connect(node, other));
-    }
-    sim.offer(source);
-    sim.finish(Duration::from_secs(60));
-    assert_eq!(sim.nodes[source].offers.as_ref().map(Offers::complete), Some((20, 20)));
-    let one_copy = sim.manifest.bytes() as f64 / uplink;
-    let time = sim.since_start().as_secs_f64() / one_copy;
-    let sent = sim.nodes[source].sent as f64 / sim.manifest.bytes() as f64;
-    let twice: u64 = (1..=20).map(|node| duplicate_bytes(&sim, node)).sum();
-    println!(
-        "last of 20 done after {time:.2} × one copy, the source sent {sent:.2} × the size, {} MiB twice",
-        twice / MIB
-    );
-    (time, sent)
-}
-
-#[test]
-fn a_pushed_package_reaches_twenty_nodes_in_little_more_than_the_time_of_one_copy() {
-    for (pieces, uplink) in [(400, GBIT), (128, GBIT / 12.5)] {
-        let (time, sent) = push_to_twenty(pieces, uplink);
-        assert!(time <= 1.4, "{time:.2} × one copy");
-        assert!(sent <= 1.3, "{sent:.2} × the size");
     }
 }
 

@@ -171,7 +171,7 @@ impl Push {
             wave.retain(|peer| *peer != me);
             self.offer_to_self().await;
         }
-        let offers = Offers::for_ring(self.manifest.piece_sizes(), wave.iter().copied());
+        let offers = Offers::new(self.manifest.piece_sizes(), wave.iter().copied());
         let offers = self.offers.insert(watch::Sender::new(offers));
         self.sender.transfers.set_offers(self.manifest.id(), Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
