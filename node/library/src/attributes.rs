@@ -53,7 +53,7 @@ pub struct Attributes {
     /// Of a sending from Unix: its folders and symbolic links, each as (path, mode, modification time).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) exact_entries: Vec<(String, u32, i64)>,
-    /// Of a sending, unless its sender has version 0.2.0 or older.
+    /// Of a sending. Some stored ones have none: see `transaction::legacy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<Terms>,
     /// Whether a sent folder lies one level deep in its package, because it has names that packages keep for themselves.

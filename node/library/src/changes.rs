@@ -11,7 +11,7 @@ pub enum Removal {
     #[serde(rename = "allowed")]
     Allowed,
     /// Nothing. Any other word means this too.
-    // Stored records hold a hash that covers this word. Up to version 0.5.0 it stood for a transfer without `--delete` too.
+    // Stored records hold a hash that covers this word.
     #[default]
     #[serde(other, rename = "guarded")]
     Never,

@@ -19,7 +19,6 @@ pub mod cancel;
 pub mod catalog;
 pub mod cbor;
 mod changes;
-mod disguise;
 pub mod download;
 mod excludes;
 mod instalments;

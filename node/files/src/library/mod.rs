@@ -21,6 +21,7 @@ mod answering;
 mod context;
 mod error;
 mod jobs;
+mod legacy;
 #[cfg(feature = "liars")]
 pub mod liars;
 mod packages;

@@ -1,6 +1,6 @@
 //! What jobs and offers are about: an author's package, or a *sending*, which `banyan send` makes of a file or folder.
 //!
-//! Both travel in the same pieces. [`disguise`](crate::disguise) says how a sending is written where only a package fits.
+//! Both travel in the same pieces. [`title`] says how a sending is written where only a package fits.
 //!
 //! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`roll`] has the state of each [`recipient`].
 //! A receiver follows its [`reception`], and tells others of what it holds in a [`summary`].
@@ -13,6 +13,7 @@ pub(crate) mod rounds;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
+pub(crate) mod title;
 
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use super::{
     home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{INSTALLED_DIR, INSTALLED_MARKER, OUTGOING_MARKER, PACKAGE_MARKER},
-    links,
+    legacy::links,
     receipt::RECEIPT,
     report::{Listing, Report},
 };

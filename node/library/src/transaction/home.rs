@@ -1,15 +1,12 @@
 //! The *home* of a folder that the library has written: the name under which it was put in place.
 //!
 //! Markers are copied and renamed with their folder, so a marker alone does not tell the original from a backup. A
-//! folder that is not at its home belongs to the user. The home is a file of its own, so that the markers stay readable
-//! for versions that record no home.
-
-use std::sync::Arc;
+//! folder that is not at its home belongs to the user.
 
 use super::{Library, PACKAGE_MARKER, TransactionError, layout};
 use crate::{
     path::{PART_BYTES_MAX, fold},
-    store::{Store, StoreError, path_of, read_all, remove_tree, replace_file, write_new},
+    store::{Store, StoreError, path_of, read_all, remove_tree, write_new},
 };
 
 /// The file beside a marker that holds the name of the package's folder.
@@ -22,7 +19,7 @@ pub enum Whereabouts {
     AtHome,
     /// The folder was copied or renamed, and is the user's.
     Moved,
-    /// The folder was fetched by a version that recorded no home.
+    /// The folder has no home on record: see `legacy`.
     Unrecorded,
 }
 
@@ -55,17 +52,5 @@ impl<S: Store> Library<S> {
         layout::check_name(name)?;
         let marker = layout::read_marker(&self.store, self.id, name, PACKAGE_MARKER)?;
         Ok(marker.map(|_| whereabouts(&self.store, name)).transpose()?)
-    }
-
-    /// Records the present name of a fetched folder as its home, if it has none.
-    ///
-    /// # Errors
-    /// The package is busy, the library is read-only, or the disk fails.
-    pub fn record_home(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
-        let _claim = self.claim(name, "a check")?;
-        if self.whereabouts(name)? == Some(Whereabouts::Unrecorded) {
-            replace_file(&self.store, &path_of(name, HOME), name.as_bytes())?;
-        }
-        Ok(())
     }
 }

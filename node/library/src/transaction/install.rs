@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Recovery, Report, TransactionError, Work,
-    carry, home,
-    intent::Target,
-    inventory::{self, Written},
-    layout,
+    carry, home, intent::Target, inventory, layout,
 };
 use crate::{
     manifest::PackageId,
@@ -57,35 +54,6 @@ impl<S: Store> Library<S> {
         Ok(unpack::list(&self.source(name)?, unpacker, limits, cancel)?.remarks)
     }
 
-    /// Creates the missing inventory of a `local/` that version 0.1.0 installed. The files are found by a dry run of
-    /// unpacking. If the dry run fails, all files in `local/` count as the user's.
-    ///
-    /// # Errors
-    /// The name is not valid, the operation was cancelled, or the disk fails.
-    pub fn take_inventory(
-        &self,
-        name: &str,
-        (unpacker, limits): (&dyn Unpacker, Limits),
-        cancel: &Cancel,
-    ) -> Result<(), TransactionError> {
-        let local = layout::local(name);
-        if self.read_only.is_some()
-            || self.installed(name)?.is_none()
-            || inventory::read(&self.store, &local)?.is_some()
-        {
-            return Ok(());
-        }
-        let files = self.source(name).and_then(|source| Ok(unpack::list(&source, unpacker, limits, cancel)?.files));
-        match files {
-            Ok(files) => {
-                let files: Vec<Written> = files.into_iter().map(Written::unchecked).collect();
-                Ok(inventory::replace(&self.store, &local, &files)?)
-            }
-            Err(TransactionError::Cancelled) => Err(TransactionError::Cancelled),
-            Err(_) => Ok(()),
-        }
-    }
-
     /// Hashes the installed files before they are replaced, to find edits that left the modification time unchanged.
     pub(super) fn check_installed(
         &self,
@@ -114,7 +82,7 @@ impl<S: Store> Library<S> {
     }
 
     /// The files to install from a package. For a fetched package, files that users added are left out.
-    fn source(&self, name: &str) -> Result<StoreSource<'_, S>, TransactionError> {
+    pub(super) fn source(&self, name: &str) -> Result<StoreSource<'_, S>, TransactionError> {
         Ok(match self.receipt(name)? {
             Some(receipt) => StoreSource::of_manifest(&self.store, name, &receipt.manifest),
             None => StoreSource::new(&self.store, name)?,

@@ -102,7 +102,7 @@ impl Work {
         self.child_path("substitutes")
     }
 
-    /// The file by which version 0.2.0 says that it may have made links in `new/`.
+    /// The file that says that `new/` may hold [stale links](super::legacy::links).
     pub(super) fn has_links(&self) -> String {
         self.child_path("has-links")
     }

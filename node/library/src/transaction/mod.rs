@@ -56,7 +56,7 @@ mod intent;
 mod inventory;
 mod kept;
 mod layout;
-mod links;
+mod legacy;
 pub(crate) mod mirror;
 mod rebase;
 mod receipt;

@@ -89,7 +89,7 @@ impl<S: Store> Library<S> {
         Ok(layout::read_any_marker(&self.store, name, PACKAGE_MARKER)?.map(|(_, package)| package))
     }
 
-    /// The receipt of a fetched folder. `None` if it has none, as after a fetch by version 0.1.0.
+    /// The receipt of a fetched folder. `None` if it has none.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.

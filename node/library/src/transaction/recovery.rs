@@ -5,10 +5,9 @@ use super::{
     carry::{self, KeepRule, Move},
     intent,
     intent::Target,
-    layout,
+    layout, legacy,
 };
 use crate::{
-    disguise,
     manifest::{MANIFEST_BYTES_MAX, PackageId},
     sentinel::SENTINEL_BYTES_MAX,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
@@ -147,7 +146,7 @@ impl<S: Store> Library<S> {
     ) -> Result<(), TransactionError> {
         let is_sent = || {
             let text = read_all(&self.store, &path_of(new, &self.sentinel), SENTINEL_BYTES_MAX as u64)?;
-            Ok::<_, StoreError>(text.is_some_and(|text| disguise::is_sentinel(&text)))
+            Ok::<_, StoreError>(text.is_some_and(|text| legacy::is_sentinel(&text)))
         };
         let (in_package, in_local) = if intent.old == intent.new || (intent.target == Target::Package && is_sent()?) {
             (KeepRule::None, KeepRule::Settings)

@@ -159,7 +159,7 @@ pub(super) fn copy_folders(package: &dyn Source, into: &mut Sink<'_>) -> Result<
 /// Copies a file of the package as it is.
 pub(super) fn copy(package: &dyn Source, file: &SourceFile, into: &mut Sink<'_>) -> Result<(), UnpackError> {
     let path = file.path.as_str();
-    // A node without support for empty folders has fetched the placeholder as a file.
+    // A stored package may have the placeholder of an empty folder as a file.
     if let Some(folder) = file.path.folder().filter(|_| file.size == 0) {
         return into.dir(folder);
     }

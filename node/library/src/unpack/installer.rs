@@ -43,7 +43,7 @@ struct Treatment<'a> {
 impl Installer {
     /// The installer that is tried first; it unpacks the most.
     pub const FULL: Self = Self::new(true, true, true);
-    /// The installers to try, in order. The third gives the same result as version 0.1.0.
+    /// The installers to try, in order. The third gives the same result as [`Archives::ALL`](super::Archives::ALL).
     const ATTEMPTS: [Self; 5] = [
         Self::FULL,
         Self::new(false, true, true),

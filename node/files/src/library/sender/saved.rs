@@ -169,7 +169,7 @@ impl Sender {
             order.awaited.retain(|peer| known.get(peer).is_none_or(|(_, standing)| *standing != Standing::Able));
         }
         let late = LibraryError::TimedOut(format!("the time for {} is up", order.order.listing.name));
-        // Version 0.3.0 has saved only the seconds.
+        // Some saved orders have only the seconds: see `legacy`.
         order.order.wishes.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
         let mut order = order.remainder(now_s()).ok_or(late)?;
         let relist = move || {

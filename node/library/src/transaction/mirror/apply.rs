@@ -13,7 +13,7 @@ use serde_bytes::ByteBuf;
 use super::{
     Effects, Entry, Library, Mirror, RECORD_BYTES_MAX, Stamp, TransactionError, Update,
     effects::Tally,
-    former, old_copies,
+    old_copies,
     plan::{Replaces, Steps},
     survey::{check_comparable, is_folder_at},
     tree::{self, Rights, Tree, Wanted},
@@ -27,7 +27,7 @@ use crate::{
         Access, Kind, Metadata, Status, Store, StoreError, create_dirs, glance, parent, path_of, read_all, remove_tree,
         replace_file, stretches,
     },
-    transaction::{Work, inventory, layout::SENTINEL_STAGED, modified_ns},
+    transaction::{Work, inventory, layout::SENTINEL_STAGED, legacy, modified_ns},
 };
 
 /// The reason for a hard link that cannot be made.
@@ -168,8 +168,8 @@ impl<S: Store> Library<S> {
         if store.metadata(&path_of(&new, LINKS_DIR))?.is_some() {
             store.rename(&path_of(&new, LINKS_DIR), &work.substitutes())?;
         }
-        // An older version may have begun to commit this download as a package.
-        for own in former::MARKERS.into_iter().chain([SENTINEL_STAGED]) {
+        // A commit of this download as a package may have begun.
+        for own in legacy::mirrors::MARKERS.into_iter().chain([SENTINEL_STAGED]) {
             remove_tree(store, &path_of(&new, own))?;
         }
         store.sync_dir(&new)
@@ -187,10 +187,10 @@ impl<'a, S: Store> Run<'a, S> {
 
     /// Takes the files of a package out of a former mirror. An edited sentinel becomes an old copy.
     fn remove_markers(&mut self, steps: &Steps) -> Result<(), StoreError> {
-        if steps.is_sentinel_edited && former::has_sentinel(self.store, &self.mirror.site.top)? {
+        if steps.is_sentinel_edited && legacy::mirrors::has_sentinel(self.store, &self.mirror.site.top)? {
             self.set_aside(SENTINEL)?;
         }
-        former::remove_markers(self.store, &self.mirror.site.top)
+        legacy::mirrors::remove_markers(self.store, &self.mirror.site.top)
     }
 
     pub(super) fn new(store: &'a S, mirror: Mirror, tree: &'a Tree, again: bool) -> Self {

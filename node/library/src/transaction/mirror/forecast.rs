@@ -6,7 +6,7 @@ use super::{
     Effects, Entry, Library, TransactionError, Update,
     apply::{LINK_FAULT, MODE_FAULT, fault},
     effects::Tally,
-    former, old_copies,
+    old_copies,
     plan::Replaces,
     survey::{check_comparable, nearest_folder, see},
 };
@@ -14,6 +14,7 @@ use crate::{
     changes::{Change, Item},
     sentinel::SENTINEL,
     store::{Kind, Store, StoreError, parent, path_of},
+    transaction::legacy,
 };
 
 /// The mode bit of a folder in which only owners may remove a name.
@@ -49,7 +50,7 @@ impl<S: Store> Library<S> {
                 forecast.opened.insert(path);
             }
         }
-        if steps.is_sentinel_edited && former::has_sentinel(&self.store, &site.top)? {
+        if steps.is_sentinel_edited && legacy::mirrors::has_sentinel(&self.store, &site.top)? {
             let result = forecast.set_aside(SENTINEL);
             forecast.tally.note("", result);
         }

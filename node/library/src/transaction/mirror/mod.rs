@@ -17,7 +17,6 @@ mod audit;
 mod effects;
 mod exact;
 mod forecast;
-mod former;
 mod groups;
 mod kinship;
 mod moves;
@@ -30,7 +29,7 @@ mod settle;
 pub(super) mod staging;
 mod survey;
 mod switches;
-mod tree;
+pub(super) mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +48,7 @@ pub use self::{
 use super::{Library, OWN_DIR, Receipt, TransactionError, inventory::modified_ns};
 use crate::{
     changes::Item,
-    link_list::{LINK_LIST, is_taken},
+    link_list::LINK_LIST,
     manifest::FileEntry,
     sentinel::SENTINEL,
     store::{
@@ -73,20 +72,20 @@ pub struct Mirror {
     pub site: Site,
     /// The last sending.
     pub receipt: Receipt,
-    /// Its [lasting](Wishes::lasting) wishes. They have no name if version 0.3.0 or older has written the record.
+    /// Its [lasting](Wishes::lasting) wishes. They are empty in some records: see `legacy`.
     pub wishes: Wishes,
     /// The Unix time at which it began, by this node's clock. On the disk this is the record's date, so that a repeat which
     /// changes nothing need not write the record.
     pub begun_ms: i64,
-    made: Made,
+    pub(super) made: Made,
     /// What sendings have put here, by path from the top.
-    entries: BTreeMap<String, Entry>,
+    pub(super) entries: BTreeMap<String, Entry>,
     /// For each file of the manifest, the path from the top of its first name.
-    names: Vec<Option<String>>,
+    pub(super) names: Vec<Option<String>>,
     /// Whether the disk stores modes.
-    has_modes: bool,
+    pub(super) has_modes: bool,
     /// Whether the folder is still a package, and this record was made from its hidden files.
-    is_former: bool,
+    pub(super) is_former: bool,
 }
 
 /// The two files of a sending's manifest that lie in no folder.
@@ -103,7 +102,7 @@ pub struct Made {
 /// Something that a sending has put into a mirror.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredEntry", into = "StoredEntry")]
-struct Entry {
+pub(super) struct Entry {
     item: Item,
     /// A stamp at which a file was known to have the item's content.
     stamp: Option<Stamp>,
@@ -111,13 +110,13 @@ struct Entry {
     is_leftover: bool,
 }
 
-/// An [`Entry`] as it is encoded. Only version 0.3.0 uses the last field.
+/// An [`Entry`] as it is encoded. The last field is unused: see [`legacy`](super::legacy).
 #[derive(Serialize, Deserialize)]
 struct StoredEntry(Item, Option<Stamp>, bool, #[serde(default)] bool);
 
 /// The size, modification time, inode number and ctime by which a change is noticed. An inode or ctime of 0 is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Stamp(u64, i64, u64, #[serde(default)] i64);
+pub(super) struct Stamp(pub(super) u64, pub(super) i64, pub(super) u64, #[serde(default)] pub(super) i64);
 
 /// A [`Mirror`] as it is encoded.
 #[derive(Serialize, Deserialize)]
@@ -147,7 +146,7 @@ impl From<Entry> for StoredEntry {
 
 impl Entry {
     /// An entry of the last sending.
-    const fn new(item: Item, stamp: Option<Stamp>) -> Self {
+    pub(super) const fn new(item: Item, stamp: Option<Stamp>) -> Self {
         Self { item, stamp, is_leftover: false }
     }
 }
@@ -169,7 +168,7 @@ impl Stamp {
     }
 
     /// This stamp with a ctime that no file has, so that the file is read before it is trusted.
-    const fn doubted(self) -> Self {
+    pub(super) const fn doubted(self) -> Self {
         Self(self.0, self.1, self.2, i64::MIN)
     }
 
@@ -214,16 +213,6 @@ impl Mirror {
     #[must_use]
     pub fn has(&self, path: &str) -> bool {
         self.entries.contains_key(path)
-    }
-
-    /// Whether all files lie in the subfolder `inner` because one of its names is [taken](is_taken), as version 0.2.0 put them.
-    #[must_use]
-    pub fn is_nested_at(&self, inner: &str) -> bool {
-        let is_around = |path: &String| tree::below(path, inner).or(tree::below(inner, path)).is_some();
-        let mut inside = self.entries.keys().filter_map(|path| tree::below(path, inner));
-        self.site.inner.is_empty()
-            && self.entries.keys().all(is_around)
-            && inside.any(|it| !it.contains('/') && is_taken(it))
     }
 
     fn encode(&self) -> Vec<u8> {

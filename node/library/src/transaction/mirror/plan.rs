@@ -69,7 +69,7 @@ pub(super) struct Steps {
     pub(super) asides: BTreeMap<String, String>,
     /// What comes, each folder before its content.
     pub(super) puts: Vec<(String, Replaces)>,
-    /// The [group](super::groups) that each of the puts is to have. Plans of version 0.3.0 have none.
+    /// The [group](super::groups) that each of the puts is to have. Some stored plans have none: see `legacy`.
     #[serde(default)]
     pub(super) groups: Vec<Option<u32>>,
     /// The files that stay, and get another mode or date.

@@ -2,13 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    Entry, Mirror, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner, tree::below,
-};
+use super::{Entry, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner, tree::below};
 use crate::{
     attributes::{Attributes, folders_of},
     changes::{Change, Item, Removal},
-    link_list::nested_path,
     path::fold,
     store::{Kind, Store, parent},
     wishes::Wishes,
@@ -19,9 +16,9 @@ impl<S: Store> Planner<'_, S> {
     pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
         let Some(mirror) = self.look.earlier else { return Ok(()) };
         let is_repair = !attributes.was_pushed() && mirror.receipt.manifest == receipt.manifest;
-        let source =
-            self.left_subfolder(mirror, attributes).unwrap_or_else(|| attributes.source_in_package(&self.wishes.name));
-        // The sender is told once. Version 0.3.0 has recorded no patterns, and skipped paths are named anyway.
+        let name = &self.wishes.name;
+        let source = mirror.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
+        // The sender is told once. A record without a name has no patterns, and skipped paths are named anyway.
         let is_newly_excluded = !is_repair
             && !mirror.wishes.name.is_empty()
             && mirror.wishes.excludes != self.wishes.excludes
@@ -91,18 +88,6 @@ impl<S: Store> Planner<'_, S> {
             Some(seen) => (seen.found.kind == Kind::Dir) == (entry.item == Item::Folder),
             None => self.is_hidden(path),
         }
-    }
-
-    /// The subfolder in which version 0.2.0 has [nested](Mirror::is_nested_at) all files, if this sending moves them to the top.
-    fn left_subfolder(&self, mirror: &Mirror, attributes: &Attributes) -> Option<String> {
-        let name = &self.wishes.name;
-        let is_nested = |attributes: &Attributes| !attributes.source_in_package(name).is_empty();
-        let was_nested = mirror.is_former || mirror.receipt.attributes.as_ref().is_some_and(is_nested);
-        if name.is_empty() || !was_nested || is_nested(attributes) {
-            return None;
-        }
-        let subfolder = nested_path(name);
-        if mirror.is_nested_at(&subfolder) { Some(subfolder) } else { None }
     }
 
     /// Whether `entry` was changed at the receiver. It is the user's then, and is never removed.

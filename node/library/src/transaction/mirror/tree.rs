@@ -25,18 +25,18 @@ pub struct Site {
 
 /// The entries of a sending, by path from the top. The empty path is the top.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
-    pub(super) wanted: BTreeMap<String, Wanted>,
+pub(in crate::transaction) struct Tree {
+    pub(in crate::transaction) wanted: BTreeMap<String, Wanted>,
     /// For each file of the manifest, its first name. Its other names are hard links to that one.
-    pub(super) names: Vec<Option<String>>,
+    pub(in crate::transaction) names: Vec<Option<String>>,
 }
 
 /// One entry of a sending.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
-    pub(super) item: Item,
+pub(in crate::transaction) struct Wanted {
+    pub(in crate::transaction) item: Item,
     /// The index of a file in the manifest.
-    pub(super) file: Option<usize>,
+    pub(in crate::transaction) file: Option<usize>,
     pub(super) rights: Rights,
     pub(super) modified_ns: Option<i64>,
 }
@@ -85,7 +85,7 @@ impl Site {
 }
 
 /// The rest of `path` after the folder `above`; empty if the two are the same.
-pub(super) fn below<'a>(path: &'a str, above: &str) -> Option<&'a str> {
+pub(in crate::transaction) fn below<'a>(path: &'a str, above: &str) -> Option<&'a str> {
     if above.is_empty() {
         return Some(path);
     }
@@ -191,7 +191,7 @@ impl Tree {
 }
 
 /// The tree of the sending with `receipt` at `site`. `None` if its link list is not valid, or its paths contradict each other.
-pub(super) fn build(site: &Site, receipt: &Receipt, made: &Made) -> Option<Tree> {
+pub(in crate::transaction) fn build(site: &Site, receipt: &Receipt, made: &Made) -> Option<Tree> {
     let manifest = &receipt.manifest;
     let none = Attributes::default();
     let attributes = receipt.attributes.as_ref().unwrap_or(&none);

@@ -28,7 +28,7 @@ pub struct Listing {
     pub name: String,
     /// Its path within the package. Empty if it is the package's folder.
     pub place: String,
-    /// How the links were treated. Version 0.3.0 does not say it.
+    /// How the links were treated. Some saved orders do not say it: see `legacy`.
     #[serde(default)]
     pub(super) treatment: Option<Links>,
     pub(crate) files: Vec<ListedFile>,

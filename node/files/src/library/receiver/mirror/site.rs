@@ -169,7 +169,7 @@ impl Destination {
         if root.is_some() && chosen.is_ok() {
             return chosen;
         }
-        // Earlier versions have put a sending beside what had its name, as `NAME (2)`, and 0.2.0 has changed some names.
+        // An earlier sending may lie under another name: see `legacy`.
         for root in roots {
             let mut tops: Vec<String> = root.all_mirrors().iter().map(|mirror| mirror.site.top.clone()).collect();
             tops.push(root.folder_for_title(&coming.title().name, Some(&coming.sender)));
@@ -194,7 +194,7 @@ impl Destination {
             return Err(LibraryError::NotOwned(format!("{} is a package{way_out}", root.path.join(top).display())));
         }
         let mut inner = coming.attributes().source_in_package(coming.name());
-        // A single file has a folder of its own unless its sender names one. A folder stays where version 0.2.0 has put it.
+        // A single file has a folder of its own unless its sender names one. A nested folder stays so: see `legacy`.
         let is_put_into = coming.wishes().into.is_some()
             && (coming.attributes().was_pushed()
                 || top.contains('/')

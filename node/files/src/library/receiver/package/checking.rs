@@ -36,7 +36,7 @@ impl Receiver {
         self.packages.check_folders(true).await;
         // The folder may have been deleted a moment ago.
         let here = self.packages.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
-        // A sending can be installed only while it lies here as the package that version 0.2.0 has made of it.
+        // A sending can be installed only while it lies here as a package: see `legacy`.
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
         // To fetch the same whole again would take its newer parts back, which only a sender may do.
         let is_users_request = job.pushed.is_none() && job.wishes.get().is_none();

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use super::{Library, Work, inventory::look};
+use super::is_sentinel;
 use crate::{
     attributes::folders_of,
-    disguise,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, Link, LinkList},
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree, walk},
+    transaction::{Library, Work, inventory::look},
 };
 
 /// The link list of the package in `dir`; empty if that is no sending or has none. `None` if it is damaged.
-pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<LinkList>, StoreError> {
+pub(in crate::transaction) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<LinkList>, StoreError> {
     let file = |path, bytes_max: usize| match read_all(store, &path_of(dir, path), bytes_max as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(Some(Vec::new())),
         bytes => bytes,
     };
     match file(LINK_LIST, LINK_LIST_BYTES_MAX)? {
-        Some(bytes) if file(SENTINEL, SENTINEL_BYTES_MAX)?.is_some_and(|text| disguise::is_sentinel(&text)) => {
+        Some(bytes) if file(SENTINEL, SENTINEL_BYTES_MAX)?.is_some_and(|text| is_sentinel(&text)) => {
             Ok(LinkList::decode(&bytes))
         }
         _ => Ok(Some(LinkList::default())),
@@ -26,7 +26,12 @@ pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<LinkList>, S
 }
 
 /// Whether `path` in `dir` is what `link` says.
-pub(super) fn is_there<S: Store>(store: &S, dir: &str, path: &str, link: &Link) -> Result<bool, StoreError> {
+pub(in crate::transaction) fn is_there<S: Store>(
+    store: &S,
+    dir: &str,
+    path: &str,
+    link: &Link,
+) -> Result<bool, StoreError> {
     let place = path_of(dir, path);
     let Some(found) = look(store, &place)? else { return Ok(false) };
     Ok(match link {
@@ -38,7 +43,7 @@ pub(super) fn is_there<S: Store>(store: &S, dir: &str, path: &str, link: &Link) 
 
 impl<S: Store> Library<S> {
     /// Removes the links that an unfinished commit has left in the download in `work`, whose files are `staged`.
-    pub(super) fn remove_stale_links(
+    pub(in crate::transaction) fn remove_stale_links(
         &self,
         work: &Work,
         staged: impl Iterator<Item = String>,

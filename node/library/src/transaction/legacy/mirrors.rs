@@ -5,23 +5,24 @@
 
 use std::collections::BTreeMap;
 
-use super::{Entry, Library, Made, Mirror, Site, Stamp, TransactionError, tree};
+use super::is_sentinel;
 use crate::{
-    disguise,
-    link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR},
+    attributes::Attributes,
+    link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR, is_taken, nested_path},
     scan::KEPT_MANIFEST,
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree},
     transaction::{
-        HOME, PACKAGE_MARKER,
+        HOME, Library, PACKAGE_MARKER, TransactionError,
         inventory::{self, INVENTORY},
+        mirror::{Entry, Made, Mirror, Site, Stamp, tree},
         receipt::RECEIPT,
     },
     wishes::Wishes,
 };
 
 /// The hidden files of a package.
-pub(super) const MARKERS: [&str; 5] = [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY, KEPT_MANIFEST];
+pub(in crate::transaction) const MARKERS: [&str; 5] = [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY, KEPT_MANIFEST];
 
 impl<S: Store> Library<S> {
     /// The record for the folder `name`, if this library has put a sending there as a package.
@@ -64,16 +65,39 @@ impl<S: Store> Library<S> {
     }
 }
 
+impl Mirror {
+    /// Whether all files lie in the subfolder `inner` because one of its names is [taken](is_taken), as version 0.2.0 put them.
+    #[must_use]
+    pub fn is_nested_at(&self, inner: &str) -> bool {
+        let is_around = |path: &String| tree::below(path, inner).or(tree::below(inner, path)).is_some();
+        let mut inside = self.entries.keys().filter_map(|path| tree::below(path, inner));
+        self.site.inner.is_empty()
+            && self.entries.keys().all(is_around)
+            && inside.any(|it| !it.contains('/') && is_taken(it))
+    }
+
+    /// The subfolder in which all files are [nested](Self::is_nested_at), if the sending of `name` moves them to the top.
+    pub(in crate::transaction) fn left_subfolder(&self, name: &str, attributes: &Attributes) -> Option<String> {
+        let is_nested = |attributes: &Attributes| !attributes.source_in_package(name).is_empty();
+        let was_nested = self.is_former || self.receipt.attributes.as_ref().is_some_and(is_nested);
+        if name.is_empty() || !was_nested || is_nested(attributes) {
+            return None;
+        }
+        let subfolder = nested_path(name);
+        if self.is_nested_at(&subfolder) { Some(subfolder) } else { None }
+    }
+}
+
 /// Whether `dir` holds the sentinel of a sending.
-pub(super) fn has_sentinel<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
+pub(in crate::transaction) fn has_sentinel<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
     match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(false),
-        text => Ok(text?.is_some_and(|text| disguise::is_sentinel(&text))),
+        text => Ok(text?.is_some_and(|text| is_sentinel(&text))),
     }
 }
 
 /// Removes from `dir`, durably, the files that made it a package.
-pub(super) fn remove_markers<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
+pub(in crate::transaction) fn remove_markers<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
     if has_sentinel(store, dir)? {
         store.remove_file(&path_of(dir, SENTINEL))?;
     }
