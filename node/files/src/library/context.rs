@@ -31,7 +31,7 @@ pub(crate) struct Context {
     pub(crate) pace: SharedPace,
     /// In tests: tampers with the responses to peers.
     #[cfg(feature = "liars")]
-    pub(crate) liar: super::liars::Liar,
+    pub(crate) hooks: super::liars::Hooks,
     tasks: TaskTracker,
     runtime: Handle,
     /// Set once a folder has been shared, or anything sent. Until then the library runs no background task.
@@ -48,7 +48,7 @@ impl Context {
             stop: CancellationToken::new(),
             pace: SharedPace::new(Instant::now()),
             #[cfg(feature = "liars")]
-            liar: super::liars::Liar::default(),
+            hooks: super::liars::Hooks::default(),
             tasks: TaskTracker::new(),
             runtime: Handle::current(),
             used: SetOnce::new(),

@@ -2,10 +2,12 @@
 
 use std::{fs, path::Path};
 
-use banyan_files::library::liars::{Liar, Lie, PIECES, Told, content, knows_misstated_size, misstate_sizes};
+use banyan_files::library::liars::{has_caught_liar, knows_misstated_size, misstate_sizes};
 use banyan_node::{Library, Node, library::piece::PIECE_BYTES, views::library::JobView};
 use banyan_testkit::{asynchronous::eventually, listen_address};
 use tempfile::TempDir;
+
+use super::liar::{Liar, Lie, PIECES, Told, content};
 
 /// More than fits into all buffers between two nodes, and far less than goes over a link until it is idle.
 const REPEATED_BYTES_MAX: u64 = 96 << 20;
@@ -202,7 +204,7 @@ async fn who_lies_about_a_manifest_or_a_size_is_left_out_and_the_others_bring_al
     let world = World::start().await;
     for lie in [Lie::OtherManifest, Lie::LongManifest] {
         let target = world.target().await;
-        let caught = |_: &str, _| Liar::of(&target.library()).has_caught();
+        let caught = |_: &str, _| has_caught_liar(&target.library());
         let outcome = world.fetch(&target, lie, Lie::Waits, caught).await;
         assert!(outcome.told.manifests > 0, "{lie:?}");
         assert_eq!(outcome.state, "quarantined: it broke the protocol", "{lie:?}");

@@ -6,6 +6,7 @@ mod faults;
 mod fetching;
 mod folders;
 mod keeping;
+mod liar;
 mod liars;
 mod nodes;
 mod pushing;

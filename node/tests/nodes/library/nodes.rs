@@ -6,13 +6,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_files::library::liars::{Liar, Lie};
 use banyan_node::{
     Accept, Builder, Library, LibraryError, Node, Selector,
     views::library::{JobView, VersionView},
 };
 use banyan_testkit::{LIMIT, asynchronous::eventually, listen_address};
 use tokio::runtime::Runtime;
+
+use super::liar::{Liar, Lie};
 
 pub(crate) struct Shared {
     pub(crate) node: Node,

@@ -106,7 +106,7 @@ impl Transfers {
                 (peer, Err(reason)) => {
                     logging::warn!(%peer, reason, "a source sent an invalid manifest");
                     #[cfg(feature = "liars")]
-                    self.cx.liar.has_caught_another();
+                    self.cx.hooks.has_caught_liar.store(true, std::sync::atomic::Ordering::Relaxed);
                     liars.insert(peer);
                 }
             }

@@ -92,7 +92,7 @@ impl Upload {
     /// Serves the peer's `asks` for pieces, and writes the other `answers` ahead of them, until the stream fails.
     pub(crate) async fn run(
         mut self,
-        mut stream: impl AsyncWrite + Unpin,
+        mut stream: impl AsyncWrite + Unpin + Send,
         mut asks: mpsc::Receiver<Ask>,
         mut answers: mpsc::Receiver<Vec<u8>>,
     ) -> Result<(), SessionError> {
@@ -283,7 +283,7 @@ impl Upload {
 
     async fn write_blocks(
         &mut self,
-        stream: &mut (impl AsyncWrite + Unpin),
+        stream: &mut (impl AsyncWrite + Unpin + Send),
         Blocks { batch, bytes, parcel }: Blocks,
     ) -> Result<(), SessionError> {
         let (begun, wire_bytes) = (Instant::now(), batch.len() as u64);
@@ -301,15 +301,22 @@ impl Upload {
         Ok(())
     }
 
-    async fn write_answer(&self, stream: &mut (impl AsyncWrite + Unpin), out: Vec<u8>) -> Result<(), SessionError> {
+    async fn write_answer(
+        &self,
+        stream: &mut (impl AsyncWrite + Unpin + Send),
+        out: Vec<u8>,
+    ) -> Result<(), SessionError> {
         let mut batch = Batch::default();
         batch.push(&out.into());
         self.write(stream, batch).await
     }
 
-    async fn write(&self, stream: &mut (impl AsyncWrite + Unpin), mut batch: Batch) -> Result<(), SessionError> {
+    async fn write(&self, stream: &mut (impl AsyncWrite + Unpin + Send), mut batch: Batch) -> Result<(), SessionError> {
         #[cfg(feature = "liars")]
-        self.transfers.cx.liar.change(&mut batch, stream).await?;
+        if let Some(tamper) = self.transfers.cx.hooks.tamper.get() {
+            let frames = tamper.rewrite(batch.take().concat(), stream).await?;
+            batch.push(&frames.into());
+        }
         write_batch(stream, &mut batch).await.map_err(|error| match error {
             WriteError::Io(error) => error.into(),
             WriteError::TimedOut => SessionError::Stuck,
