@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+
 use super::path::PackagePath;
 
 /// The default name of the sentinel.
@@ -28,7 +30,7 @@ pub enum TitleError {
     /// The sentinel is too large.
     #[error("the version file is larger than 65536 bytes")]
     Large,
-    /// The sentinel's text encoding is invalid or cannot be determined.
+    /// The sentinel's text encoding is invalid.
     #[error("the encoding of the version file is unknown: save it as UTF-8")]
     Encoding,
     /// The name or version is missing, too long or has control characters.
@@ -65,29 +67,35 @@ impl Title {
         if sentinel.len() > SENTINEL_BYTES_MAX {
             return Err(TitleError::Large);
         }
-        let text = to_ascii_compatible(sentinel)?;
-        let field = |key| values(&text, key).next().transpose();
+        let field = |key| values(sentinel, key).map(|values| values.into_iter().next());
         Self::new(&field("name")?.unwrap_or_else(|| folder.to_owned()), &field("version")?.unwrap_or_default())
     }
 }
 
 /// The comma-separated patterns in the sentinel's `unpack=…` lines. `None` if it has no such line.
 pub(crate) fn unpack_patterns(sentinel: &[u8]) -> Result<Option<Vec<String>>, TitleError> {
-    let text = to_ascii_compatible(sentinel)?;
-    let lines: Vec<String> = values(&text, "unpack").collect::<Result<_, _>>()?;
+    let lines = values(sentinel, "unpack")?;
     let patterns =
         lines.iter().flat_map(|line| line.split(',')).map(|it| it.trim().trim_matches('"').replace('\\', "/"));
     let patterns = patterns.filter(|pattern| !pattern.is_empty() && !pattern.eq_ignore_ascii_case("none"));
     Ok((!lines.is_empty()).then(|| patterns.collect()))
 }
 
-/// The values of all `key=…` lines in `text`, without comments and quotes.
-fn values<'a>(text: &'a [u8], key: &'a str) -> impl Iterator<Item = Result<String, TitleError>> + 'a {
-    text.split(|byte| matches!(byte, b'\r' | b'\n')).filter_map(move |line| {
-        let (found, value) = line.split_at(line.iter().position(|byte| *byte == b'=')?);
-        let plain = || Ok(decode(without_comment(&value[1..]))?.trim().trim_matches('"').to_owned());
-        found.trim_ascii().eq_ignore_ascii_case(key.as_bytes()).then(plain)
-    })
+/// The values of all `key=…` lines in `sentinel`, without comments and quotes.
+fn values(sentinel: &[u8], key: &str) -> Result<Vec<String>, TitleError> {
+    // Only UTF-16 has zero bytes. Other text is decoded value by value, so that a stray byte in a comment does not change a title.
+    let wide = if sentinel.contains(&0) { Some(decode(sentinel)?) } else { None };
+    let text = wide.as_deref().map_or(sentinel, str::as_bytes);
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let mut values = Vec::new();
+    for line in text.split(|byte| matches!(byte, b'\r' | b'\n')) {
+        if let Some(at) = line.iter().position(|byte| *byte == b'=')
+            && line[..at].trim_ascii().eq_ignore_ascii_case(key.as_bytes())
+        {
+            values.push(decode(without_comment(&line[at + 1..]))?.trim().trim_matches('"').to_owned());
+        }
+    }
+    Ok(values)
 }
 
 /// Strips a trailing comment, which begins with `;` or `#` after a space and outside quotes. `Game #2` has no comment.
@@ -103,53 +111,16 @@ fn without_comment(value: &[u8]) -> &[u8] {
     value
 }
 
-/// Converts the text to an ASCII-compatible encoding, without a byte-order mark.
-fn to_ascii_compatible(bytes: &[u8]) -> Result<Cow<'_, [u8]>, TitleError> {
-    let from_utf16 = |bytes: &[u8], number: fn([u8; 2]) -> u16| {
-        let (units, []) = bytes.as_chunks() else { return Err(TitleError::Encoding) };
-        let chars = char::decode_utf16(units.iter().copied().map(number));
-        let text: String = chars.collect::<Result<_, _>>().map_err(|_| TitleError::Encoding)?;
-        Ok(text.into_bytes().into())
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest.into()),
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        // A zero byte next to the first letter means UTF-16 without a byte-order mark.
-        [1..=255, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => from_utf16(bytes, u16::from_be_bytes),
-        _ => Ok(bytes.into()),
-    }
-}
-
-/// Decodes UTF-8 or Windows-1252. The code page is not declared, so text is refused if it does not look like a western
-/// language, or if it looks like damaged UTF-8.
+/// Decodes UTF-8, UTF-16 or Windows-1252. A byte-order mark decides, if there is one.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TitleError> {
-    if let Ok(text) = std::str::from_utf8(bytes) {
-        return Ok(text.into());
-    }
-    let text = decode_windows_1252(bytes);
-    let foreign = text.chars().filter(|char| !char.is_ascii()).count();
-    let own = text.chars().filter(char::is_ascii_alphanumeric).count();
-    // In Shift JIS, the first byte of each katakana letter decodes to this character.
-    let is_japanese = text.contains('ƒ');
-    if foreign > own || is_japanese || !bytes.utf8_chunks().all(|chunk| chunk.valid().is_ascii()) {
-        return Err(TitleError::Encoding);
-    }
-    Ok(text.into())
-}
-
-/// Decodes Windows-1252, the "ANSI" of western Europe and America. Undefined bytes become control characters.
-fn decode_windows_1252(bytes: &[u8]) -> String {
-    const FROM_80: [char; 32] = [
-        '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}', '‘',
-        '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
-    ];
-    let char = |byte: &u8| match byte {
-        0x80..=0x9f => FROM_80[usize::from(byte - 0x80)],
-        _ => char::from(*byte),
+    let encoding = match bytes {
+        [1..=255, 0, ..] => UTF_16LE,
+        [0, 1..=255, ..] => UTF_16BE,
+        _ if str::from_utf8(bytes).is_ok() => UTF_8,
+        _ => WINDOWS_1252,
     };
-    bytes.iter().map(char).collect()
+    let (text, _, is_malformed) = encoding.decode(bytes);
+    if is_malformed { Err(TitleError::Encoding) } else { Ok(text) }
 }
 
 /// Whether `name` equals `sentinel`, ignoring ASCII case as Windows does.
@@ -214,19 +185,14 @@ mod tests {
             ("UTF-16 without a mark", wide(b"", u16::to_le_bytes)),
             ("UTF-16 without a mark, big end first", wide(b"", u16::to_be_bytes)),
             ("Windows-1252", windows_1252.to_vec()),
+            ("UTF-8 with a stray byte", [text.as_bytes(), b"; \xff"].concat()),
             ("line ends of old Macs", text.replace("\r\n", "\r").into_bytes()),
         ] {
             let expected = Title { name: "Übung – 1".to_owned(), version: "2".to_owned() };
             assert_eq!(Title::read(&bytes, "folder"), Ok(expected), "{encoding}");
         }
-        // Cut off, half a pair, Russian, Japanese, and a stray byte in UTF-8.
-        for damaged in [
-            &b"\xff\xfev\0e"[..],
-            b"\xff\xfe\x00\xd8",
-            b"version=1\nname=\xc8\xe3\xf0\xe0",
-            b"version=1\nname=\x83e\x83X\x83g",
-            b"version=1\nname=Caf\xc3\xa9 \xff",
-        ] {
+        // Cut off, and half a pair.
+        for damaged in [&b"\xff\xfev\0e"[..], b"\xff\xfe\x00\xd8"] {
             assert_eq!(Title::read(damaged, "folder"), Err(TitleError::Encoding), "{damaged:?}");
         }
         assert_eq!(Title::read(b"version=1\x81", "folder"), Err(TitleError::Field("the version")));
