@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, hint::black_box, time::Instant};
 
 use banyan_gossip::{PeerId, Presence, RelayPolicy, Row};
-use banyan_node::{
-    Mode,
+use banyan_node::Mode;
+use banyan_proto::{
     relay::{
         Decoder, Pull, Start, Track, TrackConfig, frame,
         track::{Read, ReaderKind},

@@ -15,8 +15,6 @@
 //! [`Builder::key_file`], and find the others by multicast DNS.
 //!
 //! ```
-//! # #[cfg(not(feature = "embed"))] fn main() {}
-//! # #[cfg(feature = "embed")]
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     use banyan_node::{Item, Node, PublishOptions, SubscribeOptions, TrackName};
@@ -67,42 +65,16 @@
 //! The library logs with `tracing`. It installs no logger, and writes nothing to standard output.
 //!
 //! # Features
+//! Without features, the crate has only the node.
+//!
 //! | feature | what it adds |
 //! |---|---|
-//! | none | the state machines alone, which simulators drive |
-//! | `embed` | `Node`, with sockets and files |
 //! | `net` (default) | the local HTTP API and the command line |
 //! | `video` (default) | the servers for video players and cameras |
 //! | `mqtt` (default) | the MQTT server |
-//!
-//! # Inner modules
-//! The modules `mesh`, `relay`, `count`, `library`, `net` and `cli` are for simulators and fuzzers, and are left out of these pages.
-//! Code that uses their released items will keep compiling, but they may lack new features. The first four come from
-//! [`banyan_proto`] and [`banyan_library`].
 
 // The links above lead to items of the default features.
 #![cfg_attr(not(feature = "video"), allow(rustdoc::broken_intra_doc_links))]
-
-#[doc(inline)]
-pub use banyan_proto::{admission, streams, views};
-pub use banyan_proto::{count, mesh, relay};
-
-/// Packages without IO: manifests, pieces, catalogs, downloads and transactions. [`banyan_library`] describes how they fit together.
-pub mod library {
-    pub use banyan_library::{
-        bitfield, cancel, catalog, download, journal, manifest, path, piece, push, scan, sentinel, serve, store,
-        transaction, unpack, wire,
-    };
-}
-
-/// Audio and video without IO: start points for late viewers, and remuxing. [`banyan_media`] lists the containers.
-pub mod media {
-    pub use banyan_media::{Container, Cutter, Piece, remux};
-}
-
-pub mod rtmp;
-#[cfg(feature = "video")]
-pub mod rtsp;
 
 #[cfg(feature = "net")]
 pub mod api;
@@ -112,29 +84,56 @@ pub mod cli;
 mod client;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
-#[cfg(feature = "embed")]
-pub mod net;
-#[cfg(feature = "embed")]
+#[cfg(feature = "video")]
+pub mod rtmp;
+#[cfg(feature = "video")]
+pub mod rtsp;
 pub mod topics;
 
-pub use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName};
-#[doc(inline)]
-pub use banyan_library::push::{Accept, Targets};
-pub use banyan_proto::history::{Keep, Position, PositionError};
-#[doc(inline)]
-pub use banyan_proto::relay::{Framing, Integrity, Mark, Mode};
-pub use banyan_tree::{Right, Rule, RuleError, Rules};
+/// Mesh keys and invitations. [`Builder::key`] and [`Builder::join`] take them, and [`Admission`] changes them on a running node.
+pub mod admission {
+    #[doc(inline)]
+    pub use banyan_proto::admission::{
+        Fingerprint, InvalidKey, InvalidKeys, InvalidToken, InviteId, Keyring, KeyringError, MeshKey, Token,
+    };
+}
+
+/// Finds the headers and start points in audio and video, for [`Publisher::send_marked`].
+pub mod media {
+    #[doc(inline)]
+    pub use banyan_media::{Container, Cutter, Piece};
+}
+
+/// The settings, messages and errors of typed streams. [`StreamHandle`] has an example.
+pub mod streams {
+    #[doc(inline)]
+    pub use banyan_proto::streams::{
+        CloseBehavior, Message, OpenError, Reliability, StreamConfig, StreamId, StreamStats, TrySendError,
+        stream_id_from_key,
+    };
+}
+
 #[cfg(feature = "video")]
 #[doc(inline)]
 pub use banyan_video::ingest::permanent::PermanentSource;
-#[cfg(feature = "embed")]
 #[doc(inline)]
 pub use {
     banyan_files::library::{Library, LibraryError, Selector},
+    banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName},
+    banyan_library::{
+        catalog::AllowList,
+        push::{Accept, Targets},
+    },
+    banyan_proto::{
+        history::{Keep, Position, PositionError},
+        relay::{Framing, Integrity, Mark, Mode},
+        views,
+    },
     banyan_runtime::{
-        Admission, BuildError, Builder, Condition, End, EventStream, FollowFrom, Followed, Follower, From, Item,
+        Admission, BuildError, Builder, Condition, End, EventStream, FollowFrom, Followed, Follower, ForgetError, Item,
         JoinError, MissingKey, Node, NodeError, Peer, PublishOptions, Publisher, ResumablePublisher, RetryingPublisher,
         Since, Start, StreamHandle, SubscribeOptions, Subscriber, join,
     },
     banyan_transport::keys::{KeyError, KeyFileError},
+    banyan_tree::{Right, Rule, RuleError, Rules},
 };

@@ -6,6 +6,6 @@
 
 #[doc(inline)]
 pub use banyan_runtime::topics::{
-    Answers, AskOptions, ListenOptions, Listener, PutOptions, Receipts, Responder, Target,
+    Answers, AskOptions, ListenOptions, Listener, PutOptions, Receipts, Responder, Settings, Target,
 };
 pub use banyan_topics::{Answer, Gap, GapReason, Item, Message, MessageId, Outcome, Question, Topic, TopicError};

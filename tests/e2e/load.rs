@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 use banyan_sim::sites::Pattern;
 
 use crate::node::read_or_end;

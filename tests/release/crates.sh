@@ -14,7 +14,7 @@ trap 'rm -rf "$work"' EXIT
 fail() { echo "FAILED: $*" >&2; exit 1; }
 
 # Cargo's own check of the packages would build every crate once more.
-cargo package --locked --workspace --exclude banyan-tests --exclude banyan-testkit --allow-dirty --no-verify --target-dir "$work/packed"
+cargo package --locked --workspace --exclude banyan-tests --exclude banyan-testkit --exclude banyan-test-tools --allow-dirty --no-verify --target-dir "$work/packed"
 cd "$work"
 patches=
 for archive in packed/package/*.crate; do

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use banyan_gossip::TrackName;
-use banyan_node::{mesh::Control, relay::Frame};
+use banyan_proto::{mesh::Control, relay::Frame};
 
 use crate::{queue::Nanos, trunk::Passage, uplink::Unsent};
 

@@ -1,7 +1,7 @@
 //! Random faults, aggressive enough that a small mesh is seldom whole.
 
 use banyan_gossip::TrackName;
-use banyan_node::mesh::Config;
+use banyan_proto::mesh::Config;
 
 use crate::{
     queue::{MS, Nanos},
@@ -141,7 +141,7 @@ impl World {
         let bootstraps = if host == 0 { vec![other] } else { vec![0, other] };
         self.start(host, &bootstraps, configure);
         if host == 0 {
-            self.publish(0, track, banyan_node::relay::Mode::Live);
+            self.publish(0, track, banyan_proto::relay::Mode::Live);
         } else {
             self.subscribe(host, track);
         }

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_node::mesh::{Mesh, Session};
-use banyan_proto::history::Register;
+use banyan_proto::{
+    history::Register,
+    mesh::{Mesh, Session},
+};
 
 use crate::{
     conn::{ConnId, Packet},

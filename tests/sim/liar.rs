@@ -5,7 +5,7 @@ use std::sync::Arc;
 use banyan_gossip::{
     Config, Deed, Gossip, Input, LocalPeer, Message, Output, PeerId, Role, Row, TrackEntry, TrackName,
 };
-use banyan_node::mesh::Control;
+use banyan_proto::mesh::Control;
 use banyan_tree::{RefuseReason, Source};
 
 use crate::{keys::SimKeys, world::World};
@@ -43,7 +43,7 @@ impl World {
         let (me, now) = (self.peer(host), self.instant());
         let incarnation = match lie {
             Lie::Incarnation => banyan_gossip::op::INCARNATION_MAX,
-            _ => self.mesh(host).map_or(1, banyan_node::mesh::Mesh::incarnation) + 1,
+            _ => self.mesh(host).map_or(1, banyan_proto::mesh::Mesh::incarnation) + 1,
         };
         let Some(mesh) = self.mesh(host) else {
             return;

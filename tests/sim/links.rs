@@ -1,7 +1,7 @@
 //! What the program does between its machine and its links.
 
 use banyan_gossip::{PeerId, Role};
-use banyan_node::{
+use banyan_proto::{
     mesh::{self, Control, Input, Output, Session, supersedes},
     relay::epochs::Publication,
 };
@@ -295,7 +295,7 @@ impl World {
 
 /// The length of a message's CBOR, without making it.
 fn encoded_len(message: &Control) -> usize {
-    let mut count = banyan_node::count::Count::default();
+    let mut count = banyan_proto::count::Count::default();
     ciborium::into_writer(message, &mut count).expect("counting does not fail");
     count.0
 }

@@ -216,7 +216,7 @@ impl World {
 
     /// Notes how deep the tree is beside how deep it had to be.
     pub fn report_depth(&self, report: &mut Report, capacity: u16) {
-        let depth = |mesh: &banyan_node::mesh::Mesh| mesh.trees().filter_map(|(_, tree)| tree.depth()).max();
+        let depth = |mesh: &banyan_proto::mesh::Mesh| mesh.trees().filter_map(|(_, tree)| tree.depth()).max();
         let deepest = self.running().filter_map(|(_, mesh)| depth(mesh)).max().unwrap_or(0);
         let members = self.running().filter(|(_, mesh)| mesh.trees().next().is_some()).count();
         report.set("depth_max", f64::from(deepest));

@@ -22,7 +22,7 @@ use banyan_proto::{
         forgetting::{ForgetRequest, ForgottenPeers},
     },
 };
-use banyan_runtime::handle::forget::ForgetError;
+use banyan_runtime::ForgetError;
 use tokio_util::sync::CancellationToken;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};

@@ -15,7 +15,7 @@ use banyan_proto::{
     parse_invite_id,
     views::keys::{InstallRequest, InvitationList, InviteRequest, InviteView},
 };
-use banyan_runtime::handle::admission::INVITE_MAX;
+use banyan_runtime::INVITE_MAX;
 use banyan_transport::keys::KeyError;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};

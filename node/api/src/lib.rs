@@ -143,7 +143,7 @@ use self::{
     track_path::Action,
 };
 
-pub use server::{LocalApi, serve, serve_http, serve_with};
+pub use server::{LocalApi, serve, serve_http};
 
 /// The state that all routes share.
 #[derive(Debug, Clone)]

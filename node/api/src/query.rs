@@ -12,7 +12,7 @@ use banyan_proto::{
     mesh::RECEIVERS_MAX,
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
 };
-use banyan_runtime::{FollowFrom, From, Since};
+use banyan_runtime::{FollowFrom, Since, Start};
 use banyan_system::text;
 
 use super::{
@@ -80,7 +80,7 @@ impl Resume {
 /// The query parameters of a subscribe request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subscribe {
-    pub(super) from: Option<From>,
+    pub(super) from: Option<Start>,
     /// `None` for the framing of the publication's source.
     pub(super) framing: Option<Framing>,
     /// Whether the subscriber would rather skip objects than hold up a publisher.
@@ -227,7 +227,7 @@ fn parse_stretches(text: &str) -> Option<Vec<(u64, u64)>> {
 /// Parses where a follower begins, and its name if it `may_have_name`. A position outranks `from`.
 pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Option<Label>), ApiError> {
     let mut name = None;
-    let mut from = From::default();
+    let mut from = Start::default();
     let mut position = None;
     for (key, value) in pairs(uri)? {
         match key.as_str() {
@@ -435,13 +435,13 @@ pub(super) fn unknown_parameter(key: &str, known: &str) -> ApiError {
 }
 
 /// Where a subscription starts: `latest`, `newest`, `oldest` or an object id.
-pub fn parse_from(text: &str) -> Result<From, String> {
+pub fn parse_from(text: &str) -> Result<Start, String> {
     match text {
-        "latest" => Ok(From::Latest),
-        "newest" => Ok(From::Newest),
-        "oldest" => Ok(From::Oldest),
+        "latest" => Ok(Start::Latest),
+        "newest" => Ok(Start::Newest),
+        "oldest" => Ok(Start::Oldest),
         _ => match text.parse() {
-            Ok(id) => Ok(From::Id(id)),
+            Ok(id) => Ok(Start::Id(id)),
             Err(_) => {
                 Err(format!("{} is not a valid start: expected latest, newest, oldest or an object id", quoted(text)))
             }
@@ -548,7 +548,7 @@ mod tests {
         };
         assert_eq!(publish(&uri("framing=lines&mode=reliable&integrity=signed&object_size=1")), Ok(expected));
         let expected = Subscribe {
-            from: Some(From::Id(7)),
+            from: Some(Start::Id(7)),
             framing: Some(Framing::Length),
             is_passive: false,
             timeout: Some(Duration::from_millis(1500)),

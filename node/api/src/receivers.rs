@@ -8,7 +8,7 @@ use banyan_proto::{
     relay::Mode,
     views::delivery::{Delivery, Receiver, ReceiverState},
 };
-use banyan_runtime::{Condition, Node, Publisher, publisher::DELIVERY_PATIENCE, resumable::Publishing};
+use banyan_runtime::{Condition, DELIVERY_PATIENCE, Node, Publisher, resumable::Publishing};
 use banyan_system::text::some_of;
 use tokio::time::timeout;
 

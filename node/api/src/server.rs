@@ -53,12 +53,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Serves the API of a node until `stop` completes; then open connections have 2 s to end. The
 /// socket file is removed in the end.
 pub async fn serve(node: Node, socket: Socket, stop: impl Future<Output = ()>) {
-    serve_with(node, socket, Controls::default(), stop).await;
-}
-
-/// As [`serve`], with hooks into the program that hosts the node.
-pub async fn serve_with(node: Node, socket: Socket, controls: Controls, stop: impl Future<Output = ()>) {
-    accept_all(node, socket, controls, stop).await;
+    accept_all(node, socket, Controls::default(), stop).await;
 }
 
 /// Serves the read-only API until `stop` completes. Open connections then have 2 s to end.

@@ -23,7 +23,7 @@ use axum::{
 use banyan_gossip::TrackName;
 use banyan_proto::Rope;
 use banyan_runtime::{
-    End, From, Item, Node, SubscribeOptions, Subscriber, Taken,
+    End, Item, Node, Start, SubscribeOptions, Subscriber, Taken,
     delivery::ledger::{Account, Written},
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
 };
@@ -108,7 +108,7 @@ pub(super) async fn subscribe(
         interruptions: 0,
         timeout,
         last_object_at: Instant::now(),
-        awaits_first_item: from.unwrap_or_default() == From::Latest,
+        awaits_first_item: from.unwrap_or_default() == Start::Latest,
         batch: Batch::default(),
         publisher_lost_at: None,
         has_told_loss: false,
@@ -165,7 +165,7 @@ struct Feed {
     subscriber: Subscriber,
     pace: Pace,
     /// The start, if the client has named one.
-    from: Option<From>,
+    from: Option<Start>,
     /// When the subscription ends, this sends the subscriber's delivery record to the task that runs `confirm`.
     account_sender: oneshot::Sender<Account>,
     /// The framing of the client's output, if it has named one. With `has_records` the client applies it.
@@ -183,7 +183,7 @@ struct Feed {
     timeout: Option<Duration>,
     /// When the last object arrived; initially, when the subscription started.
     last_object_at: Instant,
-    /// Whether the subscription started at `From::Latest` and has received nothing yet.
+    /// Whether the subscription started at `Start::Latest` and has received nothing yet.
     awaits_first_item: bool,
     /// Output that is ready to be sent.
     batch: Batch,
@@ -325,11 +325,11 @@ impl Feed {
         let is_bytes = self.framing.or(subscriber.framing()).unwrap_or_default() == Framing::Bytes;
         let is_reliable = subscriber.is_reliable();
         // A reliable track in `bytes` framing is treated as a file, which is useless without its beginning.
-        let is_file = is_bytes && is_reliable && self.from != Some(From::Newest);
+        let is_file = is_bytes && is_reliable && self.from != Some(Start::Newest);
         // A track that has come to its end was no endless feed, and the client has not asked for only a part of it.
         let needs_beginning = is_file || is_reliable && self.from.is_none() && !subscriber.is_paused();
         let may_be_file = is_reliable || is_bytes && !subscriber.has_start_points();
-        let may_skip = matches!(self.from, None | Some(From::Latest | From::Oldest));
+        let may_skip = matches!(self.from, None | Some(Start::Latest | Start::Oldest));
         let skipped = if may_skip && end == "complete" && may_be_file { subscriber.skipped() } else { 0 };
         let missing = self.missing.saturating_add(subscriber.cut_short()).saturating_add(if needs_beginning {
             skipped

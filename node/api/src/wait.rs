@@ -10,7 +10,7 @@ use axum::{
 use banyan_files::library::{Library, LibraryError};
 use banyan_gossip::TrackName;
 use banyan_proto::views::checkup::Waited;
-use banyan_runtime::{NodeError, handle::wait::Condition};
+use banyan_runtime::{Condition, NodeError};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{

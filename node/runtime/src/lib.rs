@@ -13,11 +13,11 @@ pub mod delivery;
 pub mod ending;
 mod event_log;
 mod follower;
-pub mod handle;
+mod handle;
 mod legacy;
 pub mod logfile;
 pub mod meters;
-pub mod publisher;
+mod publisher;
 pub mod resumable;
 mod retrying;
 mod seeds;
@@ -25,11 +25,11 @@ pub mod service;
 pub mod settings_file;
 mod state;
 pub mod store;
-pub mod streams;
+mod streams;
 mod subscriber;
 mod taken;
 pub mod topics;
-pub mod types;
+mod types;
 mod verified;
 pub mod video;
 
@@ -37,17 +37,18 @@ pub use self::{
     event_log::Since,
     follower::{FollowFrom, Followed, Follower, WrittenPosition},
     handle::{
-        admission::Admission,
+        admission::{Admission, INVITE_MAX},
         builder::Builder,
+        forget::ForgetError,
         join::join,
         node::{EventStream, Node, Peer},
         wait::Condition,
     },
-    publisher::Publisher,
+    publisher::{DELIVERY_PATIENCE, Publisher},
     resumable::ResumablePublisher,
     retrying::RetryingPublisher,
     streams::StreamHandle,
     subscriber::Subscriber,
     taken::Taken,
-    types::{BuildError, End, From, Item, JoinError, MissingKey, NodeError, PublishOptions, Start, SubscribeOptions},
+    types::{BuildError, End, Item, JoinError, MissingKey, NodeError, PublishOptions, Start, SubscribeOptions},
 };

@@ -468,12 +468,12 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::From;
+    use crate::Start;
 
     #[tokio::test]
     async fn an_object_of_many_chunks_is_handed_out_without_another_ring_of_the_bell() {
         let shared = Arc::new(SharedTrack::new(TrackName::new("take").expect("valid")));
-        let place = shared.join(Instant::now(), From::Oldest, None);
+        let place = shared.join(Instant::now(), Start::Oldest, None);
         let line = Arc::new(Line::new(1, Track::new_origin(TrackConfig::default(), Mode::Reliable)));
         shared.begin(Instant::now(), &line);
         for length in [1, 1 << 20, 2] {

@@ -39,9 +39,6 @@ impl Start {
     }
 }
 
-/// Deprecated: use [`Start`]. Importing this alias shadows the standard `From` trait.
-pub use Start as From;
-
 /// How to publish a track.
 #[derive(Debug, Clone, Default)]
 pub struct PublishOptions {
@@ -176,7 +173,7 @@ pub enum BuildError {
     Invitation(#[from] JoinError),
 }
 
-impl std::convert::From<LoadError> for BuildError {
+impl From<LoadError> for BuildError {
     fn from(error: LoadError) -> Self {
         match error {
             LoadError::File(error) => Self::KeyFile(error),

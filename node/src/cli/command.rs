@@ -147,9 +147,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        From,
+        Mode, Start,
         cli::run::args::{Relay, parse_http},
-        relay::Mode,
     };
 
     fn parsed(line: &str) -> Result<Command, clap::Error> {
@@ -178,7 +177,7 @@ mod tests {
         let Ok(Command::Subscribe(subscribe)) = parsed("banyan subscribe cam/1 --from 7 --timeout 0.5") else {
             panic!("it is a subscription");
         };
-        assert_eq!((subscribe.from, subscribe.timeout), (Some(From::Id(7)), Some(Duration::from_millis(500))));
+        assert_eq!((subscribe.from, subscribe.timeout), (Some(Start::Id(7)), Some(Duration::from_millis(500))));
         let Ok(Command::Run(run)) = parsed("banyan run --mesh lab --listen /ip4/1.2.3.4/tcp/1 --listen b --no-mdns")
         else {
             panic!("it is a run");

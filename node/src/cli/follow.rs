@@ -32,7 +32,7 @@ use super::{
     troubles::Troubles,
     waiting,
 };
-use crate::{From, Position};
+use crate::{Position, Start};
 
 /// After a signal, the reader of the output has this long to take what is queued. The position file covers the rest.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -123,7 +123,7 @@ pub(super) struct Follower<'a> {
     track: TrackName,
     /// The position to continue from; `None` as long as `from` says where to begin.
     position: Option<Position>,
-    from: From,
+    from: Start,
     /// The position that the node has told.
     reached: Option<Position>,
     /// The digest of the objects that have come, by which the publisher's node detects a fork.
@@ -153,7 +153,7 @@ impl<'a> Follower<'a> {
     ) -> Self {
         let is_new_file = args.output.is_some() && position != Some(Position::FIRST);
         let (position, from) =
-            if position == Some(Position::FIRST) { (None, From::Oldest) } else { (position, args.start()) };
+            if position == Some(Position::FIRST) { (None, Start::Oldest) } else { (position, args.start()) };
         Self {
             args,
             client,
@@ -165,7 +165,7 @@ impl<'a> Follower<'a> {
             reached: position,
             digest: output.digest().or(position.map(Digest::at)).unwrap_or_default(),
             overlap: None,
-            awaits_oldest: position.is_none() && from == From::Oldest,
+            awaits_oldest: position.is_none() && from == Start::Oldest,
             output,
             notices: Notices::new(track.clone()),
             track,

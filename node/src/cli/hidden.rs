@@ -5,10 +5,10 @@
 
 use std::{env, ffi::OsString, process};
 
+use banyan_proto::admission::without_secrets;
 use banyan_system::{platform::process::reexec, text::without_logins};
 
 use super::config::SECRETS;
-use crate::admission::without_secrets;
 
 /// The prefix of the environment variables that hold hidden arguments. Each name ends with the argument's position.
 const VARIABLE_PREFIX: &str = "_BANYAN_WORD_";

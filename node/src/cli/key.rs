@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_proto::{invite_id_text, parse_invite_id};
-use banyan_runtime::handle::admission::INVITE_MAX;
+use banyan_runtime::INVITE_MAX;
 use banyan_system::{random, text};
 use banyan_transport::keys;
 use clap::{Args, Subcommand};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::Reminders;
+use banyan_proto::{Reminders, relay::Mode};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
@@ -15,10 +15,7 @@ use super::{
     exit::{Exit, Outcome, one_line},
     render::{self, style::Style},
 };
-use crate::{
-    relay::Mode,
-    views::{Status, lag::Lag, why::Why},
-};
+use crate::views::{Status, lag::Lag, why::Why};
 
 /// How often `banyan publish` asks its node for the members that hold it up.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

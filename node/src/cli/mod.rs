@@ -57,7 +57,6 @@ use banyan_api::logs;
 use banyan_system::platform::process;
 use clap::{CommandFactory, FromArgMatches};
 
-pub use self::config::manual_table;
 use self::{
     command::{Cli, Command},
     config::Flags,

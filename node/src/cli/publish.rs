@@ -9,6 +9,7 @@ use std::{
 
 use banyan_api::{framing::Framing, logs, query};
 use banyan_gossip::TrackName;
+use banyan_proto::relay::{Integrity, Mode, memory::RINGS_BYTES_MAX};
 use banyan_system::lock;
 use clap::Args;
 
@@ -27,11 +28,7 @@ use super::{
     source::Source,
     tail, uplink,
 };
-use crate::{
-    Keep,
-    relay::{Integrity, Mode, memory::RINGS_BYTES_MAX},
-    views::Published,
-};
+use crate::{Keep, views::Published};
 
 #[derive(Debug, Args)]
 #[command(after_help = PUBLISH_EXAMPLES)]

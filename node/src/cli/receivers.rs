@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use banyan_api::{query, receivers::shortfall};
 use banyan_gossip::TrackName;
+use banyan_proto::mesh::RECEIVERS_MAX;
 use clap::Args;
 use tokio::time::Instant;
 
@@ -13,13 +14,10 @@ use super::{
     library::percent_encode,
     render::{style::Style, table::table},
 };
-use crate::{
-    mesh::RECEIVERS_MAX,
-    views::{
-        Published,
-        checkup::Waited,
-        delivery::{Receiver, ReceiverState},
-    },
+use crate::views::{
+    Published,
+    checkup::Waited,
+    delivery::{Receiver, ReceiverState},
 };
 
 /// The interval between polls of the number of receivers.

@@ -25,7 +25,7 @@ use super::{
     output::{Layout, Output, StdoutTarget},
     waiting,
 };
-use crate::From;
+use crate::Start;
 
 #[derive(Debug, Args)]
 #[command(after_help = SUBSCRIBE_EXAMPLES)]
@@ -42,7 +42,7 @@ pub(crate) struct Subscribe {
     /// Where to start: latest (the next object; for video, the newest key frame), newest (the most recent object),
     /// oldest (the oldest retained object), or an object id [default: latest; oldest with --output or a prefix]
     #[arg(long, value_name = "latest|newest|oldest|ID", value_parser = query::parse_from)]
-    pub(crate) from: Option<From>,
+    pub(crate) from: Option<Start>,
     /// How to write objects: payloads only (bytes), one per line (lines), or 8-byte id + 4-byte length + payload
     /// (length) [default: as they were published; lines for a program, or a prefix without --output]
     #[arg(long, value_name = "bytes|lines|length")]
@@ -98,8 +98,8 @@ impl Subscribe {
         self.output.is_some() || matches!(self.track, Wanted::Below(_))
     }
 
-    pub(super) fn start(&self) -> From {
-        self.from.unwrap_or(if self.collects() { From::Oldest } else { From::Latest })
+    pub(super) fn start(&self) -> Start {
+        self.from.unwrap_or(if self.collects() { Start::Oldest } else { Start::Latest })
     }
 
     pub(super) const fn layout(&self) -> Layout {
@@ -234,12 +234,12 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
 }
 
 /// The value of `from` in a query.
-pub(super) fn from_name(from: From) -> String {
+pub(super) fn from_name(from: Start) -> String {
     match from {
-        From::Latest => "latest".to_owned(),
-        From::Newest => "newest".to_owned(),
-        From::Oldest => "oldest".to_owned(),
-        From::Id(id) => id.to_string(),
+        Start::Latest => "latest".to_owned(),
+        Start::Newest => "newest".to_owned(),
+        Start::Oldest => "oldest".to_owned(),
+        Start::Id(id) => id.to_string(),
     }
 }
 

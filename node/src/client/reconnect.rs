@@ -9,7 +9,10 @@ use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
-use banyan_proto::history::{Replay, Resume, Step};
+use banyan_proto::{
+    history::{Replay, Resume, Step},
+    relay::Mark,
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::body::Frame;
 use tokio::{
@@ -19,7 +22,7 @@ use tokio::{
 };
 
 use super::{BodySender, Client, Exit, Failure, Outcome, Publication, publication::Ends};
-use crate::{Keep, relay::Mark, views::Published};
+use crate::{Keep, views::Published};
 
 /// Objects are gathered into writes of this size, in bytes.
 const WRITE_BYTES: usize = 64 * 1024;

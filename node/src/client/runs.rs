@@ -3,6 +3,7 @@
 use std::{io, ops::ControlFlow, sync::Arc, time::Duration};
 
 use banyan_api::{cutter::Cutter, framing::Framing};
+use banyan_proto::relay::Mode;
 use banyan_video::ingest::restart::{self, FailedRun, Restart, is_permanent, keep_running};
 use bytes::Bytes;
 use tokio::{
@@ -18,7 +19,6 @@ use super::{
 };
 use crate::{
     Keep,
-    relay::Mode,
     views::{Published, Status},
 };
 

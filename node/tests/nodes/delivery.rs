@@ -1,8 +1,7 @@
 //! Real nodes: whoever follows a track before it begins gets all of it, and an end is an end only if the publisher has come to it.
 
-use banyan_node::{
-    End, From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, relay::TrackConfig,
-};
+use banyan_node::{End, Item, Mode, Node, PublishOptions, Publisher, Start, SubscribeOptions, Subscriber};
+use banyan_proto::relay::TrackConfig;
 use banyan_testkit::asynchronous::{eventually, within};
 use bytes::Bytes;
 
@@ -20,7 +19,7 @@ async fn publish(node: &Node, name: &str, mode: Mode) -> Publisher {
     node.publish(track(name), options).await.expect("publishes")
 }
 
-async fn subscribe(node: &Node, name: &str, from: From) -> Subscriber {
+async fn subscribe(node: &Node, name: &str, from: Start) -> Subscriber {
     node.subscribe(track(name), SubscribeOptions { from }).await.expect("subscribes")
 }
 
@@ -31,7 +30,7 @@ async fn whoever_waits_for_a_track_gets_all_of_it_however_short_it_is() {
     for (name, mode) in [("live", Mode::Live), ("reliable", Mode::Reliable)] {
         let mut subscribers = Vec::new();
         for node in &nodes {
-            for from in [From::Latest, From::Oldest] {
+            for from in [Start::Latest, Start::Oldest] {
                 subscribers.push(subscribe(node, name, from).await);
             }
         }
@@ -53,7 +52,7 @@ async fn whoever_waits_has_the_beginning_of_what_is_published_at_full_speed() {
     let nodes = mesh(4, |_, builder| builder.root_slots(1).capacity(1)).await;
     acquainted(&nodes).await;
     let mut receivers = Vec::new();
-    for (node, from) in nodes.iter().zip([From::Oldest, From::Latest, From::Oldest, From::Latest]) {
+    for (node, from) in nodes.iter().zip([Start::Oldest, Start::Latest, Start::Oldest, Start::Latest]) {
         let mut subscriber = subscribe(node, "model", from).await;
         receivers.push(tokio::spawn(async move { receive_all(&mut subscriber).await.len() }));
     }
@@ -73,7 +72,7 @@ async fn an_interrupted_publication_has_no_end_and_its_subscribers_go_on_with_th
     let nodes = mesh(2, |_, builder| builder).await;
     acquainted(&nodes).await;
     let mut subscribers =
-        [subscribe(&nodes[0], "cam", From::Latest).await, subscribe(&nodes[1], "cam", From::Latest).await];
+        [subscribe(&nodes[0], "cam", Start::Latest).await, subscribe(&nodes[1], "cam", Start::Latest).await];
     let mut publisher = publish(&nodes[0], "cam", Mode::Live).await.interrupt_on_drop();
     publisher.send("a".into()).await.expect("sends");
     drop(publisher);
@@ -100,7 +99,7 @@ async fn an_interrupted_publication_has_no_end_and_its_subscribers_go_on_with_th
 #[tokio::test(flavor = "multi_thread")]
 async fn that_the_origin_is_lost_is_said_of_each_interrupted_publication() {
     let nodes = mesh(1, |_, builder| builder).await;
-    let mut subscriber = subscribe(&nodes[0], "cam", From::Latest).await;
+    let mut subscriber = subscribe(&nodes[0], "cam", Start::Latest).await;
     for round in 0..3 {
         // All of it is there before the subscriber looks again.
         let mut publisher = publish(&nodes[0], "cam", Mode::Live).await;
@@ -134,11 +133,11 @@ async fn whoever_comes_between_two_publications_waits_for_the_next_one() {
     }
     let mut waiting = Vec::new();
     for node in &nodes {
-        waiting.push(subscribe(node, "log", From::Latest).await);
+        waiting.push(subscribe(node, "log", Start::Latest).await);
     }
     // What is still held is there for who asks for it, and ends at once.
     for node in &nodes {
-        assert_eq!(receive_all(&mut subscribe(node, "log", From::Oldest).await).await, ["old"]);
+        assert_eq!(receive_all(&mut subscribe(node, "log", Start::Oldest).await).await, ["old"]);
     }
     let mut publisher = publish(&nodes[0], "log", Mode::Reliable).await;
     publisher.send("new".into()).await.expect("sends");
@@ -154,7 +153,7 @@ async fn a_node_that_has_heard_of_a_publication_gives_no_new_subscriber_the_one_
     acquainted(&nodes).await;
     let reader = &nodes[2];
     for (first, second) in [(0, 0), (0, 1), (2, 0), (0, 2)] {
-        for from in [From::Newest, From::Oldest] {
+        for from in [Start::Newest, Start::Oldest] {
             let name = format!("{first}/{second}/{from:?}");
             // These stay, so that their node keeps what they have read.
             let mut subscribers = Vec::new();
@@ -192,7 +191,7 @@ async fn of_two_publications_in_quick_succession_whoever_waits_gets_the_first() 
     for (name, mode) in [("live", Mode::Live), ("reliable", Mode::Reliable)] {
         let mut subscribers = Vec::new();
         for node in &nodes {
-            subscribers.push(subscribe(node, name, From::Latest).await);
+            subscribers.push(subscribe(node, name, Start::Latest).await);
         }
         // Everybody has to know who waits.
         for node in &nodes {
@@ -227,9 +226,9 @@ async fn an_orphan_that_looks_for_a_place_for_longer_than_its_claim_lasts_misses
     let nodes = mesh(3, |_, builder| builder.root_slots(1)).await;
     acquainted(&nodes).await;
     let mut publisher = publish(&nodes[0], "file", Mode::Reliable).await;
-    let _relay = subscribe(&nodes[1], "file", From::Oldest).await;
+    let _relay = subscribe(&nodes[1], "file", Start::Oldest).await;
     attached(&nodes[0], "file", 2).await;
-    let mut orphan = subscribe(&nodes[2], "file", From::Oldest).await;
+    let mut orphan = subscribe(&nodes[2], "file", Start::Oldest).await;
     attached(&nodes[0], "file", 3).await;
 
     nodes[0].set_capacity(0).await.expect("runs");

@@ -1,7 +1,7 @@
 //! Real nodes on loopback within the test process.
 
 use banyan_node::{
-    Builder, From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, TrackName,
+    Builder, Item, Mode, Node, PublishOptions, Publisher, Start, SubscribeOptions, Subscriber, TrackName,
 };
 use banyan_testkit::{
     asynchronous::{eventually, within},
@@ -42,7 +42,7 @@ pub(crate) async fn publish(node: &Node, name: &str) -> Publisher {
 }
 
 pub(crate) async fn subscribe(node: &Node, name: &str) -> Subscriber {
-    node.subscribe(track(name), SubscribeOptions { from: From::Oldest }).await.expect("subscribes")
+    node.subscribe(track(name), SubscribeOptions { from: Start::Oldest }).await.expect("subscribes")
 }
 
 /// Waits until this many are attached to the track, as `node` sees it.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use banyan_node::{
-    From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, Subscriber, TrackName, views::Track,
+    Item, Mode, Node, PublishOptions, Publisher, Start, SubscribeOptions, Subscriber, TrackName, views::Track,
 };
 use banyan_testkit::asynchronous::eventually;
 use rustix::time::{ClockId, clock_gettime};
@@ -34,7 +34,7 @@ async fn publish(node: &Node, index: usize) -> Publisher {
 }
 
 async fn subscribe(node: &Node, index: usize) -> Subscriber {
-    node.subscribe(name(index), SubscribeOptions { from: From::Oldest }).await.expect("subscribes")
+    node.subscribe(name(index), SubscribeOptions { from: Start::Oldest }).await.expect("subscribes")
 }
 
 /// Publishes the objects of a track and its end.

@@ -13,10 +13,9 @@ use std::{
 
 use banyan_node::{
     Node, StreamHandle,
-    streams::{
-        CloseBehavior, OpenError, Reliability, StreamConfig, StreamId, TrySendError, WINDOW_BYTES, stream_id_from_key,
-    },
+    streams::{CloseBehavior, OpenError, Reliability, StreamConfig, StreamId, TrySendError, stream_id_from_key},
 };
+use banyan_proto::streams::WINDOW_BYTES;
 use banyan_testkit::asynchronous::{eventually, within};
 use bytes::Bytes;
 

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_node::{api::openapi, cli::manual_table, views::schemas};
+use banyan_api::openapi;
+use banyan_node::views::schemas;
 use banyan_testkit::{Process, banyan, next, until};
 use serde_json::Value;
 
@@ -48,14 +49,6 @@ fn schemas_and_openapi_are_current() {
     is_current(&docs().join("openapi.json"), &pretty(&openapi::document()));
     let files = fs::read_dir(docs().join("schemas")).expect("it is there").count();
     assert_eq!(files, schemas::ALL.len(), "there is a file of a schema that is no more");
-}
-
-#[test]
-fn the_list_of_settings_is_current() {
-    const MARK: &str = "<!-- generated -->\n";
-    let page = manual("reference/settings.md");
-    let (introduction, _) = page.split_once(MARK).expect("the page marks where its table begins");
-    is_current(&docs().join("reference/settings.md"), &format!("{introduction}{MARK}\n{}", manual_table()));
 }
 
 // --- Every command ---------------------------------------------------------------------------

@@ -11,9 +11,9 @@ use std::{
 use banyan_node::{
     Builder, Condition, End, Integrity, Item, Mode, Node, NodeError, PublishOptions, Start, SubscribeOptions,
     Subscriber, TrackName,
-    mesh::TRACKS_MAX,
     views::{Event, delivery::ReceiverState},
 };
+use banyan_proto::mesh::TRACKS_MAX;
 use banyan_testkit::{LIMIT, Process, Running, asynchronous, banyan, listen_address, until};
 use bytes::Bytes;
 use futures::future::join_all;

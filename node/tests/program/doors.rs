@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_node::media::remux::{Codec, Event, Kind, Reader, Sample};
+use banyan_media::remux::{Codec, Event, Kind, Reader, Sample};
 use banyan_testkit::{LIMIT, Process, Running, banyan, until};
 
 const RECORDED: &[u8] = include_bytes!("../media/h264-aac.ts");

@@ -3,7 +3,7 @@
 use std::{pin::pin, task::Poll, time::Duration};
 
 use banyan_node::{
-    From, Item, Mode, Node, NodeError, PublishOptions, Publisher, SubscribeOptions, Subscriber, TrackName,
+    Item, Mode, Node, NodeError, PublishOptions, Publisher, Start, SubscribeOptions, Subscriber, TrackName,
 };
 use banyan_testkit::{
     LIMIT,
@@ -31,7 +31,7 @@ async fn publish(node: &Node) -> Result<Publisher, NodeError> {
 }
 
 async fn subscribe(node: &Node) -> Subscriber {
-    node.subscribe(track(), SubscribeOptions { from: From::Oldest }).await.expect("it subscribes")
+    node.subscribe(track(), SubscribeOptions { from: Start::Oldest }).await.expect("it subscribes")
 }
 
 #[tokio::test]

@@ -182,7 +182,7 @@ async fn port_with_a_password_answers_who_knows_it() {
 #[tokio::test]
 async fn answers_are_of_the_type_that_the_description_names() {
     let served = Served::start().await;
-    let document = api::openapi::document();
+    let document = banyan_api::openapi::document();
     let mut asked = 0;
     for (path, methods) in document["paths"].as_object().expect("there are paths") {
         let responses = &methods["get"]["responses"];

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_node::{From, Item, PublishOptions, SubscribeOptions, TrackName};
+use banyan_node::{Item, PublishOptions, Start, SubscribeOptions, TrackName};
 use banyan_testkit::LIMIT;
 use bytes::Bytes;
 use serde_json::Value;
@@ -80,7 +80,7 @@ async fn a_repair_is_explained_from_the_loss_to_the_first_object() {
         }
     });
     for node in &chain.nodes[1..] {
-        let options = SubscribeOptions { from: From::Latest };
+        let options = SubscribeOptions { from: Start::Latest };
         let mut subscriber = node.node.subscribe(track.clone(), options).await.expect("there is room");
         tokio::spawn(async move { while !matches!(subscriber.next().await, Item::End(_)) {} });
     }

@@ -8,11 +8,8 @@ use std::{
     time::Instant,
 };
 
-use banyan_node::{
-    media::{Cutter, Piece},
-    relay::Mark,
-};
-use banyan_proto::relay::epochs::YOUNG;
+use banyan_node::media::{Cutter, Piece};
+use banyan_proto::relay::{Mark, epochs::YOUNG};
 use banyan_testkit::{eventually, until};
 
 use crate::kit::fleet::Fleet;

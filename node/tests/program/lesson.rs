@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use banyan_node::media::remux::{Event, Kind, Reader};
+use banyan_media::remux::{Event, Kind, Reader};
 use banyan_testkit::{LIMIT, has_browser, until};
 use serde_json::Value;
 

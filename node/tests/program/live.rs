@@ -1,9 +1,7 @@
 //! Tracks as players get them: other containers, HLS, pages for viewers.
 
-use banyan_node::{
-    Mark, Mode, PublishOptions,
-    media::remux::{Codec, Event, Kind, Reader, Streams},
-};
+use banyan_media::remux::{Codec, Event, Kind, Reader, Streams};
+use banyan_node::{Mark, Mode, PublishOptions};
 use banyan_testkit::{LIMIT, asynchronous::until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

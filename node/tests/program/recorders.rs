@@ -10,7 +10,7 @@ use std::{
     process::{Command, Output},
 };
 
-use banyan_node::media::remux::{Kind, Sample, TICKS_PER_S, TsWriter};
+use banyan_media::remux::{Kind, Sample, TICKS_PER_S, TsWriter};
 use banyan_testkit::{LIMIT, Process, banyan, has_tool, reserve_socket, signal, skip, until};
 
 use crate::kit::stage::{Source, Stage, Trouble, ask, read};

@@ -2,11 +2,8 @@
 
 #![cfg(feature = "video")]
 
-use banyan_node::{
-    Item, Node, SubscribeOptions, Subscriber,
-    media::remux::{Event, Reader},
-    rtmp::Rtmp,
-};
+use banyan_media::remux::{Event, Reader};
+use banyan_node::{Item, Node, SubscribeOptions, Subscriber, rtmp::Rtmp};
 use banyan_testkit::{LIMIT, listen_address};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

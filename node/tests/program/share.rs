@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use banyan_node::media::remux::{Codec, Kind};
+use banyan_media::remux::{Codec, Kind};
 use banyan_testkit::{LIMIT, banyan, has_browser, has_tool, listen_address, until};
 
 use crate::kit::{

@@ -2,7 +2,7 @@
 
 #![cfg(feature = "video")]
 
-use banyan_node::media::remux::Kind;
+use banyan_media::remux::Kind;
 use banyan_testkit::{eventually, has_browser, until};
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! A malicious member that has the key: the example `malicious` of `banyan-node`.
+//! A malicious member that has the key: the program in `tests/tools/malicious/`.
 
 use std::{
     path::PathBuf,
@@ -60,7 +60,7 @@ impl Drop for Malicious {
 
 fn program(bench: &Bench<'_>) -> Option<PathBuf> {
     let given = bench.args.malicious.clone();
-    given.or_else(|| Some(bench.banyan.parent()?.join("examples/malicious"))).filter(|path| path.exists())
+    given.or_else(|| Some(bench.banyan.parent()?.join("malicious"))).filter(|path| path.exists())
 }
 
 /// Starts it on a host of its own, among the others.
@@ -88,7 +88,7 @@ fn let_loose(bench: &Bench<'_>, lab: &Lab, host: u8, deeds: &str) -> Done<(Malic
 /// Nineteen honest members and one that is not, for each of its deeds.
 pub(super) fn members(bench: &Bench<'_>) -> Done<Vec<Row>> {
     if program(bench).is_none() {
-        let why = "build it: cargo build --release --example malicious";
+        let why = "build it: cargo build --release -p banyan-test-tools";
         return Ok(vec![Row::skipped("a malicious member of 20", WHOLE, why)]);
     }
     let mut rows = Vec::new();

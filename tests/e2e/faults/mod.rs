@@ -17,7 +17,7 @@ use super::{lab::Done, stage::Outcome, table::Row};
 pub(crate) struct Args {
     /// Only faults whose names begin so.
     names: Vec<String>,
-    /// The malicious member: the example `malicious` of `banyan-node`.
+    /// The malicious member: the program in `tests/tools/malicious/`.
     #[arg(long)]
     malicious: Option<PathBuf>,
     /// Only these deeds of the malicious member.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 use banyan_sim::sites::{FIXED_CAPACITIES, Pattern};
 
 use super::Args;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use banyan_node::{
-    MeshName, PeerId,
+use banyan_gossip::{MeshName, PeerId};
+use banyan_proto::{
     admission::{Binding, Dialing, HELLO_BYTES, Keyring, Listening, MeshKey, Token},
     mesh::Control,
     relay::{Decoder, Frame, Opening},

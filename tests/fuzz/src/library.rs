@@ -2,7 +2,7 @@
 
 use std::io::Cursor;
 
-use banyan_node::library::{
+use banyan_library::{
     bitfield::PieceSet,
     catalog::Catalog,
     journal,

@@ -7,16 +7,15 @@ use std::{
 };
 
 use arbitrary::{Arbitrary, Result, Unstructured};
-use banyan_gossip::{Keys, LocalPeer, Signed};
-use banyan_node::{
-    MeshName, PeerId, TrackName,
-    library::{
-        download::RequestId,
-        manifest::{FileEntry, Manifest},
-        path::PackagePath,
-        piece::{FileHashes, Hash, Piece},
-        serve::{self, Serve},
-    },
+use banyan_gossip::{Keys, LocalPeer, MeshName, PeerId, Signed, TrackName};
+use banyan_library::{
+    download::RequestId,
+    manifest::{FileEntry, Manifest},
+    path::PackagePath,
+    piece::{FileHashes, Hash, Piece},
+    serve::{self, Serve},
+};
+use banyan_proto::{
     mesh::{self, Control, Input, Mesh},
     relay::Terms,
     streams::{Batch, CloseBehavior, Link, Read, Reliability, StreamConfig, StreamId},

@@ -1,9 +1,7 @@
 //! What users pipe into a track.
 
-use banyan_node::{
-    media::{Container, Cutter, Piece},
-    relay::Mark,
-};
+use banyan_media::{Container, Cutter, Piece};
+use banyan_proto::relay::Mark;
 use bytes::Bytes;
 
 /// Streams of audio and video, read in any pieces: the same bytes come out, and the same is found in them.

@@ -4,11 +4,9 @@ use std::{io::Cursor, time::Duration};
 
 use banyan_media::{
     Converter, Follower, Inspector, Playback, Segments, Service,
-    rtsp::{Description, Message, Messages, Receiver, without_rtp},
-};
-use banyan_node::{
-    media::remux::{Event, Mp4Writer, Reader, Sample, Timeline, TsWriter},
+    remux::{Event, Mp4Writer, Reader, Sample, Timeline, TsWriter},
     rtmp::Session,
+    rtsp::{Description, Message, Messages, Receiver, without_rtp},
 };
 
 /// A stream in any container, read in pieces and put into the others.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_node::mesh::Control;
+use banyan_proto::mesh::Control;
 use banyan_tree::Message;
 
 use super::since;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Mark, Mode};
+use banyan_proto::relay::{Mark, Mode};
 
 use crate::{queue::Nanos, world::World};
 

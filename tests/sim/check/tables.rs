@@ -1,7 +1,7 @@
 //! After healing, all tables say the same, within their bounds.
 
 use banyan_gossip::Row;
-use banyan_node::mesh::Mesh;
+use banyan_proto::mesh::Mesh;
 
 use crate::{host::Host, world::World};
 

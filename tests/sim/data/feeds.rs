@@ -1,7 +1,7 @@
 //! Feeds: what goes to children.
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_node::{
+use banyan_proto::{
     mesh::{Input, offload::Volume},
     relay::{
         TrackConfig,

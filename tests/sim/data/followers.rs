@@ -1,8 +1,10 @@
 //! Local followers: subscribers with a position, which read at their own pace. As `runtime/src/follower.rs`.
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Start, epochs::PlaceId};
-use banyan_proto::history::{Follow, Followed, Position};
+use banyan_proto::{
+    history::{Follow, Followed, Position},
+    relay::{Start, epochs::PlaceId},
+};
 
 use crate::{queue::MS, world::World};
 

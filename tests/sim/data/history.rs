@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_node::{
+use banyan_proto::{
+    history::{Fetch, HistoryMessage, Lending, history_share},
     mesh::{Handed, Replica},
     relay::{Decoder, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
 };
-use banyan_proto::history::{Fetch, HistoryMessage, Lending, history_share};
 
 use super::{Line, LocalTrack};
 use crate::{

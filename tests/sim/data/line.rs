@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_node::relay::{
+use banyan_proto::relay::{
     Start, Track, epochs,
     track::{ReaderId, ReaderKind},
 };

@@ -15,11 +15,11 @@ mod traffic;
 use std::{collections::BTreeMap, ops::Bound, time::Instant};
 
 use banyan_gossip::TrackName;
-use banyan_node::{
+use banyan_proto::{
+    history::Follow,
     mesh::{Input, Whereabouts},
     relay::{Epochs, Opening, epochs::PlaceId},
 };
-use banyan_proto::history::Follow;
 
 pub(crate) use self::{connections::DataConnections, resumable::Resumption};
 use self::{

@@ -1,7 +1,7 @@
 //! Partings: streams from former parents, which owe this host nothing once it has consumed what the new parent may lack.
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{
+use banyan_proto::relay::{
     Frame, TrackConfig,
     pull::{AckStep, Acks},
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Mark, Mode, Track, TrackConfig, epochs::YOUNG};
+use banyan_proto::relay::{Mark, Mode, Track, TrackConfig, epochs::YOUNG};
 
 use super::Line;
 use crate::{

@@ -1,7 +1,7 @@
 //! Pulls: what comes from parents, and what they are told of it.
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_node::{
+use banyan_proto::{
     mesh::Input,
     relay::{
         Frame, Integrity, Opening, Pull, Terms, TrackConfig,

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Integrity, Mark, Mode, Terms, Track, TrackConfig};
-use banyan_proto::history::{Keep, Replay};
+use banyan_proto::{
+    history::{Keep, Replay},
+    relay::{Integrity, Mark, Mode, Terms, Track, TrackConfig},
+};
 
 use super::Line;
 use crate::{

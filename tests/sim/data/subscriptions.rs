@@ -1,7 +1,7 @@
 //! Local subscribers: what they read.
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{
+use banyan_proto::relay::{
     Start,
     epochs::PlaceId,
     frame::Frame,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_node::mesh::{
+use banyan_proto::mesh::{
     Input, behind_if_blocked,
     offload::Volume,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},

@@ -1,6 +1,6 @@
 //! Capacities go down and up while objects flow.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

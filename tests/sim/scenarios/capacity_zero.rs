@@ -1,6 +1,6 @@
 //! A crowd without capacity joins beside a few that have some.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

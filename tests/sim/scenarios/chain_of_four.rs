@@ -1,6 +1,6 @@
 //! Origin, one, two, three in a chain; then one dies. A planner that looks for the shallowest free slot without looking at subtrees hangs two below three.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

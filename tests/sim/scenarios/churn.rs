@@ -1,6 +1,6 @@
 //! A hundred thousand nodes come and go, each with an identity of its own; memory is back where it was.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

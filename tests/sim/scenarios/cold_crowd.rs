@@ -1,6 +1,6 @@
 //! All processes start within a tenth of a second, knowing one or two others, and want the track at once.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use banyan_gossip::{Label, TrackName};
-use banyan_node::{
+use banyan_proto::{
     mesh::{Config, Input},
     relay::Mode,
 };

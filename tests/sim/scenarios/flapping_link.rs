@@ -1,6 +1,6 @@
 //! The way between a relay and its parent comes and goes once a second, for a minute.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! A thousand nodes want a track within a tenth of a second, and all have it within a second.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! A reliable track that is published as fast as it goes.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, links, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! A relay stands still for two seconds, alive but without a word.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! All slots are taken; then there is one more.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -27,7 +27,7 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     }
     // For each host the greater error of its two directions; 1 if it lacks a figure.
     let errors = |world: &World| -> Vec<f64> {
-        let error = |(host, mesh): (u32, &banyan_node::mesh::Mesh)| {
+        let error = |(host, mesh): (u32, &banyan_proto::mesh::Mesh)| {
             let error = |found: Option<u64>| (1.0 - found.unwrap_or(0) as f64 / rates[host as usize] as f64).abs();
             error(mesh.uplink()).max(error(mesh.link_speed().downlink_bytes_per_s))
         };

@@ -1,6 +1,6 @@
 //! A share of the interior dies within a second, in the midst of a stream.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{measure::Report, queue::SECOND, world::World};

@@ -1,6 +1,6 @@
 //! Viewers come to a live video at any moment, while relays die.
 
-use banyan_node::relay::{Mark, Mode};
+use banyan_proto::relay::{Mark, Mode};
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! Whatever one member says of its depth, its capacity, its path or its incarnation, the others are fed.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::TrackName;
-use banyan_node::{
+use banyan_proto::{
     mesh::{Config, uplink::Card},
     relay::Mode,
 };

@@ -1,6 +1,6 @@
 //! Everybody comes to a live track at once, while it flows.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, links, setup};
 use crate::{measure::Report, queue::MS, queue::SECOND, world::World};

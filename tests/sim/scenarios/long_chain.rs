@@ -1,6 +1,6 @@
 //! A live track of which an uplink carries one child, so that its tree is a long chain.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{
     Params, Scenario,

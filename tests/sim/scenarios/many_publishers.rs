@@ -2,7 +2,7 @@
 //!
 //! Odd seeds publish live tracks, even seeds reliable ones.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{
     Params, Scenario,

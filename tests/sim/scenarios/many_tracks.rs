@@ -1,7 +1,7 @@
 //! More tracks than a row lists, over few slots; a relay of many of them dies.
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! The origin dies, and publishes again after its restart, under a new epoch.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

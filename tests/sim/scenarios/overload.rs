@@ -2,7 +2,7 @@
 //!
 //! The seed decides who publishes, which tracks are reliable, how many programs compete, and which nodes also stand still.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{
     Params, Scenario,

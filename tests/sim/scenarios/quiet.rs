@@ -1,6 +1,6 @@
 //! What an idle node sends, how long a change of a row takes to be known, and how long a crash.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! A small mesh under aggressive faults; then they end, and all must be well soon.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{
@@ -21,7 +21,7 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     let track = setup::track();
     let capacity = world.rng.u16(1..4);
     let rows = params.table_rows;
-    let configure = move |config: &mut banyan_node::mesh::Config| {
+    let configure = move |config: &mut banyan_proto::mesh::Config| {
         config.capacity = Some(capacity);
         // Deep trees in small meshes, close to the limit at times.
         config.tree.max_depth = 8;

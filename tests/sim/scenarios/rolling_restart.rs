@@ -1,6 +1,6 @@
 //! Everyone is restarted, one after another, as in an upgrade; the origin last.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,7 +1,7 @@
 //! Worlds to begin with.
 
 use banyan_gossip::TrackName;
-use banyan_node::{mesh::Config, relay::Mode};
+use banyan_proto::{mesh::Config, relay::Mode};
 
 use super::Params;
 use crate::{
@@ -94,7 +94,8 @@ pub(super) fn subscribe_all(world: &mut World, span: Nanos) {
 /// Hosts that run, feed somebody and are not the origin.
 pub(super) fn relays(world: &World) -> Vec<u32> {
     let track = track();
-    let feeds = |mesh: &banyan_node::mesh::Mesh| mesh.tree(&track).is_some_and(|tree| tree.children().next().is_some());
+    let feeds =
+        |mesh: &banyan_proto::mesh::Mesh| mesh.tree(&track).is_some_and(|tree| tree.children().next().is_some());
     world.running().filter(|(host, mesh)| *host != 0 && feeds(mesh)).map(|(host, _)| host).collect()
 }
 

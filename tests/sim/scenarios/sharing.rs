@@ -1,6 +1,6 @@
 //! Tracks that share uplinks, and hosts that share the air.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{
     Params, Scenario,

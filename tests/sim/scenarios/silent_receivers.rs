@@ -2,7 +2,7 @@
 
 use std::iter::successors;
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{measure::Report, queue::SECOND, world::World};

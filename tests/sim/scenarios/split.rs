@@ -1,6 +1,6 @@
 //! Half and half, for an hour; each half thinks the other dead.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{measure::Report, queue::SECOND, world::World};

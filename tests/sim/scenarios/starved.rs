@@ -1,6 +1,6 @@
 //! Every tenth node stands still again and again, for up to three seconds.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

@@ -1,6 +1,6 @@
 //! Two branches lose their tops at the same instant, and all that is left for either is the other.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Params, Scenario, setup};
 use crate::{

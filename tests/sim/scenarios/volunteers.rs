@@ -1,7 +1,7 @@
 //! The slots among those who follow a track do not suffice; others have some.
 
 use banyan_gossip::RelayPolicy;
-use banyan_node::{mesh::Mesh, relay::Mode};
+use banyan_proto::{mesh::Mesh, relay::Mode};
 
 use super::{Params, Scenario, setup};
 use crate::{

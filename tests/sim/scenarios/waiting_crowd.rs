@@ -1,7 +1,7 @@
 //! All nodes wait for one reliable track of two short lines a second; later a tenth of them is killed, unless `kill` is 0.
 //! Computing costs time.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{
     Params, Scenario,

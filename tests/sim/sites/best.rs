@@ -52,7 +52,7 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use banyan_node::relay::Mode;
+    use banyan_proto::relay::Mode;
 
     use super::*;
     use crate::sites::{Pattern, Track};

@@ -1,6 +1,6 @@
 //! Networks with a name.
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Action, FOLLOW_AHEAD, Must, Pattern, Plan, Track};
 

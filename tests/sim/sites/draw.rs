@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 use fastrand::Rng;
 
 use super::{Action, Pattern, Plan, Track, Trunk};

@@ -13,7 +13,7 @@ mod verdict;
 
 use std::fmt;
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 pub use best::PAYLOAD;
 pub use cases::{CASES, Case};

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use banyan_node::relay::Mode;
+use banyan_proto::relay::Mode;
 
 use super::{Flowed, PAYLOAD, Plan, Record};
 use crate::bounds::Verdict;

@@ -1,6 +1,6 @@
 //! Accounting: which prices of [`costs`] apply to which work. Nothing is charged before [`World::enable_costs`].
 
-use banyan_node::mesh::Control;
+use banyan_proto::mesh::Control;
 
 use super::World;
 use crate::{conn::Packet, costs, host::Arrival, processor::SocketUse, queue::Nanos};

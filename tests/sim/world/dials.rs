@@ -1,6 +1,6 @@
 //! Dials: how a link comes to be.
 
-use banyan_node::mesh::Session;
+use banyan_proto::mesh::Session;
 
 use super::{Carries, Event, HANDSHAKE_TIMEOUT, World, handshakes::ANSWER_TIMEOUT};
 use crate::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::{Message, message::OPS_MAX, op::SignedOp};
-use banyan_node::mesh::{Control, Input, Output, message::ByeReason};
+use banyan_proto::mesh::{Control, Input, Output, message::ByeReason};
 
 use super::World;
 use crate::queue::Nanos;

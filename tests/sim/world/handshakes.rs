@@ -3,7 +3,7 @@
 //! Each flight waits in its receiver's backlog. The acceptor cannot know that the dialer has given up, and pays for every
 //! flight that was sent to it.
 
-use banyan_node::mesh::Session;
+use banyan_proto::mesh::Session;
 
 use super::{Event, World};
 use crate::{

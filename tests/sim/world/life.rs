@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use banyan_gossip::{LocalPeer, MeshName};
-use banyan_node::mesh::{self, Config, Mesh};
+use banyan_proto::mesh::{self, Config, Mesh};
 
 use super::World;
 use crate::{

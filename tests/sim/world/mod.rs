@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_node::{
+use banyan_proto::{
     mesh::Mesh,
     relay::{Integrity, Mode, Terms},
 };

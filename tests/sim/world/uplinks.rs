@@ -1,6 +1,6 @@
 //! Hosts whose links have a rate.
 
-use banyan_node::mesh::uplink::Card;
+use banyan_proto::mesh::uplink::Card;
 
 use super::{Event, World};
 use crate::{

@@ -84,6 +84,7 @@ pub struct NarrowLink {
 }
 
 impl NarrowLink {
+    /// The link between two sites, which `carries` fewer bytes per second than `track` `needs`.
     #[must_use]
     pub fn new(track: String, (from, to): (String, String), carries: u64, needs: u64) -> Self {
         Self { track, from, to, carries_bytes_per_s: carries, needs_bytes_per_s: needs }

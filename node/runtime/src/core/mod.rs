@@ -80,7 +80,7 @@ use super::{
     resumable::Publishing,
     state::{data_dir::DataDir, members, publications::Publications, saver::Saver, uplinks::Uplinks},
     subscriber::Subscriber,
-    types::{From, NodeError},
+    types::{NodeError, Start},
 };
 use addresses::OwnAddresses;
 pub(crate) use book::BookKeeper;
@@ -118,7 +118,7 @@ pub(crate) enum Request {
     /// its subscribers, and no peer seems to publish the track. The news that a peer's publication has ended may come later
     /// than the next publisher, so a request waits for it before it is refused.
     MayPublish(TrackName, oneshot::Sender<bool>),
-    Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
+    Subscribe(TrackName, Start, oneshot::Sender<Result<Subscriber, NodeError>>),
     Follow(TrackName, FollowFrom, oneshot::Sender<Result<Follower, NodeError>>),
     /// Asks for the names of the tracks that are published below a prefix, now and later.
     WatchPrefix(TrackName, oneshot::Sender<Option<mpsc::Receiver<TrackName>>>),

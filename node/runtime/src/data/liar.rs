@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::{line::Line, *};
-use crate::{From, Item, Node, PublishOptions, SubscribeOptions, Subscriber};
+use crate::{Item, Node, PublishOptions, Start, SubscribeOptions, Subscriber};
 
 /// The frame that the lying node sends instead of `frame`.
 pub(crate) fn change(line: &Line, frame: Frame) -> Frame {
@@ -74,7 +74,7 @@ async fn a_relay_that_changes_objects_is_named_and_left_and_everyone_gets_everyt
     let (mut nodes, mut subscribers) = (Vec::new(), Vec::new());
     for number in 1..NODES {
         let node = builder().bootstrap(address.clone()).start().await.expect("starts");
-        let options = SubscribeOptions { from: From::Oldest };
+        let options = SubscribeOptions { from: Start::Oldest };
         subscribers.push(node.subscribe(track.clone(), options).await.expect("subscribes"));
         nodes.push(node);
         if number == 2 || number == NODES - 1 {

@@ -27,10 +27,7 @@ use banyan_system::{activity::Stopwatch, lock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::bell::Bell;
-use crate::{
-    store::Ask,
-    types::{End, From},
-};
+use crate::{store::Ask, types::End};
 
 /// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {
@@ -256,7 +253,7 @@ impl SharedTrack {
     }
 
     /// Adds a local subscriber. `latest` is the newest epoch that this node has heard of.
-    pub(crate) fn join(&self, now: Instant, from: From, latest: Option<u64>) -> PlaceId {
+    pub(crate) fn join(&self, now: Instant, from: crate::Start, latest: Option<u64>) -> PlaceId {
         self.lock().epochs.join(now, from.in_ring(), latest)
     }
 

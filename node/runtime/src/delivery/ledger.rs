@@ -364,11 +364,11 @@ impl Drop for Account {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::From;
+    use crate::Start;
 
     fn open(ledger: &Arc<Ledger>) -> Account {
         let shared = Arc::new(SharedTrack::new(subject(0).track));
-        let place = shared.join(Instant::now(), From::Latest, None);
+        let place = shared.join(Instant::now(), Start::Latest, None);
         ledger.open(shared, place)
     }
 

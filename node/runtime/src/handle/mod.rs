@@ -1,15 +1,15 @@
 //! The user's side of a node: its builder, and the [`Node`](node::Node) handle with its requests to the core task.
 
-pub mod admission;
-pub mod builder;
+pub(crate) mod admission;
+pub(crate) mod builder;
 mod change;
 mod checkup;
 mod feeds;
 mod first_key;
-pub mod forget;
-pub mod join;
+pub(crate) mod forget;
+pub(crate) mod join;
 mod lag;
-pub mod node;
+pub(crate) mod node;
 mod path;
 mod recordings;
-pub mod wait;
+pub(crate) mod wait;

@@ -36,6 +36,7 @@ use crate::{
     },
     event_log::{EventLog, Since},
     meters::Meters,
+    publisher::Publisher,
     resumable::Publishing,
     streams::{
         StreamHandle,
@@ -46,9 +47,6 @@ use crate::{
     types::{NodeError, PublishOptions, SubscribeOptions},
     video::VideoStatus,
 };
-
-// Re-exported because programs also import it from this module.
-pub use crate::publisher::Publisher;
 
 /// The timeout for a peer's response to a user's ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);

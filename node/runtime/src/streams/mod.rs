@@ -5,5 +5,3 @@ pub(crate) mod session;
 pub(crate) mod task;
 
 pub use self::handle::StreamHandle;
-// Re-exported so that programs can import it from this module too.
-pub use super::handle::node::Peer;

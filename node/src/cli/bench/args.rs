@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use banyan_api::query;
 use banyan_gossip::TrackName;
+use banyan_proto::relay::{Integrity, Mode, OBJECT_BYTES_MAX};
 use banyan_system::text;
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 
 use super::feed::STAMP_BYTES;
-use crate::{
-    cli::{
-        args::NodeSelector,
-        exit::{Failure, Outcome},
-    },
-    relay::{Integrity, Mode, OBJECT_BYTES_MAX},
+use crate::cli::{
+    args::NodeSelector,
+    exit::{Failure, Outcome},
 };
 
 /// Maximum number of nodes, limited because one process holds all their sockets.

@@ -23,7 +23,7 @@ use super::{
     tally::Tally,
 };
 use crate::{
-    From, Item, Node, NodeError, PublishOptions, Publisher, SubscribeOptions, Subscriber,
+    Item, Node, NodeError, PublishOptions, Publisher, Start, SubscribeOptions, Subscriber,
     cli::{
         exit::{Exit, Failure, Outcome},
         signals::Signals,
@@ -85,7 +85,7 @@ impl Mesh {
         let stop = CancellationToken::new();
         for _ in 1..args.nodes {
             let node = builder.clone().bootstrap(&address).start().await?;
-            let options = SubscribeOptions { from: From::Oldest };
+            let options = SubscribeOptions { from: Start::Oldest };
             let subscriber = node.subscribe(track.clone(), options).await.map_err(node_failure)?;
             receivers.spawn(receive(subscriber, clock, stop.clone()));
             nodes.push(node);

@@ -132,7 +132,7 @@ impl Feed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::relay::Mode;
+    use crate::Mode;
 
     fn feed(size: usize, rate: Option<u32>, seconds: Duration) -> Feed {
         Feed::start(&Load { size, rate, seconds, mode: Mode::Reliable }, Clock::new())

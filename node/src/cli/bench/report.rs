@@ -1,10 +1,11 @@
 //! Formatting the results of a benchmark.
 
+use banyan_proto::relay::Mode;
+
 use super::{histogram::Histogram, tally::Tally};
 use crate::{
     cli::render::{amount, milliseconds, style::Style, table::pairs},
     client::runs::mode_name,
-    relay::Mode,
     views::reports::{BenchReport, BenchResults, Delivery, Fanout, LatencyMs, Publish, Subscribe},
 };
 

@@ -1,10 +1,11 @@
 //! `banyan config`: settings, from the command line, the environment and a file.
 
+#[cfg(test)]
+mod contract_tests;
 mod file;
 #[cfg(feature = "mqtt")]
 mod mosquitto;
 mod settings;
-mod table;
 
 use std::{
     fs,
@@ -26,7 +27,6 @@ use super::{
 use crate::views::control::{Config, Setting};
 
 pub(crate) use settings::{Flags, Loaded, SECRETS, flags, lenient, load};
-pub use table::manual_table;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]

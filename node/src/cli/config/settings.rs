@@ -43,8 +43,6 @@ pub(super) struct Setting {
     pub(super) help: String,
     pub(super) kind: Kind,
     pub(super) value_name: String,
-    /// The values that the setting takes, if they are a fixed set.
-    pub(super) choices: Vec<String>,
     pub(super) default: Vec<String>,
     id: String,
 }
@@ -86,7 +84,6 @@ impl Setting {
                 .and_then(|names| names.first())
                 .map(ToString::to_string)
                 .unwrap_or_default(),
-            choices: arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect(),
             default: arg.get_default_values().iter().map(|value| value.to_string_lossy().into_owned()).collect(),
             id: arg.get_id().to_string(),
         })

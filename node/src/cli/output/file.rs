@@ -11,7 +11,7 @@ use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile, Overlap};
 
 use super::{Batch, Reports, Target, Writes};
 use crate::{
-    From, Position,
+    Position, Start,
     cli::{
         exit::{Failure, Outcome},
         position::{after_damage, cannot_use, in_use},
@@ -24,7 +24,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cli) struct FileOptions {
     has_lines: bool,
-    start: From,
+    start: Start,
     /// `false` if the folder is known to have no rotated files of this output.
     pub(in crate::cli) may_be_rotated: bool,
 }
@@ -73,7 +73,7 @@ impl FileTarget {
         let mut start = file.position();
         if let Some(copy) = file.damaged_copy() {
             start = Some(after_damage(&position, Path::new(copy), track, troubles));
-        } else if options.start != From::Oldest {
+        } else if options.start != Start::Oldest {
             file.expect_only_new().map_err(unusable)?;
         } else if file.is_adrift() {
             let (path, position) = (path.display(), position.display());

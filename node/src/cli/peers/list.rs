@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use banyan_gossip::sort;
+use banyan_library::push::Targets;
 use clap::{Args, ValueEnum};
 
 use crate::{
@@ -13,7 +14,6 @@ use crate::{
         show::items,
         watch::{Read, read_part},
     },
-    library::push::Targets,
     views::{Peer, Peers},
 };
 

@@ -4,17 +4,15 @@ use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 use banyan_api::query;
 use banyan_gossip::{Label, name::InvalidName};
+use banyan_library::push::Accept;
 use banyan_system::platform::folders;
 use banyan_tree::Rule;
 use clap::{Args, ValueEnum};
 
-use crate::{
-    cli::{
-        args::{NodeSelector, Secret, path, secret},
-        control,
-        log::{self, LogFormat},
-    },
-    library::push::Accept,
+use crate::cli::{
+    args::{NodeSelector, Secret, path, secret},
+    control,
+    log::{self, LogFormat},
 };
 
 // The headings of `--help`.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_api::{control::LogControl, tokens::Tokens};
+use banyan_proto::mesh::CAPACITY_CEILING;
 use banyan_runtime::settings_file::note_reading;
 
 use super::{
@@ -20,7 +21,6 @@ use crate::{
         config::{self, Flags, Loaded},
         log,
     },
-    mesh::CAPACITY_CEILING,
     views::control::{Config, Setting},
 };
 

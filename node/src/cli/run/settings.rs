@@ -4,6 +4,7 @@ use std::{env, path::PathBuf};
 
 use banyan_api::socket;
 use banyan_gossip::{Label, RelayPolicy};
+use banyan_library::{catalog::AllowList, push::Accept};
 use banyan_system::platform::{folders, network::host_name};
 use banyan_tree::Rules;
 
@@ -16,7 +17,6 @@ use crate::{
         cameras,
         exit::{Failure, Outcome},
     },
-    library::{catalog::AllowList, push::Accept},
 };
 
 /// Validates the settings as far as possible without starting a node.

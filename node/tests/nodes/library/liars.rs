@@ -3,7 +3,8 @@
 use std::{fs, path::Path};
 
 use banyan_files::library::liars::{has_caught_liar, knows_misstated_size, misstate_sizes};
-use banyan_node::{Library, Node, library::piece::PIECE_BYTES, views::library::JobView};
+use banyan_library::piece::PIECE_BYTES;
+use banyan_node::{Library, Node, views::library::JobView};
 use banyan_testkit::{asynchronous::eventually, listen_address};
 use tempfile::TempDir;
 

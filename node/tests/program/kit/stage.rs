@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_node::media::remux::{Event, Kind, Reader, Sample, Streams, TICKS_PER_S, TsWriter};
+use banyan_media::remux::{Event, Kind, Reader, Sample, Streams, TICKS_PER_S, TsWriter};
 use banyan_testkit::{LIMIT, Process, banyan, eventually};
 
 /// A node with an HTTP port, whose output is kept.

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_node::{From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions};
+use banyan_node::{Item, Mode, Node, PublishOptions, Publisher, Start, SubscribeOptions};
 use serde::Serialize;
 use tokio::{
     runtime,
@@ -81,7 +81,7 @@ pub(crate) async fn stall(load: Load, rate: u64) -> Result<Stall, Failure> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
         runtime.block_on(async {
             let node = builder.start().await.map_err(|error| error.to_string())?;
-            let options = SubscribeOptions { from: From::Latest };
+            let options = SubscribeOptions { from: Start::Latest };
             let mut subscriber = node.subscribe(subscribed, options).await.map_err(|error| error.to_string())?;
             subscriber.next().await;
             let _ = ready.send(());
@@ -115,7 +115,7 @@ pub(crate) async fn stall(load: Load, rate: u64) -> Result<Stall, Failure> {
     for _ in 0..load.receivers {
         let inbox = Inbox::new(std::sync::Arc::default());
         let node = node(slots, Some(&address)).start().await?;
-        let mut subscriber = node.subscribe(track.clone(), SubscribeOptions { from: From::Latest }).await?;
+        let mut subscriber = node.subscribe(track.clone(), SubscribeOptions { from: Start::Latest }).await?;
         let taken = std::sync::Arc::clone(&inbox);
         tokio::spawn(async move {
             loop {

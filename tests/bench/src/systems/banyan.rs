@@ -1,6 +1,6 @@
 //! Banyan itself: the node as the program runs it, with its default settings.
 
-use banyan_node::{From, Item, Mode, Node, PublishOptions, Publisher, SubscribeOptions, TrackName};
+use banyan_node::{Item, Mode, Node, PublishOptions, Publisher, Start, SubscribeOptions, TrackName};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -73,7 +73,7 @@ impl System for Banyan {
                     .await?;
                 return Ok(Box::new(Origin { card, node, track, publisher }) as Box<dyn Member>);
             }
-            let mut subscriber = node.subscribe(track, SubscribeOptions { from: From::Latest }).await?;
+            let mut subscriber = node.subscribe(track, SubscribeOptions { from: Start::Latest }).await?;
             tokio::spawn(async move {
                 loop {
                     match subscriber.next().await {

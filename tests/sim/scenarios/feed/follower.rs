@@ -3,8 +3,10 @@
 use std::fmt;
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Start, epochs::PlaceId};
-use banyan_proto::history::{Followed, Position};
+use banyan_proto::{
+    history::{Followed, Position},
+    relay::{Start, epochs::PlaceId},
+};
 
 use super::{
     publisher::is_ready,

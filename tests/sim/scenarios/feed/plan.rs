@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_node::relay::Mode;
-use banyan_proto::history::Keep;
+use banyan_proto::{history::Keep, relay::Mode};
 
 use crate::queue::{MS, Nanos, SECOND};
 

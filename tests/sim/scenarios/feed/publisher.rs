@@ -1,8 +1,10 @@
 //! The publishing program: it reads a source, and resumes its publication on every new node of its host.
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Mark, Mode};
-use banyan_proto::history::{Keep, Replay};
+use banyan_proto::{
+    history::{Keep, Replay},
+    relay::{Mark, Mode},
+};
 
 use super::{
     STEP,

@@ -45,7 +45,7 @@ use crate::{
     publisher::Publisher,
     resumable::{Publishing, Resumption},
     subscriber::Subscriber,
-    types::{End, From, NodeError},
+    types::{End, NodeError, Start},
 };
 
 /// Time allowed for gossip to tell every node who subscribes to a track.
@@ -416,14 +416,14 @@ impl Core {
         Scope { mesh: self.mesh.config().mesh.clone(), track: track.clone(), epoch, origin }
     }
 
-    pub(super) fn subscribe(&mut self, track: TrackName, from: From) -> Result<Subscriber, NodeError> {
-        let shared = self.take_part(&track, from == From::Newest)?;
+    pub(super) fn subscribe(&mut self, track: TrackName, from: Start) -> Result<Subscriber, NodeError> {
+        let shared = self.take_part(&track, from == Start::Newest)?;
         let place = shared.join(Instant::now(), from, self.mesh.latest_epoch(&track));
         Ok(Subscriber::new(shared, place, &self.ledger))
     }
 
     pub(super) fn follow(&mut self, track: TrackName, from: FollowFrom) -> Result<Follower, NodeError> {
-        let shared = self.take_part(&track, from == FollowFrom::Start(From::Newest))?;
+        let shared = self.take_part(&track, from == FollowFrom::Start(Start::Newest))?;
         Ok(Follower::new(shared, from, &self.ledger))
     }
 

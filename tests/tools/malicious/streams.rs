@@ -6,10 +6,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use banyan_node::{
-    net::host::Stream,
-    relay::{Decoder, Frame, Opening, OpeningFrom, frame::HEADER_BYTES},
-};
+use banyan_proto::relay::{Decoder, Frame, Opening, OpeningFrom, frame::HEADER_BYTES};
+use banyan_transport::host::Stream;
 use bytes::BytesMut;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;

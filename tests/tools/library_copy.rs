@@ -1,7 +1,7 @@
 //! Measures how fast a package is fetched from one source. Two baselines use one raw stream of the same transport: a copy
 //! of the same file, and a transfer without disk access.
 //!
-//! `cargo run --release -p banyan-node --example library_copy -- [MIB] [FOLDER]`
+//! `cargo run --release -p banyan-test-tools --bin library_copy -- [MIB] [FOLDER]`
 
 use std::{
     env, fs, io,
@@ -10,10 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_node::{
-    MeshName, Node, Selector,
-    net::host::{self, HostConfig, HostEvent, Limits},
-};
+use banyan_node::{MeshName, Node, Selector};
+use banyan_transport::host::{self, HostConfig, HostEvent, Limits};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use tokio::{sync::mpsc, task::block_in_place, time::sleep};
 

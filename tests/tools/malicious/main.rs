@@ -15,11 +15,11 @@ use banyan_gossip::{
     TrackEntry, TrackName,
     op::{Claim, Op, OpId, SignedOp, UserEvent},
 };
-use banyan_node::{
+use banyan_proto::{
     mesh::Control,
-    net::host::{self, ConnectionId, Door, Host, HostConfig, HostEvent, Limits, Multiaddr, Stream},
     relay::{Opening, OpeningFrom},
 };
+use banyan_transport::host::{self, ConnectionId, Door, Host, HostConfig, HostEvent, Limits, Multiaddr, Stream};
 use banyan_tree::{DetachReason, RefuseReason, Source};
 use clap::Parser;
 use futures::{AsyncReadExt, AsyncWriteExt, io::WriteHalf};
