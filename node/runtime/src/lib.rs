@@ -19,6 +19,7 @@ pub mod logfile;
 pub mod meters;
 mod publisher;
 pub mod resumable;
+pub mod retry;
 mod retrying;
 mod seeds;
 pub mod service;

@@ -1,7 +1,5 @@
 //! A publisher that goes on by itself on the next node, by the rules of [`Resume`].
 
-use std::time::Instant;
-
 use banyan_proto::{
     history::{Fault, Resume, Step},
     relay::Mark,
@@ -10,7 +8,12 @@ use banyan_proto::{
 use bytes::Bytes;
 use tokio::{sync::watch, time::sleep};
 
-use super::{handle::node::Node, resumable::ResumablePublisher, types::NodeError};
+use super::{
+    handle::node::Node,
+    resumable::ResumablePublisher,
+    retry::{self, Retry},
+    types::NodeError,
+};
 
 /// A [`ResumablePublisher`] that connects by itself: when its node has shut down, it waits for the next one and tries again.
 ///
@@ -70,37 +73,52 @@ impl RetryingPublisher {
     }
 
     async fn connect(&mut self) -> Result<(), NodeError> {
+        self.await_node().await?;
         let mut resume = Resume::new().begun(self.publisher.has_begun());
-        loop {
-            if self.needs_next_node && self.nodes.changed().await.is_err() {
-                return Err(NodeError::Shutdown);
-            }
-            let node = self.nodes.borrow_and_update().clone();
-            let connected = self.publisher.connect(&node).await;
-            self.needs_next_node = matches!(connected, Ok(()) | Err(NodeError::Shutdown));
-            let Err(error) = connected else { return Ok(()) };
-            match resume.on_fault(Instant::now(), Fault::from(&error)) {
-                Step::WaitForNode => {}
-                step @ (Step::WaitForTrack | Step::StandBy) => sleep(step.pause()).await,
-                // The ids begin again, so the program is told before it sends the next object.
-                Step::BeginAgain => {
-                    self.publisher.begin_again();
-                    return Err(error);
-                }
-                Step::GiveUp => return Err(error),
-            }
+        retry::publish(self, &mut resume).await
+    }
+
+    /// Waits until the newest node is one that may take the publication.
+    async fn await_node(&mut self) -> Result<(), NodeError> {
+        if self.needs_next_node && self.nodes.changed().await.is_err() {
+            return Err(NodeError::Shutdown);
         }
+        Ok(())
     }
 }
 
-impl From<&NodeError> for Fault {
-    fn from(error: &NodeError) -> Self {
-        match error {
-            NodeError::Shutdown => Self::Away,
-            NodeError::Conflict { .. } => Self::Conflict,
-            NodeError::AlreadyPublished(_) | NodeError::NotResumable(_) => Self::AlreadyPublished,
-            NodeError::TakenOver(_) => Self::TakenOver,
-            _ => Self::Invalid,
+impl Retry for RetryingPublisher {
+    type Output = ();
+    type Error = NodeError;
+
+    async fn attempt(&mut self, resume: &mut Resume) -> Result<(), NodeError> {
+        let node = self.nodes.borrow_and_update().clone();
+        let connected = self.publisher.connect(&node).await;
+        self.needs_next_node = matches!(connected, Ok(()) | Err(NodeError::Shutdown));
+        connected.inspect(|()| resume.on_accepted())
+    }
+
+    fn fault(&self, error: &NodeError) -> Option<Fault> {
+        Some(match error {
+            NodeError::Shutdown => Fault::Away,
+            NodeError::Conflict { .. } => Fault::Conflict,
+            NodeError::AlreadyPublished(_) | NodeError::NotResumable(_) => Fault::AlreadyPublished,
+            NodeError::TakenOver(_) => Fault::TakenOver,
+            _ => Fault::Invalid,
+        })
+    }
+
+    /// The ids begin again, so the program is told before it sends the next object.
+    async fn begin_again(&mut self, error: &NodeError) -> Result<(), NodeError> {
+        self.publisher.begin_again();
+        Err(error.clone())
+    }
+
+    async fn wait(&mut self, step: Step, _: &NodeError) -> Result<(), NodeError> {
+        if step == Step::WaitForNode {
+            return self.await_node().await;
         }
+        sleep(step.pause()).await;
+        Ok(())
     }
 }

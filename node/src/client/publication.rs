@@ -1,13 +1,12 @@
 //! One request that publishes a track.
 
-use std::io;
+use std::{io, time::Duration};
 
 use banyan_api::{
-    publish::{EPOCH_HEADER, REPEATS_HEADER, SHOW_HEADER, STOPPED_TRAILER},
+    publish::{EPOCH_HEADER, SHOW_HEADER, STOPPED_TRAILER},
     receivers::{PREFER, PREFER_RECEIVERS},
     subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
 };
-use banyan_proto::history::Position;
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
@@ -111,35 +110,11 @@ impl Publication {
 
 impl Client {
     /// Begins or resumes a publication with `reconnect`. Returns its epoch once the node has accepted it.
-    pub(crate) async fn publish_resumable(
+    pub(super) async fn publish_resumable(
         &self,
         path: &str,
-        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
-    ) -> Outcome<(u64, Streamed)> {
-        self.publish_resumable_with(path, frames, HeaderMap::new()).await
-    }
-
-    /// As [`Client::publish_resumable`], for a client that will serve its store. The publication `repeats` an earlier one
-    /// from that position on.
-    pub(super) async fn publish_log(
-        &self,
-        path: &str,
-        repeats: Option<Position>,
-        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
-    ) -> Outcome<(u64, Streamed)> {
-        let mut headers = HeaderMap::new();
-        headers.insert(banyan_api::store::STORE_HEADER, HeaderValue::from_static("true"));
-        if let Some(position) = repeats {
-            headers.insert(REPEATS_HEADER, position.to_string().parse().expect("a position is ASCII"));
-        }
-        self.publish_resumable_with(path, frames, headers).await
-    }
-
-    async fn publish_resumable_with(
-        &self,
-        path: &str,
-        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
         headers: HeaderMap,
+        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
     ) -> Outcome<(u64, Streamed)> {
         let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
         let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
@@ -195,6 +170,15 @@ impl Client {
         });
         Publication { accepted, ends, answer }
     }
+}
+
+/// The part of a query that resumes the publication `epoch`. The body begins with the objects of `stretches`, each of which is a
+/// first id and a count.
+pub(super) fn resume_query(epoch: u64, age: Duration, stretches: &[(u64, u64)]) -> String {
+    let stretches: Vec<String> = stretches.iter().map(|(first, count)| format!("{first}:{count}")).collect();
+    // A year is the greatest age that a node takes.
+    let age_ms = age.as_millis().clamp(1, 365 * 86_400_000);
+    format!("&resume={epoch}&replay={}&age={age_ms}ms", stretches.join(","))
 }
 
 /// The last frame of a published body, which says how its source has ended.

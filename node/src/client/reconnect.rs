@@ -3,25 +3,29 @@
 //! The command cuts its source into objects itself, and holds the recent ones. A restarted node gets them again, with their
 //! ids, and continues the same epoch. Members drop the objects that they already have.
 
-use std::{fmt::Write as _, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
 use banyan_proto::{
-    history::{Replay, Resume, Step},
+    history::{Fault, Replay, Resume, Step},
     relay::Mark,
 };
+use banyan_runtime::retry::{self, Retry};
 use bytes::{BufMut, Bytes, BytesMut};
-use hyper::body::Frame;
+use hyper::{HeaderMap, body::Frame};
 use tokio::{
     sync::mpsc,
     task::yield_now,
     time::{Instant, sleep_until},
 };
 
-use super::{BodySender, Client, Exit, Failure, Outcome, Publication, publication::Ends};
+use super::{
+    BodySender, Client, Exit, Failure, Outcome, Publication,
+    publication::{Ends, resume_query},
+};
 use crate::{Keep, views::Published};
 
 /// Objects are gathered into writes of this size, in bytes.
@@ -55,7 +59,7 @@ pub(super) fn publish(
 ) -> Publication {
     Publication::spawn(|ends| {
         let input = Input { chunks, cutter, ends: ends.clone(), replay: Replay::new(keep), bytes: 0, ended: None };
-        Publishing { client, path, input, ends, begun: None, resume: Resume::new().standby(is_standby), tell }.run()
+        Publishing { client, path, input, ends, begun: None, tell }.run(Resume::new().standby(is_standby))
     })
 }
 
@@ -124,54 +128,26 @@ struct Publishing {
     ends: Ends,
     /// The epoch and the start of the publication, once a node has accepted it.
     begun: Option<(u64, Instant)>,
-    resume: Resume,
     tell: Tell,
 }
 
 impl Publishing {
-    async fn run(mut self) -> Outcome<Published> {
-        loop {
-            let failure = match self.publish_on_node().await {
-                Ok(_) if self.resume.has_broken_off() => {
-                    let message = "a publication was interrupted on the way, and objects may be missing";
-                    return Err(Failure::new(Exit::Partial, message, "with --follow FILE, they stay in the file"));
-                }
-                Ok(mut delivered) => {
-                    delivered.bytes = self.input.bytes;
-                    return Ok(delivered);
-                }
-                Err(failure) => failure,
-            };
-            if let Some(Err(error)) = self.input.ended {
-                return Err(cannot_cut(error));
+    async fn run(mut self, mut resume: Resume) -> Outcome<Published> {
+        match retry::publish(&mut self, &mut resume).await {
+            Ok(_) if resume.has_broken_off() => {
+                let message = "a publication was interrupted on the way, and objects may be missing";
+                Err(Failure::new(Exit::Partial, message, "with --follow FILE, they stay in the file"))
             }
-            let is_ending = self.ends.interrupted.is_cancelled() || self.ends.stopped.is_cancelled();
-            let step =
-                if is_ending { Step::GiveUp } else { self.resume.on_fault(std::time::Instant::now(), failure.fault()) };
-            match step {
-                Step::WaitForNode | Step::WaitForTrack => (self.tell)(News::NodeAway(&failure)),
-                Step::StandBy => (self.tell)(News::StandingBy(&failure)),
-                Step::BeginAgain => {
-                    (self.tell)(News::Warning("the node cannot continue the publication, so a new one begins"));
-                    self.begun = None;
-                    self.input.replay.begin_again();
-                }
-                Step::GiveUp => return Err(self.give_up(failure).await),
-            }
-            // The source is read on meanwhile, so that its writer does not have to wait.
-            let retry_at = Instant::now() + step.pause();
-            loop {
-                tokio::select! {
-                    biased;
-                    () = sleep_until(retry_at) => break,
-                    () = self.input.read(), if self.input.may_read() => {}
-                }
-            }
+            Ok(published) => Ok(Published { bytes: self.input.bytes, ..published }),
+            Err(failure) => Err(self.give_up(failure).await),
         }
     }
 
     /// The failure with which the command ends. If it was stopped, the objects that have reached no node are its verdict.
     async fn give_up(&mut self, failure: Failure) -> Failure {
+        if let Some(Err(error)) = self.input.ended {
+            return banyan_api::framing_failure(error).into();
+        }
         let is_stopped = self.ends.stopped.is_cancelled();
         while is_stopped && self.input.may_read() {
             self.input.read().await;
@@ -187,36 +163,6 @@ impl Publishing {
         }
         (self.tell)(News::Warning(&message));
         failure
-    }
-
-    /// Begins or resumes the publication, and sends objects until the source ends or the node fails.
-    async fn publish_on_node(&mut self) -> Outcome<Published> {
-        let (body, frames) = mpsc::channel(1);
-        let client = self.client.clone();
-        let path = self.path_with_replay();
-        let (epoch, stream) = tokio::select! {
-            accepted = client.publish_resumable(&path, frames) => accepted?,
-            never = send_replay(&self.input.replay, &body) => match never {},
-        };
-        self.begun.get_or_insert((epoch, Instant::now()));
-        self.resume.on_accepted();
-        (self.tell)(News::Accepted);
-        tokio::select! {
-            answer = client.read_late_answer(stream) => answer,
-            never = self.send_objects(body) => match never {},
-        }
-    }
-
-    fn path_with_replay(&self) -> String {
-        let mut path = self.path.clone();
-        if let Some((epoch, at)) = self.begun {
-            let stretches = self.input.replay.stretches();
-            let stretches: Vec<String> = stretches.iter().map(|(first, count)| format!("{first}:{count}")).collect();
-            let age_ms = at.elapsed().as_millis().max(1);
-            write!(path, "&resume={epoch}&replay={}&age={age_ms}ms", stretches.join(","))
-                .expect("a string takes everything");
-        }
-        path
     }
 
     /// Sends the source's objects, and ends the body as the source has ended. Never returns: the node's answer ends the wait.
@@ -244,6 +190,61 @@ impl Publishing {
     }
 }
 
+impl Retry for Publishing {
+    type Output = Published;
+    type Error = Failure;
+
+    /// Sends objects until the source ends or the node fails.
+    async fn attempt(&mut self, resume: &mut Resume) -> Outcome<Published> {
+        let (body, frames) = mpsc::channel(1);
+        let client = self.client.clone();
+        let mut path = self.path.clone();
+        if let Some((epoch, at)) = self.begun {
+            path += &resume_query(epoch, at.elapsed(), &self.input.replay.stretches());
+        }
+        let (epoch, stream) = tokio::select! {
+            accepted = client.publish_resumable(&path, HeaderMap::new(), frames) => accepted?,
+            never = send_replay(&self.input.replay, &body) => match never {},
+        };
+        self.begun.get_or_insert((epoch, Instant::now()));
+        resume.on_accepted();
+        (self.tell)(News::Accepted);
+        tokio::select! {
+            answer = client.read_late_answer(stream) => answer,
+            never = self.send_objects(body) => match never {},
+        }
+    }
+
+    fn fault(&self, failure: &Failure) -> Option<Fault> {
+        let is_ending = self.ends.interrupted.is_cancelled() || self.ends.stopped.is_cancelled();
+        if is_ending || matches!(self.input.ended, Some(Err(_))) { None } else { Some(failure.fault()) }
+    }
+
+    async fn begin_again(&mut self, _: &Failure) -> Outcome {
+        (self.tell)(News::Warning("the node cannot continue the publication, so a new one begins"));
+        self.begun = None;
+        self.input.replay.begin_again();
+        Ok(())
+    }
+
+    async fn wait(&mut self, step: Step, failure: &Failure) -> Outcome {
+        match step {
+            Step::WaitForNode | Step::WaitForTrack => (self.tell)(News::NodeAway(failure)),
+            Step::StandBy => (self.tell)(News::StandingBy(failure)),
+            Step::BeginAgain | Step::GiveUp => {}
+        }
+        // The source is read on meanwhile, so that its writer does not have to wait.
+        let retry_at = Instant::now() + step.pause();
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(retry_at) => return Ok(()),
+                () = self.input.read(), if self.input.may_read() => {}
+            }
+        }
+    }
+}
+
 /// Sends the objects that earlier nodes have had. Never returns: the node accepts or refuses afterwards.
 async fn send_replay(replay: &Replay, body: &BodySender) -> std::convert::Infallible {
     let mut bytes = BytesMut::new();
@@ -256,8 +257,4 @@ async fn send_replay(replay: &Replay, body: &BodySender) -> std::convert::Infall
         }
     }
     std::future::pending().await
-}
-
-fn cannot_cut(error: FramingError) -> Failure {
-    banyan_api::framing_failure(error).into()
 }

@@ -7,20 +7,22 @@ mod reader;
 mod store;
 
 use std::{
-    fmt::Write as _,
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use banyan_api::subscribe::PAUSED;
+use banyan_api::{publish::REPEATS_HEADER, store::STORE_HEADER, subscribe::PAUSED};
 use banyan_gossip::TrackName;
-use banyan_proto::history::{Resume, Step};
-use banyan_runtime::logfile::{DiskFile, DiskFolder, History, Publication, Start, Tail};
+use banyan_proto::history::{Fault, Resume, Step};
+use banyan_runtime::{
+    logfile::{DiskFile, DiskFolder, History, Publication, Start, Tail},
+    retry::{self, Retry},
+};
 use banyan_system::{lock, now_ms, spawn_blocking};
 use bytes::Bytes;
-use hyper::body::Frame;
+use hyper::{HeaderMap, body::Frame, header::HeaderValue};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -29,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::reader::POLL_INTERVAL;
 use self::reader::Sent;
-use super::{BodySender, Client, Exit, Failure, Outcome, cannot_use, end_trailer};
+use super::{BodySender, Client, Exit, Failure, Outcome, cannot_use, end_trailer, publication::resume_query};
 use crate::{
     Keep,
     views::{Published, lag::Lag},
@@ -187,38 +189,14 @@ impl Log {
     async fn run(&self) -> Outcome {
         let is_begun = self.with_tail(|tail| Ok(tail.publication().is_some())).await?;
         let mut resume = Resume::new().stored(true).standby(self.plan.is_standby).begun(is_begun);
-        let (mut has_stood_by, mut failed_replays) = (false, 0);
-        while !self.stop.asked.is_cancelled() {
-            let Err(failure) = self.publish_on_node(&mut resume, &mut has_stood_by, &mut failed_replays).await else {
-                continue;
-            };
-            let step = resume.on_fault(Instant::now(), failure.fault());
-            match step {
-                Step::WaitForNode => self.tell(News::NodeAway(&failure)),
-                Step::BeginAgain => {
-                    self.tell(News::Mishap(&format!(
-                        "the publication of {} has forked: its machine was restored from a snapshot, or the track \
-                         had another publisher. The log continues as a new publication, and lines may be duplicated",
-                        self.plan.path.display()
-                    )));
-                    let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
-                    self.with_tail(move |tail| tail.give_up(Instant::now(), taken.unwrap_or(u64::MAX))).await?;
-                }
-                Step::WaitForTrack => self.tell(News::Refused(&failure)),
-                Step::StandBy => {
-                    has_stood_by = true;
-                    self.tell(News::StandingBy(&failure));
-                    self.stop.asked.run_until_cancelled(self.client.wait_until_unpublished(&self.plan.track)).await;
-                }
-                Step::GiveUp if failure.exit == Exit::Conflict => {
-                    self.tell(News::Refused(&failure));
-                    return Err(failure);
-                }
-                Step::GiveUp => return Err(failure),
-            }
-            self.stop.asked.run_until_cancelled(sleep(step.pause())).await;
+        let mut attempts = Attempts { log: self, has_stood_by: false, failed_replays: 0 };
+        let outcome = retry::publish(&mut attempts, &mut resume).await;
+        if let Err(failure) = &outcome
+            && failure.exit == Exit::Conflict
+        {
+            self.tell(News::Refused(failure));
         }
-        Ok(())
+        outcome
     }
 
     /// Begins or resumes the publication, and sends lines until a stop is asked for, a gap comes, or the node fails.
@@ -231,11 +209,13 @@ impl Log {
         let mut history = None;
         if let Some(Publication { epoch, began_ms }) = publication {
             let found = self.with_tail(|tail| tail.resume(Instant::now())).await?;
-            // A year is the greatest age that a node takes.
-            let age_ms = now_ms().saturating_sub(began_ms).clamp(1, 365 * 86_400_000);
-            write!(target, "&resume={epoch}&replay={}:{}&age={age_ms}ms", found.first, found.count)
-                .expect("a string takes everything");
+            let age = Duration::from_millis(now_ms().saturating_sub(began_ms).try_into().unwrap_or(0));
+            target += &resume_query(epoch, age, &[(found.first, found.count)]);
             history = Some(found);
+        }
+        let mut headers = HeaderMap::from_iter([(STORE_HEADER, HeaderValue::from_static("true"))]);
+        if let Some(position) = repeats {
+            headers.insert(REPEATS_HEADER, position.to_string().parse().expect("a position is ASCII"));
         }
         let replayed = body.clone();
         let replay = spawn_blocking(move || history.map_or(Ok(()), |history| send_history(history, &replayed)));
@@ -253,7 +233,7 @@ impl Log {
                     Ok(())
                 }).await;
             }
-            accepted = self.client.publish_log(&target, repeats, frames) => accepted?,
+            accepted = self.client.publish_resumable(&target, headers, frames) => accepted?,
         };
         if publication.is_none() {
             self.with_tail(move |tail| tail.begin(Publication { epoch, began_ms: now_ms() })).await?;
@@ -328,6 +308,56 @@ impl Log {
         act: impl FnOnce(&mut DiskTail) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
         self.tail.with(act).await.map_err(|error| cannot_use(&self.plan.path, "a log, or save its position", &error))
+    }
+}
+
+/// The requests that publish a [`Log`].
+struct Attempts<'a> {
+    log: &'a Log,
+    /// Whether the publisher has waited as a standby since a node last accepted it.
+    has_stood_by: bool,
+    failed_replays: u32,
+}
+
+impl Retry for Attempts<'_> {
+    type Output = ();
+    type Error = Failure;
+
+    async fn attempt(&mut self, resume: &mut Resume) -> Outcome {
+        while !self.log.stop.asked.is_cancelled() {
+            self.log.publish_on_node(resume, &mut self.has_stood_by, &mut self.failed_replays).await?;
+        }
+        Ok(())
+    }
+
+    fn fault(&self, failure: &Failure) -> Option<Fault> {
+        Some(failure.fault())
+    }
+
+    async fn begin_again(&mut self, failure: &Failure) -> Outcome {
+        self.log.tell(News::Mishap(&format!(
+            "the publication of {} has forked: its machine was restored from a snapshot, or the track had another \
+             publisher. The log continues as a new publication, and lines may be duplicated",
+            self.log.plan.path.display()
+        )));
+        let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
+        self.log.with_tail(move |tail| tail.give_up(Instant::now(), taken.unwrap_or(u64::MAX))).await
+    }
+
+    async fn wait(&mut self, step: Step, failure: &Failure) -> Outcome {
+        let Log { client, plan, stop, .. } = self.log;
+        match step {
+            Step::WaitForNode => self.log.tell(News::NodeAway(failure)),
+            Step::WaitForTrack => self.log.tell(News::Refused(failure)),
+            Step::StandBy => {
+                self.has_stood_by = true;
+                self.log.tell(News::StandingBy(failure));
+                stop.asked.run_until_cancelled(client.wait_until_unpublished(&plan.track)).await;
+            }
+            Step::BeginAgain | Step::GiveUp => {}
+        }
+        stop.asked.run_until_cancelled(sleep(step.pause())).await;
+        Ok(())
     }
 }
 
