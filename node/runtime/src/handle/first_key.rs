@@ -8,10 +8,7 @@ use futures::future::join_all;
 
 use super::{admission::Admission, builder::Builder, join::Joining};
 use crate::{
-    state::{
-        data_dir::{DataDir, Identity},
-        members::mesh_with_members,
-    },
+    state::data_dir::{DataDir, Identity, PastPeers},
     types::{BuildError, MissingKey},
 };
 
@@ -26,11 +23,12 @@ impl Builder {
         identity: &Identity,
         bootstraps: &mut Vec<Multiaddr>,
     ) -> Result<Admission, BuildError> {
-        let has_had_peers = data_dir.is_some_and(|dir| dir.has_had_peers(&self.mesh));
+        let past_peers = data_dir.map_or(PastPeers::None, |dir| dir.past_peers(&self.mesh));
+        let has_had_peers = past_peers == PastPeers::InThisMesh;
         let user_key = UserKey::of_this_user(self.mesh.clone());
         let mut store = KeyStore::new(self.data_dir.clone(), self.key_setting(), user_key);
         // Another name for the mesh does not make the node's data less private.
-        let has_shared_key = has_had_peers || data_dir.and_then(mesh_with_members).is_some();
+        let has_shared_key = past_peers != PastPeers::None;
         let door = Door::new(store.load(has_shared_key)?, store);
         if let Some(token) = &self.invitation {
             let joining = Joining { token, door: &door, data_dir: self.data_dir.as_deref(), is_open: self.is_open };

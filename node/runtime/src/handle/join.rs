@@ -20,7 +20,7 @@ use banyan_transport::{
 use super::node::Node;
 use crate::{
     core::{ControlRequest, MemberState, Request},
-    state::data_dir::DataDir,
+    state::data_dir::{DataDir, PastPeers},
     types::{JoinError, NodeError},
 };
 
@@ -37,7 +37,7 @@ const GIVEN_BYTES_MAX: u64 = 4 * 1024;
 pub async fn join(token: &Token, data_dir: &Path) -> Result<bool, JoinError> {
     let unusable = |reason: String| KeyFileError { path: data_dir.to_owned(), reason };
     let (dir, identity) = DataDir::open(data_dir).map_err(|error| unusable(error.to_string()))?;
-    let has_had_peers = dir.has_had_peers(&token.mesh);
+    let has_had_peers = dir.past_peers(&token.mesh) == PastPeers::InThisMesh;
     let user_key = UserKey::of_this_user(token.mesh.clone());
     let mut store = KeyStore::new(Some(data_dir.to_owned()), KeySetting::Unset, user_key);
     let keyring = store.load(has_had_peers).map_err(|error| unusable(error.to_string()))?;
@@ -70,6 +70,7 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Invited { addresses: addresses.clone(), has_moved, reply }))
             .await?;
         if has_moved {
+            // The file was emptied before the key changed, in case of a crash. The library may have saved its records since.
             leave_transfers(&self.sender()).await;
         }
         self.dial(addresses, &token.inviter.to_string()).await

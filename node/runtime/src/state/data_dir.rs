@@ -57,6 +57,14 @@ impl Drop for DataDir {
     }
 }
 
+/// Where a node has joined or met peers before this start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PastPeers {
+    None,
+    InThisMesh,
+    InOtherMesh,
+}
+
 impl DataDir {
     /// Opens or creates a data directory, and loads or generates the identity in it.
     pub(crate) fn open(path: &Path) -> Result<(Self, Identity), BuildError> {
@@ -114,11 +122,19 @@ impl DataDir {
         AddressBook::parse(&text, mesh)
     }
 
-    /// Whether the node has ever joined `mesh`, or met a peer there.
-    pub(crate) fn has_had_peers(&self, mesh: &MeshName) -> bool {
-        banyan_transport::keys::bootstrap_file(&self.path).exists()
-            || super::members::mesh_with_members(self).as_ref() == Some(mesh)
+    /// Whether the node has had peers, in `mesh` or in another one.
+    pub(crate) fn past_peers(&self, mesh: &MeshName) -> PastPeers {
+        let with_members = super::members::mesh_with_members(self);
+        if with_members.as_ref() == Some(mesh)
+            || banyan_transport::keys::bootstrap_file(&self.path).exists()
             || self.address_book(mesh).contacts().next().is_some()
+        {
+            PastPeers::InThisMesh
+        } else if with_members.is_some() {
+            PastPeers::InOtherMesh
+        } else {
+            PastPeers::None
+        }
     }
 
     /// The file of the history of user events.
