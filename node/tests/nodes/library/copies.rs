@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use banyan_node::LibraryError;
 use banyan_testkit::asynchronous::eventually;
 
-use super::nodes::{Shared, copy_tree, fetched_once, folders, package, select, tree};
+use super::nodes::{Shared, copy_tree, fetched_once, folders, package, same, select, tree};
 
 /// Waits until the node has taken `folder` for the user's.
 async fn notices(node: &Shared, folder: &str) {
@@ -118,4 +118,26 @@ async fn copies_from_before_homes_were_recorded_are_told_from_the_original() {
         assert!(guest.library().remove(&select("game")).await.is_err() && !b.path().join("game").exists());
         assert!(copies.iter().all(|copy| tree(&b.path().join(copy)) == before));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_package_returns_to_the_users_files_although_its_first_choice_of_folder_is_free_again() {
+    let [a, b] = folders();
+    let at = |path: &str| b.path().join(path);
+    package(a.path(), "game", "1", 1000);
+    package(b.path(), "other", "1", 1000);
+    fs::rename(at("other"), at("game")).expect("renames");
+    let host = Shared::start(a.path(), None).await;
+    let guest = Shared::start(b.path(), Some(&host)).await;
+    guest.sees("game", "1", 1).await;
+    guest.done(guest.library().get(&select("game"), false).await).await;
+    fs::write(at("game (2)/save"), "mine").expect("writes");
+    guest.done(guest.library().remove(&select("game")).await).await;
+    fs::rename(at("game"), at("other")).expect("renames");
+    copy_tree(&at("game (2)"), &at("game (1)"));
+
+    guest.done(guest.library().get(&select("game"), false).await).await;
+    assert!(same(&a.path().join("game"), &at("game (2)")));
+    assert_eq!(fs::read_to_string(at("game (2)/save")).expect("reads"), "mine");
+    assert!(!at("game").exists() && !at("game (1)/data").exists());
 }

@@ -1,5 +1,5 @@
 //! An evening at three nodes, randomised by a seed: an author who releases versions, and two guests who play, save, delete,
-//! update, push and crash. They also copy and rename folders.
+//! update, push and crash. They also copy and rename folders, and put another package under the game's name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,6 +83,17 @@ impl Evening {
             self.kept[node].retain(|text| !moved.contains(text));
         }
         self.copies.insert(to.clone(), tree(&to));
+    }
+
+    /// The user puts another package into the folder `game` if that is free, or takes it away again.
+    fn occupy(&mut self, node: usize) {
+        let dir = self.node(node).folder.join("game");
+        if self.copies.remove(&dir).is_some() {
+            fs::remove_dir_all(dir).expect("removes");
+        } else if !dir.exists() {
+            write(&dir.join("version.ini"), "name=other\nversion=1\n");
+            self.copies.insert(dir.clone(), tree(&dir));
+        }
     }
 
     async fn start(&mut self, node: usize) {
@@ -236,7 +247,7 @@ impl Evening {
                 found.iter().filter(|it| !self.shared.contains(*it) && !self.written[node].contains(*it)).collect();
             assert!(foreign.is_empty(), "{context}: node {node} has got {foreign:?}");
             let titles = self.node(node).library().view().await.expect("it runs").titles;
-            for version in titles.iter().flat_map(|title| &title.versions) {
+            for version in titles.iter().filter(|title| title.name != "other").flat_map(|title| &title.versions) {
                 assert!(self.shared_ids.contains(&version.package), "{context}: node {node} lists {version:?}");
             }
         }
@@ -269,7 +280,7 @@ async fn live_an_evening(seed: u64) {
     evening.release().await;
     for step in 0..STEPS {
         let guest = evening.rng.usize(1..3);
-        match evening.rng.u8(..28) {
+        match evening.rng.u8(..31) {
             0..2 => evening.release().await,
             2 => evening.remove(guest).await,
             3..5 => {
@@ -279,7 +290,8 @@ async fn live_an_evening(seed: u64) {
             }
             5..13 => evening.begin(guest).await,
             13..16 => evening.keep_copy(guest, step),
-            16 => evening.remove(guest).await,
+            16..19 => evening.occupy(guest),
+            19 => evening.remove(guest).await,
             _ => evening.play(guest, step),
         }
         evening.settle().await;

@@ -55,7 +55,8 @@ impl Packages {
             .await
     }
 
-    /// The root for a new download of the title `name`: the one that has another version of it, or else the first.
+    /// The root for a new download of the title `name`: the one that has another version of it or the user's files of a
+    /// removed one, or else the first.
     pub(crate) async fn root_for(
         &self,
         roots: Vec<Arc<Root>>,
@@ -65,7 +66,8 @@ impl Packages {
         self.cx
             .blocking(move || {
                 for root in &roots {
-                    if root.library.owned(&root.folder_for_title(&name, sender.as_ref()))?.is_some() {
+                    let folder = root.folder_for_title(&name, sender.as_ref());
+                    if root.library.owned(&folder)?.is_some() || root.has_kept_files(&folder) {
                         return Ok(Arc::clone(root));
                     }
                 }

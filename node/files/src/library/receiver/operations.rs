@@ -140,6 +140,12 @@ impl Receiver {
         // Only the first release wrote no inventory. Without one, all installed files would count as the user's.
         library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
         let users = library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
+        // A failure must not stop the removal, which may be meant to make room on a full disk.
+        if job.kind == Kind::Remove
+            && let Err(error) = root.save_removal(folder, &job.name)
+        {
+            logging::info!(folder, %error, "cannot record which package a folder is kept for");
+        }
         let done = match (job.kind == Kind::Remove, purges) {
             (true, false) => library.remove(folder),
             (true, true) => library.purge(folder),

@@ -93,7 +93,8 @@ impl Root {
     }
 
     /// The folder to fetch the title `name` into, which `sender` has sent or an author shares: the title's existing
-    /// folder, or else a folder that no other title uses or has reserved. Blocks.
+    /// folder, or the one in which its removal has left the user's files, or else one that no other title uses or has reserved.
+    /// Blocks.
     pub(crate) fn folder_for_title(&self, name: &str, sender: Option<&Sender>) -> String {
         let (plain, wanted) = (folder_for(name), self.saved_purposes());
         let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name && purpose.sender.as_ref() == sender);
@@ -107,6 +108,11 @@ impl Root {
         let entries = self.library.store().list("").unwrap_or_default();
         known.extend(entries.into_iter().map(|entry| entry.name).filter(|folder| is_named_after(folder, &plain)));
         if let Some(folder) = known.into_iter().find(is_it) {
+            return folder;
+        }
+        if sender.is_none()
+            && let Some(folder) = self.folders_kept_for(name).into_iter().find(|folder| !wanted.contains_key(folder))
+        {
             return folder;
         }
         let is_free = |folder: &String| {

@@ -7,6 +7,7 @@ mod copies;
 mod downloads;
 mod local;
 mod mirrors;
+mod removed;
 mod rewritten;
 mod scanning;
 #[cfg(test)]
@@ -100,7 +101,7 @@ pub(crate) struct Root {
     pub(super) change_signal: Notify,
     /// The peers that had each package when it was fetched, by folder.
     sources: Mutex<BTreeMap<String, Sources>>,
-    /// Held while the record of downloads is rewritten.
+    /// Held while the record of downloads or of removals is rewritten.
     purposes_lock: Mutex<()>,
     /// Held while the record of debts is rewritten.
     pub(crate) debts_lock: Mutex<()>,
@@ -335,8 +336,7 @@ impl Root {
 
     /// Forgets `folder` if it no longer exists, or holds only what a removal has kept. Returns whether it is gone.
     pub(crate) fn forget_if_gone(&self, folder: &str) -> bool {
-        let is_gone =
-            (!self.is_folder(folder) || self.library.is_kept(folder).unwrap_or(false)) && self.mirror(folder).is_none();
+        let is_gone = (!self.is_folder(folder) || self.has_kept_files(folder)) && self.mirror(folder).is_none();
         if is_gone {
             self.packages().remove(folder);
             lock(&self.remarks).remove(folder);
