@@ -395,7 +395,7 @@ mod tests {
         for count in [1, 30, 300] {
             let file = |number| FileEntry::empty_folder(&format!("{number}")).expect("short enough");
             let manifest = Manifest::new((0..=count).map(file).collect()).expect("valid");
-            // The sentinel has neither date nor mode.
+            // The version file has neither date nor mode.
             let files = (0..=count).map(|number| (number > 0).then_some((i64::MAX, 0o400)));
             let folders = (0..=count).map(|number| number.to_string()).chain([String::new()]);
             let attributes = Attributes::of_sending(files, folders.map(|path| (path, 0o700)), true)

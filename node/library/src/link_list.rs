@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     manifest::{FILES_MAX, MANIFEST_BYTES_MAX},
     path::{PATH_BYTES_MAX, PackagePath, fold},
-    sentinel::SENTINEL,
     store::{TREE_DEPTH_MAX, parts, raw_names::is_canonical},
+    version_file::VERSION_FILE,
 };
 
 /// The folder at the top of a sending that holds its link list, and the files with substitute names.
@@ -43,7 +43,7 @@ pub struct LinkList(pub Vec<(String, Link)>);
 #[must_use]
 pub fn is_taken(name: &str) -> bool {
     let name = fold(name);
-    [SENTINEL, LINKS_DIR].contains(&&*name)
+    [VERSION_FILE, LINKS_DIR].contains(&&*name)
         || crate::path::RESERVED_ROOTS.contains(&&*name)
         || name.starts_with(crate::path::OWN_PREFIX)
 }

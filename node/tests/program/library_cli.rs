@@ -17,7 +17,7 @@ use tokio::{process::Command, time::timeout};
 
 use crate::kit::served::Served;
 
-/// Makes a package: its sentinel last, as whoever copies one by hand should.
+/// Makes a package: its version file last, as whoever copies one by hand should.
 fn package(root: &Path, folder: &str, version: &str, bytes: usize) {
     let folder = root.join(folder);
     fs::create_dir_all(folder.join("data")).expect("makes it");
@@ -182,7 +182,7 @@ async fn roots_come_and_go_while_the_node_runs() {
 }
 
 #[tokio::test]
-async fn folder_without_a_sentinel_is_shared_when_its_owner_says_so() {
+async fn folder_without_a_version_file_is_shared_when_its_owner_says_so() {
     let pair = Pair::start().await;
     let (root, folder) = (pair.folder.path().join("to"), pair.folder.path().join("to/A song"));
     fs::create_dir(&folder).expect("makes it");
@@ -200,13 +200,13 @@ async fn folder_without_a_sentinel_is_shared_when_its_owner_says_so() {
     pair.prints(&["make", path]).await;
     let seen = library("\"name\":\"A song\"").await;
     assert!(seen["roots"][0]["unshared"].is_null(), "{seen}");
-    let sentinel = fs::read_to_string(folder.join("version.ini")).expect("it is there");
-    assert_eq!(sentinel, "name=A song\nversion=1\n");
+    let version_file = fs::read_to_string(folder.join("version.ini")).expect("it is there");
+    assert_eq!(version_file, "name=A song\nversion=1\n");
     assert_eq!(pair.json(&["show", "A song"]).await["made_here"], true);
     for other in [path, "/nonexistent/song", "/", root.join("notes").to_str().expect("it is text")] {
         pair.fails(&["make", other], 3, "not_found").await;
     }
-    assert_eq!(fs::read_to_string(folder.join("version.ini")).expect("it is there"), sentinel);
+    assert_eq!(fs::read_to_string(folder.join("version.ini")).expect("it is there"), version_file);
     pair.stop().await;
 }
 

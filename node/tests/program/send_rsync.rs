@@ -221,7 +221,7 @@ impl Case<'_> {
             for _ in 0..self.rng.u8(..4) {
                 change(&mut self.rng, &there, USERS);
             }
-            // A sentinel of the user's may turn the folder into a package.
+            // A version file of the user's may turn the folder into a package.
             if there.join("version.ini").is_file() && !before.contains_key(Path::new("version.ini")) {
                 fs::remove_file(there.join("version.ini")).expect("removes");
             }

@@ -9,10 +9,10 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     path::PackagePath,
     scan::Index,
-    sentinel::Title,
     store::StoreError,
     transaction::Cancel,
     unpack::{Archives, Installer, Limits, ReadSeek, Sink, Source, SourceFile, Target, UnpackError, Unpacker},
+    version_file::Title,
     wire::{Answer, Ask, Head},
 };
 
@@ -53,7 +53,7 @@ pub fn wire(data: &[u8]) {
     }
 }
 
-/// Names in sentinels and packages.
+/// Names in version files and packages.
 pub fn titles(data: &[u8]) {
     if let Ok(title) = Title::read(data, "folder") {
         assert!(!title.name.is_empty());

@@ -2,7 +2,7 @@
 //!
 //! | route | answer |
 //! |---|---|
-//! | `GET /v1/library/recordings/{package}` | what the sentinel says of its length and its gaps |
+//! | `GET /v1/library/recordings/{package}` | what the version file says of its length and its gaps |
 //! | `GET /v1/library/recordings/{package}/index` | its [index](banyan_video::record::index::Index) |
 //! | `GET /v1/library/recordings/{package}/bytes?from=&to=` | a part of its file |
 
@@ -17,7 +17,7 @@ use axum::{
 };
 use banyan_proto::views::View;
 use banyan_runtime::Node;
-use banyan_video::record::SENTINEL;
+use banyan_video::record::VERSION_FILE;
 use serde::Serialize;
 
 use super::super::{
@@ -26,8 +26,8 @@ use super::super::{
     recording_file::{self, on_disk, open},
 };
 
-/// The bytes of a sentinel that are read. That of a recording is shorter.
-const SENTINEL_BYTES_MAX: u64 = 1024;
+/// The bytes of a version file that are read. That of a recording is shorter.
+const VERSION_FILE_BYTES_MAX: u64 = 1024;
 
 /// The fields are missing for a recording of version 0.2.0.
 #[derive(Debug, Serialize)]
@@ -52,13 +52,13 @@ pub(super) fn routes(node: Node) -> Router {
 
 async fn about(State(node): State<Node>, package: Package) -> Result<Response, ApiError> {
     let file = file_of(&node, &package).await?;
-    let sentinel = on_disk(move || {
+    let version_file = on_disk(move || {
         let mut text = String::new();
-        open(&file.with_file_name(SENTINEL))?.take(SENTINEL_BYTES_MAX).read_to_string(&mut text)?;
+        open(&file.with_file_name(VERSION_FILE))?.take(VERSION_FILE_BYTES_MAX).read_to_string(&mut text)?;
         open(&file).map(|_| text)
     });
-    let sentinel = sentinel.await.map_err(unplayable)?;
-    let field = |key| sentinel.lines().find_map(|line| line.strip_prefix(key)?.parse().ok());
+    let version_file = version_file.await.map_err(unplayable)?;
+    let field = |key| version_file.lines().find_map(|line| line.strip_prefix(key)?.parse().ok());
     Ok(json_view(About { length_s: field("length_s="), missing_s: field("missing_s=") }))
 }
 

@@ -10,12 +10,12 @@ use banyan_files::library::{Links, Listing};
 use banyan_library::{
     Excludes, Sender,
     path::PART_BYTES_MAX,
-    sentinel::{SENTINEL, Title},
     transaction::{HOME, PACKAGE_MARKER},
+    version_file::{Title, VERSION_FILE},
 };
 use banyan_system::platform::files::canonical;
 
-/// The bytes that are read of a package's home and of a sending's sentinel, which are shorter.
+/// The bytes that are read of a package's home and of a sending's version file, which are shorter.
 const RECORD_BYTES_MAX: u64 = 1024;
 
 /// Why a path cannot be sent.
@@ -78,6 +78,6 @@ fn is_fetched_package(dir: &Path) -> bool {
             .ok()
             .map(|_| text)
     };
-    let was_sent = || Sender::of_version(&Title::read(start(SENTINEL)?.as_bytes(), SENTINEL).ok()?.version);
+    let was_sent = || Sender::of_version(&Title::read(start(VERSION_FILE)?.as_bytes(), VERSION_FILE).ok()?.version);
     dir.join(PACKAGE_MARKER).exists() && start(HOME).is_none_or(|home| dir.ends_with(home)) && was_sent().is_none()
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     manifest::{FILES_MAX, Manifest, PackageId},
-    sentinel::Title,
+    version_file::Title,
 };
 
 /// Maximum number of packages in a catalog.

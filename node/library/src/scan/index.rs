@@ -30,7 +30,7 @@ const FORMAT: &str = "";
 pub struct Index {
     files: BTreeMap<String, CachedFile>,
     /// The packages whose ids were computed without their empty folders.
-    /// Such a package keeps its id until its sentinel changes.
+    /// Such a package keeps its id until its version file changes.
     without_folders: BTreeSet<String>,
 }
 

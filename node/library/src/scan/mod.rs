@@ -4,8 +4,8 @@ use super::{
     manifest::{FILES_MAX, FileEntry, MANIFEST_BYTES_MAX, MODE_FILE, MODE_PROGRAM, Manifest, ManifestError},
     path::{InvalidPath, PackagePath},
     piece::{FileHasher, FileHashes, PIECE_BYTES},
-    sentinel::{SENTINEL, is_called},
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, path_of, read_all},
+    version_file::{VERSION_FILE, is_called},
 };
 
 pub mod index;
@@ -61,7 +61,7 @@ pub struct Contents {
 pub struct Found {
     /// The file's path in the package.
     pub path: PackagePath,
-    /// The file's path in the store. It differs from `path` if it goes through a link, or for a sentinel in another case.
+    /// The file's path in the store. It differs from `path` if it goes through a link, or for a version file in another case.
     pub place: String,
     /// The file's metadata.
     pub metadata: Metadata,
@@ -84,31 +84,31 @@ pub fn contents<S: Store>(store: &S, dir: &str) -> Result<Contents, ScanError> {
 /// # Errors
 /// [`ScanError::Link`]: the file is not there.
 pub fn place<S: Store>(store: &S, dir: &str, path: &PackagePath) -> Result<String, ScanError> {
-    if path.as_str() == SENTINEL
-        && let Some(name) = find_sentinel(store, dir, SENTINEL)?
+    if path.as_str() == VERSION_FILE
+        && let Some(name) = find_version_file(store, dir, VERSION_FILE)?
     {
         return Ok(path_of(dir, &name));
     }
     Ok(links::follow(store, dir, dir, path.as_str())?.0)
 }
 
-/// The actual name of the sentinel in `dir`, which may be in any letter case. `None` if there is no match, or several.
+/// The actual name of the version file in `dir`, which may be in any letter case. `None` if there is no match, or several.
 ///
 /// # Errors
 /// The disk fails.
-pub fn find_sentinel<S: Store>(store: &S, dir: &str, sentinel: &str) -> Result<Option<String>, StoreError> {
+pub fn find_version_file<S: Store>(store: &S, dir: &str, version_file: &str) -> Result<Option<String>, StoreError> {
     let is_file = |name: &str| match store.metadata(&path_of(dir, name)) {
         Err(StoreError::WrongKind(..)) => Ok(false),
         metadata => Ok(metadata?.is_some_and(|metadata| metadata.kind == Kind::File)),
     };
-    if is_file(sentinel)? {
-        return Ok(Some(sentinel.to_owned()));
+    if is_file(version_file)? {
+        return Ok(Some(version_file.to_owned()));
     }
     let entries = match store.list(dir) {
         Err(StoreError::NotFound(_) | StoreError::WrongKind(..)) => return Ok(None),
         entries => entries?,
     };
-    let mut alike = entries.into_iter().filter(|entry| entry.nameable && is_called(&entry.name, sentinel));
+    let mut alike = entries.into_iter().filter(|entry| entry.nameable && is_called(&entry.name, version_file));
     match (alike.next(), alike.next()) {
         (Some(entry), None) if is_file(&entry.name)? => Ok(Some(entry.name)),
         _ => Ok(None),
@@ -137,7 +137,7 @@ impl<S: Store> Walk<'_, S> {
             return Err(ScanError::TooMuch(self.top.to_owned(), FILES_MAX, "folders"));
         }
         let entries = self.store.list(&place)?;
-        let sentinel = if below.is_empty() { find_sentinel(self.store, &place, SENTINEL)? } else { None };
+        let version_file = if below.is_empty() { find_version_file(self.store, &place, VERSION_FILE)? } else { None };
         let before = (self.contents.files.len(), self.contents.empty_folders.len());
         self.within.push(place.clone());
         for entry in entries {
@@ -145,7 +145,7 @@ impl<S: Store> Walk<'_, S> {
             if !entry.nameable {
                 return Err(ScanError::Name(crate::store::raw_names::shown(&at)));
             }
-            let name = if Some(&entry.name) == sentinel.as_ref() { SENTINEL } else { &entry.name };
+            let name = if Some(&entry.name) == version_file.as_ref() { VERSION_FILE } else { &entry.name };
             let path = PackagePath::new(&path_of(below, name))?;
             if path.is_reserved() {
                 continue;
@@ -258,7 +258,7 @@ fn hash_file<S: Store>(
         return Err(ScanError::Changed(at));
     }
     let hashes = hasher.finish();
-    if path.as_str() == SENTINEL && index.has_changed(&at, &hashes) {
+    if path.as_str() == VERSION_FILE && index.has_changed(&at, &hashes) {
         index.set_folders(dir, true);
     }
     index.insert(&at, metadata, &hashes, now_ns);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn package_of_before_keeps_its_id_until_its_sentinel_changes() {
+    fn package_of_before_keeps_its_id_until_its_version_file_changes() {
         let disk = SimStore::new();
         package(&disk);
         let mut index = Index::default();
@@ -386,15 +386,15 @@ mod tests {
     }
 
     #[test]
-    fn sentinel_may_be_spelt_in_any_case() {
+    fn version_file_may_be_spelt_in_any_case() {
         let disk = SimStore::new();
         package(&disk);
         let id = scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id();
         disk.rename("p/version.ini", "p/Version.INI").expect("renames");
-        assert_eq!(find_sentinel(&disk, "p", SENTINEL).expect("looks").as_deref(), Some("Version.INI"));
+        assert_eq!(find_version_file(&disk, "p", VERSION_FILE).expect("looks").as_deref(), Some("Version.INI"));
         assert_eq!(scan(&disk, "p", &mut Index::default(), LATER, |_| true).expect("scans").id(), id);
-        let sentinel = PackagePath::new(SENTINEL).expect("valid");
-        assert_eq!(place(&disk, "p", &sentinel).expect("is there"), "p/Version.INI");
+        let version_file = PackagePath::new(VERSION_FILE).expect("valid");
+        assert_eq!(place(&disk, "p", &version_file).expect("is there"), "p/Version.INI");
         write_new(&disk, "p/version.ini", b"version=2").expect("writes");
         let outcome = scan(&disk, "p", &mut Index::default(), LATER, |_| true);
         assert!(matches!(outcome, Err(ScanError::Manifest(ManifestError::Collision(_)))), "{outcome:?}");

@@ -18,7 +18,7 @@ pub(crate) mod title;
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
-use crate::sentinel::Title;
+use crate::version_file::Title;
 
 /// Number of characters at the end of a peer id that name a sender, as in the tables of the command line.
 const SENDER_CHARS: usize = 8;

@@ -1,7 +1,7 @@
 //! The title of a sending. Offers, catalogs and stored receipts name it as a package whose version is `sent-by-` and its sender.
 
 use super::{Heading, Sender, Subject};
-use crate::sentinel::Title;
+use crate::version_file::Title;
 
 /// The beginning of a sending's version. The sender follows.
 const VERSION_PREFIX: &str = "sent-by-";
@@ -37,10 +37,10 @@ impl Heading {
         Title { name: self.name.clone(), version: self.sender.version() + ending }
     }
 
-    /// The text of the sentinel that makes a package of this sending.
+    /// The text of the version file that makes a package of this sending.
     #[must_use]
-    pub fn sentinel(&self) -> String {
-        sentinel_of(&self.title())
+    pub fn version_file(&self) -> String {
+        version_file_of(&self.title())
     }
 }
 
@@ -59,8 +59,8 @@ impl Sender {
     }
 }
 
-/// The text of the sentinel of a sending with this title.
-pub(crate) fn sentinel_of(Title { name, version }: &Title) -> String {
+/// The text of the version file of a sending with this title.
+pub(crate) fn version_file_of(Title { name, version }: &Title) -> String {
     format!("name=\"{name}\"\nversion={version}\nunpack=none\n")
 }
 

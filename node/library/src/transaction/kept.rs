@@ -28,7 +28,7 @@ impl<S: Store> Library<S> {
                 return Ok(false);
             }
         }
-        // With a sentinel, the user has made a package of it.
+        // With a version file, the user has made a package of it.
         let is_package = parent(dir).is_empty() && self.is_complete(dir)?;
         Ok(!is_package && inventory::read(&self.store, dir)?.is_some_and(|files| files.is_empty()))
     }

@@ -19,8 +19,8 @@ pub const PACKAGE_MARKER: &str = ".banyan-package";
 pub const INSTALLED_MARKER: &str = ".banyan-installed";
 /// The marker file in a folder that is about to be exchanged for its successor.
 pub(super) const OUTGOING_MARKER: &str = ".banyan-outgoing";
-/// The sentinel's temporary name, until all other files are durable.
-pub(super) const SENTINEL_STAGED: &str = ".banyan-sentinel";
+/// The version file's temporary name, until all other files are durable.
+pub(super) const STAGED_VERSION_FILE: &str = ".banyan-sentinel";
 
 /// The file that marks a folder as a library, and holds the library's id.
 pub const OWNER: &str = ".banyan/owner";

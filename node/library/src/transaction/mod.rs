@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! ROOT/                          the library
-//!   NAME/                        a package, complete if it has the sentinel
-//!     version.ini                the sentinel
+//!   NAME/                        a package, complete if it has the version file
+//!     version.ini                the version file
 //!     .banyan-package            marker: fetched by this library, which may replace and remove it
 //!     .banyan-home               NAME: under another name the folder is the user's
 //!     .banyan-receipt            what was fetched, and who made it
@@ -20,7 +20,7 @@
 //!       manifest                 what is fetched
 //!       attributes               dates and private modes of its files
 //!       journal                  which pieces are durable
-//!       new/                     the package to be, its sentinel as `.banyan-sentinel`
+//!       new/                     the package to be, its version file as `.banyan-sentinel`
 //!       swap/                    new/ just before it is exchanged with the package, and the old package just after
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
@@ -89,10 +89,10 @@ use super::{
     manifest::PackageId,
     path::InvalidPath,
     piece::PieceError,
-    scan::find_sentinel,
-    sentinel::{self, TitleError},
+    scan::find_version_file,
     store::{Store, StoreError},
     unpack::UnpackError,
+    version_file::{self, TitleError},
 };
 use layout::{Area, Work};
 
@@ -125,9 +125,9 @@ pub enum TransactionError {
     /// The folder was not made by this library, which therefore neither replaces nor removes it.
     #[error("{0}: not made by this library, so it is left alone; move it away first")]
     NotOwned(String),
-    /// The manifest lacks the sentinel, or the sentinel is too large.
+    /// The manifest lacks the version file, or the version file is too large.
     #[error("the package has no valid {0}")]
-    NoSentinel(String),
+    NoVersionFile(String),
     /// The download is incomplete: this many pieces are missing.
     #[error("{0} pieces are missing")]
     Incomplete(u32),
@@ -151,9 +151,9 @@ pub enum TransactionError {
     /// The operation was cancelled, and nothing has changed.
     #[error("cancelled")]
     Cancelled,
-    /// The sentinel's name is not valid.
+    /// The version file's name is not valid.
     #[error(transparent)]
-    Sentinel(#[from] TitleError),
+    VersionFile(#[from] TitleError),
     /// A path is not valid.
     #[error(transparent)]
     Path(#[from] InvalidPath),
@@ -183,7 +183,7 @@ impl From<UnpackError> for TransactionError {
 pub struct Library<S> {
     store: S,
     id: LibraryId,
-    sentinel: String,
+    version_file: String,
     read_only: Option<String>,
     /// The running operation of each package.
     claims: Mutex<BTreeMap<String, &'static str>>,
@@ -207,8 +207,8 @@ impl<S: Store> Library<S> {
     /// # Errors
     /// The folder `.banyan` is not a library's, another process has it open, or the disk fails. Failures to recover
     /// single packages are listed in [`Recovered`].
-    pub fn open(store: S, sentinel: &str, id: LibraryId) -> Result<(Arc<Self>, Recovered), TransactionError> {
-        sentinel::check_name(sentinel)?;
+    pub fn open(store: S, version_file: &str, id: LibraryId) -> Result<(Arc<Self>, Recovered), TransactionError> {
+        version_file::check_name(version_file)?;
         let owned = match store.read_only() {
             Some(reason) => Err(reason),
             None => match layout::own(&store, id) {
@@ -223,7 +223,7 @@ impl<S: Store> Library<S> {
         let library = Self {
             store,
             id,
-            sentinel: sentinel.to_owned(),
+            version_file: version_file.to_owned(),
             read_only,
             claims: Mutex::default(),
             audits: Mutex::default(),
@@ -298,7 +298,7 @@ impl<S: Store> Library<S> {
     }
 
     fn is_complete(&self, dir: &str) -> Result<bool, StoreError> {
-        Ok(find_sentinel(&self.store, dir, &self.sentinel)?.is_some())
+        Ok(find_version_file(&self.store, dir, &self.version_file)?.is_some())
     }
 
     /// Locks a package, and finishes or rolls back any interrupted operation on it.

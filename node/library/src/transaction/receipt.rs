@@ -17,9 +17,9 @@ use crate::{
     attributes::Attributes,
     author::Author,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
-    sentinel::Title,
     store::{Store, StoreError, path_of, read_all, remove_tree, replace_file},
     unpack::Unpacked,
+    version_file::Title,
 };
 
 /// The receipt's name in the package's folder.
@@ -32,7 +32,7 @@ const RECEIPT_BYTES_MAX: u64 = 2 * MANIFEST_BYTES_MAX as u64 + 64 * 1024;
 pub struct Receipt {
     /// The package's manifest.
     pub manifest: Arc<Manifest>,
-    /// The title from the package's sentinel, if it was valid.
+    /// The title from the package's version file, if it was valid.
     pub title: Option<Title>,
     /// The package's authors. Empty if no peer knew them.
     pub authors: Vec<Author>,

@@ -43,7 +43,7 @@ impl<S: Store> Library<S> {
             let file = &manifest.files()[index];
             let is_same = receipt.manifest.file(path) == Some(file) && before.get(path) == after.get(path);
             if is_same
-                && !self.is_sentinel(file)
+                && !self.is_version_file(file)
                 && let Some(found) = inventory::look(&self.store, &path_of(name, path.as_str()))?
                 && written.matches(&found) != Some(false)
                 && (found.executable || file.mode != MODE_PROGRAM)

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     push::is_like,
-    sentinel::{self, SENTINEL, SENTINEL_BYTES_MAX},
     store::parent,
+    version_file::{self, VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
 use std::io::Read;
 
@@ -16,7 +16,7 @@ const UNSUPPORTED: [&str; 8] = [".7z", ".7z.001", ".rar", ".zip.001", ".z01", ".
 /// Extensions of documentation files. Such a file is not a program, so it cannot need an archive in its packed form.
 const DOCUMENTS: [&str; 10] = [".txt", ".md", ".nfo", ".pdf", ".html", ".png", ".jpg", ".ico", ".sha256", ".sig"];
 
-/// Unpacks the archives named by `unpack=` in the sentinel, each in its own folder. Without that line, these rules apply:
+/// Unpacks the archives named by `unpack=` in the version file, each in its own folder. Without that line, these rules apply:
 ///
 /// | archive | at the top | in a folder |
 /// |---|---|---|
@@ -67,7 +67,8 @@ impl Installer {
         if let Some(patterns) = patterns(package)? {
             return chosen(files, &patterns);
         }
-        let is_program = |path: &str| path != SENTINEL && !Self::is_archive(path) && !ends_with_any(path, &DOCUMENTS);
+        let is_program =
+            |path: &str| path != VERSION_FILE && !Self::is_archive(path) && !ends_with_any(path, &DOCUMENTS);
         let has_program = files.iter().any(|file| is_program(file.path.as_str()));
         let guess = |file: &SourceFile| {
             let (format, is_nested) = (Format::of(file.path.as_str()), file.path.as_str().contains('/'));
@@ -85,14 +86,14 @@ impl Installer {
     }
 }
 
-/// The patterns listed after `unpack=`. `None` if the sentinel has no such line.
+/// The patterns listed after `unpack=`. `None` if the version file has no such line.
 fn patterns(package: &dyn Source) -> Result<Option<Vec<String>>, UnpackError> {
-    let Some(file) = package.files().iter().find(|file| file.path.as_str() == SENTINEL) else { return Ok(None) };
+    let Some(file) = package.files().iter().find(|file| file.path.as_str() == VERSION_FILE) else { return Ok(None) };
     let mut text = Vec::new();
-    let read = package.open(file)?.take(SENTINEL_BYTES_MAX as u64).read_to_end(&mut text);
-    read.map_err(|error| UnpackError::reading(SENTINEL, error))?;
-    sentinel::unpack_patterns(&text)
-        .map_err(|error| UnpackError::Archive { path: SENTINEL.to_owned(), reason: error.to_string() })
+    let read = package.open(file)?.take(VERSION_FILE_BYTES_MAX as u64).read_to_end(&mut text);
+    read.map_err(|error| UnpackError::reading(VERSION_FILE, error))?;
+    version_file::unpack_patterns(&text)
+        .map_err(|error| UnpackError::Archive { path: VERSION_FILE.to_owned(), reason: error.to_string() })
 }
 
 /// Plans to unpack the archives that match one of `patterns`, and to copy all other files.
@@ -109,7 +110,7 @@ fn chosen<'a>(files: &'a [SourceFile], patterns: &[String]) -> Result<Vec<Treatm
         }
         if !is_used {
             let reason = format!("unpack={pattern} names no zip or tar archive of the package");
-            return Err(UnpackError::Archive { path: SENTINEL.to_owned(), reason });
+            return Err(UnpackError::Archive { path: VERSION_FILE.to_owned(), reason });
         }
     }
     Ok(plan)

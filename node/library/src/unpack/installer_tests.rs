@@ -103,9 +103,9 @@ fn archives_that_need_not_be_unpacked_fail_no_install() {
 }
 
 #[test]
-fn sentinel_says_what_is_unpacked() {
-    let with = |sentinel: &'static str| {
-        [("data/x.tgz", TAR_GZ), ("y.zip", &b"kept"[..]), ("version.ini", sentinel.as_bytes())]
+fn version_file_says_what_is_unpacked() {
+    let with = |version_file: &'static str| {
+        [("data/x.tgz", TAR_GZ), ("y.zip", &b"kept"[..]), ("version.ini", version_file.as_bytes())]
     };
     assert_eq!(installed(&with("unpack = Data/*.tgz ; the maps")).0, "data/far version.ini y.zip");
     assert_eq!(installed(&with("unpack=none")).0, "data/x.tgz version.ini y.zip");

@@ -440,7 +440,7 @@ fn plain_tar() -> Vec<u8> {
     builder.into_inner().expect("writes")
 }
 
-/// Unpacks an archive of any format that is named in the sentinel. Returns the number of files that it gave.
+/// Unpacks an archive of any format that is named in the version file. Returns the number of files that it gave.
 fn files_in(name: &str, archive: &[u8]) -> Result<usize, UnpackError> {
     let disk = SimStore::new();
     create_dirs(&disk, "p").expect("makes");

@@ -18,8 +18,9 @@ async fn folder_arrives_as_it_is() {
     fs::create_dir_all(game.join("bin")).expect("makes folders");
     fs::write(game.join("bin/what?"), "run").expect("writes");
     symlink("what?", game.join("bin/run")).expect("links");
-    let sentinel: Vec<u8> = "\u{feff}name=Größe\r\nversion=1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(game.join("Version.ini"), sentinel).expect("writes");
+    let version_file: Vec<u8> =
+        "\u{feff}name=Größe\r\nversion=1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(game.join("Version.ini"), version_file).expect("writes");
     let source = Shared::start(a.path(), None).await;
     let target = Shared::start(b.path(), Some(&source)).await;
     let seen = target.sees("Größe", "1", 1).await;

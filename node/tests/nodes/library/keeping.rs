@@ -153,13 +153,13 @@ async fn only_pieces_that_are_nowhere_on_the_disk_are_fetched() {
     guest.done(guest.library().get(&select("game"), false).await).await;
     let mut large = content(8 << 20);
     large[3 << 20] ^= 1;
-    let sentinel = "name=game\nversion=2\n";
+    let version_file = "name=game\nversion=2\n";
     fs::remove_file(a.path().join("game/large.bin")).expect("removes");
     fs::write(a.path().join("game/data/renamed.bin"), &large).expect("writes");
-    fs::write(a.path().join("game/version.ini"), sentinel).expect("writes");
+    fs::write(a.path().join("game/version.ini"), version_file).expect("writes");
     guest.sees("game", "2", 1).await;
     let job = guest.done(guest.library().update("game").await).await;
-    assert_eq!(fetched_bytes(&job), (1 << 20) + sentinel.len() as u64);
+    assert_eq!(fetched_bytes(&job), (1 << 20) + version_file.len() as u64);
     assert!(fs::read(b.path().join("game/data/renamed.bin")).expect("reads") == large);
     says(&job, &["removed the old version's large.bin"]);
 

@@ -17,10 +17,10 @@ use super::index::Index;
 const TRACK_BYTES_MAX: usize = 36;
 /// Maximum length of a title, in bytes. A package's name has at most 256.
 const TITLE_BYTES_MAX: usize = 160;
-/// A sentinel that is this much newer than its recording's end has been copied.
+/// A version file that is this much newer than its recording's end has been copied.
 const COPY_DELAY: Duration = Duration::from_secs(1);
 /// The name of the file that makes a recording's folder a package.
-pub const SENTINEL: &str = "version.ini";
+pub const VERSION_FILE: &str = "version.ini";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Entry {
@@ -29,7 +29,7 @@ pub(crate) struct Entry {
     pub(super) mount: Option<PathBuf>,
     /// The track and its publication. `None` only in [old ledgers](crate::legacy).
     pub(crate) source: Option<(String, u64)>,
-    /// The lesson's title, as the sentinel has it.
+    /// The lesson's title, as the version file has it.
     title: Option<String>,
     pub(super) bytes: u64,
     /// The time of the last write, which for a crash lies before `modified`.
@@ -40,9 +40,10 @@ pub(crate) struct Entry {
     length_s: Option<u64>,
     #[serde(default)]
     pub(super) missing_s: u64,
-    /// Whether the file is closed, but the sentinel could not be written yet.
+    /// Whether the file is closed, but the version file could not be written yet.
     #[serde(default)]
-    pub(super) lacks_sentinel: bool,
+    #[serde(rename = "lacks_sentinel")]
+    pub(super) lacks_version_file: bool,
     /// Whether the recording was not [intact](Self::is_intact) at the last look.
     #[serde(skip)]
     pub(super) is_absent: bool,
@@ -86,7 +87,7 @@ impl Entry {
         self.folder.join(format!("{}.mp4", self.name()))
     }
 
-    fn sentinel(&self) -> String {
+    fn version_file(&self) -> String {
         // The title is a part of the package's name, because other nodes know no more of a package that they have not fetched.
         let mut text = match &self.title {
             Some(title) => format!("name=\"{} {title}\"\nversion=1\n", self.name()),
@@ -117,15 +118,15 @@ impl Entry {
         self.modified = Some(fs::metadata(self.file())?.modified()?);
         self.bytes = index.bytes;
         self.length_s = Some(index.length_s.round() as u64);
-        self.lacks_sentinel = true;
+        self.lacks_version_file = true;
         Ok(true)
     }
 
     /// Makes the folder of a closed file a package.
-    pub(super) fn write_sentinel(&mut self) -> io::Result<()> {
-        let path = self.folder.join(SENTINEL);
-        fs::write(&path, self.sentinel()).inspect_err(|_| drop(fs::remove_file(&path)))?;
-        self.lacks_sentinel = false;
+    pub(super) fn write_version_file(&mut self) -> io::Result<()> {
+        let path = self.folder.join(VERSION_FILE);
+        fs::write(&path, self.version_file()).inspect_err(|_| drop(fs::remove_file(&path)))?;
+        self.lacks_version_file = false;
         Ok(())
     }
 
@@ -142,15 +143,15 @@ impl Entry {
         }
         // An archive may round times down, and a copy renews those of both files. Only an edit renews that of the video alone.
         let has_own_time = file.modified()? <= closed;
-        let path = self.folder.join(SENTINEL);
-        let text = self.sentinel();
+        let path = self.folder.join(VERSION_FILE);
+        let text = self.version_file();
         match fs::metadata(&path) {
-            Ok(sentinel) => {
-                let is_copy = sentinel.modified()?.duration_since(closed).is_ok_and(|later| later > COPY_DELAY);
-                let has_own_text = sentinel.len() == text.len() as u64 && fs::read(&path)? == text.as_bytes();
+            Ok(version_file) => {
+                let is_copy = version_file.modified()?.duration_since(closed).is_ok_and(|later| later > COPY_DELAY);
+                let has_own_text = version_file.len() == text.len() as u64 && fs::read(&path)? == text.as_bytes();
                 Ok(has_own_text && (has_own_time || is_copy))
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(self.lacks_sentinel),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(self.lacks_version_file),
             Err(error) => Err(error),
         }
     }
@@ -175,13 +176,13 @@ impl Entry {
     /// Deletes the two files, and the folder unless it holds others.
     pub(super) fn delete(&self) -> io::Result<()> {
         fs::remove_file(self.file())?;
-        let _ = fs::remove_file(self.folder.join(SENTINEL));
+        let _ = fs::remove_file(self.folder.join(VERSION_FILE));
         let _ = fs::remove_dir(&self.folder);
         Ok(())
     }
 }
 
-/// A title from the track as one line that can stand between the quotes of a sentinel.
+/// A title from the track as one line that can stand between the quotes of a version file.
 fn plain_title(title: &str) -> String {
     let mut title = title.replace(char::is_control, " ").replace('"', "”");
     while title.len() > TITLE_BYTES_MAX {

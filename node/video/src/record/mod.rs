@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::{
     archive::Archive,
-    entry::SENTINEL,
+    entry::VERSION_FILE,
     pattern::{InvalidPattern, Pattern},
 };
 use self::{

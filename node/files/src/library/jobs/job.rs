@@ -14,8 +14,8 @@ use banyan_library::{
     Description, Outcome, Permits, Sender, Subject, Wishes,
     download::{Progress, SourceState, Why},
     manifest::PackageId,
-    sentinel::Title,
     transaction::Cancel,
+    version_file::Title,
 };
 use banyan_proto::views::{
     Event,

@@ -14,9 +14,9 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     piece::Piece,
     scan,
-    sentinel::Title,
     store::{Access, Store, path_of},
     transaction::modified_ns,
+    version_file::Title,
 };
 use banyan_system::lock;
 
@@ -66,7 +66,7 @@ pub(crate) enum Held {
 pub(crate) enum Opened {
     Stored(Arc<Root>, FsFile),
     Sent(Arc<Parcel>, ParcelFile),
-    /// The sentinel or the link list in the record of a mirror, or the copy of a file that is being rewritten.
+    /// The version file or the link list in the record of a mirror, or the copy of a file that is being rewritten.
     Made(Vec<u8>),
 }
 

@@ -8,7 +8,7 @@ use banyan_library::{
     bitfield::PieceSet,
     catalog::Holding,
     manifest::PackageId,
-    sentinel::Title,
+    version_file::Title,
     wire::{Offer, PushState},
 };
 use banyan_system::logging;

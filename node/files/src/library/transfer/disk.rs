@@ -250,13 +250,13 @@ async fn joined(result: Result<Done, tokio::task::JoinError>) -> Done {
 mod tests {
     use std::{fs, path::Path, time::Duration};
 
-    use banyan_library::{journal::CHECKPOINT_AFTER, piece::PIECE_BYTES, sentinel::Title};
+    use banyan_library::{journal::CHECKPOINT_AFTER, piece::PIECE_BYTES, version_file::Title};
     use tokio::time::timeout;
 
     use super::*;
     use crate::library::{
         packages::Root,
-        transfer::samples::{self, ONE, SENTINEL_TEXT},
+        transfer::samples::{self, ONE, VERSION_FILE_TEXT},
     };
 
     fn open(folder: &Path, content: &[u8]) -> Disk {
@@ -305,7 +305,7 @@ mod tests {
         disk.store(ONE, Piece(1), received(&vec![1; PIECE_BYTES as usize]));
         assert_eq!(disk.results().await, Ok(vec![Input::Corrupt { source: ONE, piece: Piece(1) }]));
         let mut pieces: Vec<(&[u8], u32)> =
-            content.chunks(PIECE_BYTES as usize).chain([SENTINEL_TEXT]).zip(0..).collect();
+            content.chunks(PIECE_BYTES as usize).chain([VERSION_FILE_TEXT]).zip(0..).collect();
         fastrand::shuffle(&mut pieces);
         for (bytes, piece) in pieces {
             disk.store(ONE, Piece(piece), received(bytes));

@@ -7,12 +7,12 @@ use crate::{
     attributes::Attributes,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX},
     manifest::{MANIFEST_BYTES_MAX, Manifest},
-    sentinel::SENTINEL_BYTES_MAX,
     store::{Kind, Store, create_dirs, parent, path_of, read_all, walk},
     transaction::{
         Area, Library, TransactionError, Work, layout,
         mirror::{Applied, Made, Site, Unfetched, Update, staging::stage_folders},
     },
+    version_file::VERSION_FILE_BYTES_MAX,
 };
 
 /// Size limit of saved attributes, which include the sender's wishes.
@@ -30,7 +30,7 @@ impl<S: Store> Library<S> {
         (site, unfetched): (&Site, &Unfetched),
     ) -> Result<Download<S>, TransactionError> {
         let claim = self.claim(name, "a download")?;
-        self.check_sentinel(&manifest)?;
+        self.check_version_file(&manifest)?;
         self.open_download(claim, manifest, Some((site, unfetched)))
     }
 
@@ -97,7 +97,7 @@ impl<S: Store> Download<S> {
         Ok(())
     }
 
-    /// Makes the files of the complete download durable, with their dates. Returns its sentinel and its link list.
+    /// Makes the files of the complete download durable, with their dates. Returns its version file and its link list.
     ///
     /// # Errors
     /// Pieces are missing, or the disk fails.
@@ -115,7 +115,7 @@ impl<S: Store> Download<S> {
         let read =
             |path, bytes_max: usize| read_all(self.store(), &path_of(&self.work.fresh(), path), bytes_max as u64);
         Ok(Made {
-            sentinel: read(layout::SENTINEL_STAGED, SENTINEL_BYTES_MAX)?.unwrap_or_default(),
+            version_file: read(layout::STAGED_VERSION_FILE, VERSION_FILE_BYTES_MAX)?.unwrap_or_default(),
             link_list: read(LINK_LIST, LINK_LIST_BYTES_MAX)?.unwrap_or_default(),
         })
     }

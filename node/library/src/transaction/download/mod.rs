@@ -21,12 +21,12 @@ use crate::{
     manifest::{FileEntry, MANIFEST_BYTES_MAX, MODE_PROGRAM, Manifest},
     piece::{self, Piece},
     scan::KEPT_MANIFEST,
-    sentinel::{SENTINEL_BYTES_MAX, Title},
     store::{
         Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, keeps_modes, parent, path_of, read_all, remove_tree,
         replace_file, sync_dirs, write_new,
     },
     unpack::{Limits, StoreSource, Unpacker},
+    version_file::{Title, VERSION_FILE_BYTES_MAX},
 };
 
 /// A running download. Dropping it pauses it; [`Library::download`] then resumes it from the journal.
@@ -74,7 +74,7 @@ impl<S: Store> Library<S> {
     ///
     /// # Errors
     /// The package is busy; another version is being downloaded (see [`Library::rebase`]); the folder is not this
-    /// library's, or already holds the package; the manifest has no sentinel; or the disk is full or fails. Files
+    /// library's, or already holds the package; the manifest has no version file; or the disk is full or fails. Files
     /// written so far stay, to be resumed or abandoned.
     pub fn download(self: &Arc<Self>, name: &str, manifest: Arc<Manifest>) -> Result<Download<S>, TransactionError> {
         let claim = self.claim(name, "a download")?;
@@ -82,14 +82,15 @@ impl<S: Store> Library<S> {
         if claim.finished.iter().any(is_this) && self.is_complete(name)? {
             return Err(TransactionError::InPlace(name.to_owned()));
         }
-        self.check_sentinel(&manifest)?;
+        self.check_version_file(&manifest)?;
         self.package_or_foreign(name)?;
         self.open_download(claim, manifest, None)
     }
 
-    fn check_sentinel(&self, manifest: &Manifest) -> Result<(), TransactionError> {
-        if !manifest.files().iter().any(|file| self.is_sentinel(file) && file.size <= SENTINEL_BYTES_MAX as u64) {
-            return Err(TransactionError::NoSentinel(self.sentinel.clone()));
+    fn check_version_file(&self, manifest: &Manifest) -> Result<(), TransactionError> {
+        if !manifest.files().iter().any(|file| self.is_version_file(file) && file.size <= VERSION_FILE_BYTES_MAX as u64)
+        {
+            return Err(TransactionError::NoVersionFile(self.version_file.clone()));
         }
         Ok(())
     }
@@ -165,7 +166,7 @@ impl<S: Store> Library<S> {
     #[must_use]
     pub fn staged(&self, name: &str, file: &FileEntry) -> String {
         let fresh = Work::new(Area::Get, name).fresh();
-        path_of(&fresh, if self.is_sentinel(file) { layout::SENTINEL_STAGED } else { file.path.as_str() })
+        path_of(&fresh, if self.is_version_file(file) { layout::STAGED_VERSION_FILE } else { file.path.as_str() })
     }
 
     /// Makes the folder `new` as private as the user has made the folder `name`, which it is to replace.
@@ -181,8 +182,8 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
-    pub(super) fn is_sentinel(&self, file: &FileEntry) -> bool {
-        file.path.as_str() == self.sentinel
+    pub(super) fn is_version_file(&self, file: &FileEntry) -> bool {
+        file.path.as_str() == self.version_file
     }
 }
 
@@ -306,7 +307,7 @@ impl<S: Store> Download<S> {
 
     /// Puts the complete package in place, replacing any existing version. With `install` the package is unpacked
     /// first, which is required if the existing version is installed. `authors` is saved in the receipt, and `title` too if
-    /// the sentinel has no name. Reports which existing files were kept, renamed or removed.
+    /// the version file has no name. Reports which existing files were kept, renamed or removed.
     ///
     /// # Errors
     /// Pieces are missing, also if a file kept from the old version has changed; unpacking fails; the commit was cancelled; the existing folder is not this library's; or the
@@ -329,7 +330,7 @@ impl<S: Store> Download<S> {
         if install.is_none() && library.installed_or_foreign(&name)?.is_some() {
             return Err(TransactionError::Installed(name));
         }
-        // Sync the file contents first, then the folders. The sentinel gets its real name last.
+        // Sync the file contents first, then the folders. The version file gets its real name last.
         let attributes = self.apply_attributes()?;
         library.keep_users_mode(&name, &work.fresh())?;
         self.checkpoint()?;
@@ -348,9 +349,9 @@ impl<S: Store> Download<S> {
             write_new(store, &kept, &self.manifest.encode())?;
         }
         self.sync_dirs()?;
-        let sentinel = path_of(&new, &library.sentinel);
-        store.rename(&path_of(&new, layout::SENTINEL_STAGED), &sentinel)?;
-        let text = read_all(store, &sentinel, SENTINEL_BYTES_MAX as u64)?.unwrap_or_default();
+        let version_file = path_of(&new, &library.version_file);
+        store.rename(&path_of(&new, layout::STAGED_VERSION_FILE), &version_file)?;
+        let text = read_all(store, &version_file, VERSION_FILE_BYTES_MAX as u64)?.unwrap_or_default();
         let receipt = Receipt {
             manifest: Arc::clone(&self.manifest),
             title: Title::read(&text, title).ok(),
@@ -408,13 +409,13 @@ impl<S: Store> Download<S> {
         let (store, journal) = (&self.claim.library.store, self.work.journal());
         let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
         let mut have = journal::read(package, pieces, &text);
-        let (new, sentinel) = (self.work.fresh(), &self.claim.library.sentinel);
+        let (new, version_file) = (self.work.fresh(), &self.claim.library.version_file);
         let is_fresh = store.metadata(&new)?.is_none();
         if let Some((site, unfetched)) = mirror {
             self.stage_folders(site, unfetched)?;
         }
         create_dirs(store, &new)?;
-        let (staged, in_place) = (path_of(&new, layout::SENTINEL_STAGED), path_of(&new, sentinel));
+        let (staged, in_place) = (path_of(&new, layout::STAGED_VERSION_FILE), path_of(&new, version_file));
         if store.metadata(&in_place)?.is_some() {
             // A commit was interrupted before its intent was written.
             store.rename(&in_place, &staged)?;
@@ -459,8 +460,8 @@ impl<S: Store> Download<S> {
                     have.remove(Piece(piece));
                 }
             }
-            let is_sentinel = self.claim.library.is_sentinel(entry);
-            if metadata.is_none() && is_made_late(entry) && !is_sentinel {
+            let is_version_file = self.claim.library.is_version_file(entry);
+            if metadata.is_none() && is_made_late(entry) && !is_version_file {
                 self.unmade.insert(index);
                 continue;
             }
@@ -474,7 +475,7 @@ impl<S: Store> Download<S> {
             };
             // Set the length even if it is already right: an earlier sync of it may have failed.
             store.set_len(&file, entry.size)?;
-            if is_sentinel {
+            if is_version_file {
                 self.keeps_modes = keeps_modes(store, &path)?;
             }
             store.set_executable(&file, entry.mode == MODE_PROGRAM)?;

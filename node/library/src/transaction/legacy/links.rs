@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::is_sentinel;
+use super::is_version_file;
 use crate::{
     attributes::folders_of,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, Link, LinkList},
-    sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree, walk},
     transaction::{Library, Work, inventory::look},
+    version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
 
 /// The link list of the package in `dir`; empty if that is no sending or has none. `None` if it is damaged.
@@ -18,7 +18,7 @@ pub(in crate::transaction) fn read<S: Store>(store: &S, dir: &str) -> Result<Opt
         bytes => bytes,
     };
     match file(LINK_LIST, LINK_LIST_BYTES_MAX)? {
-        Some(bytes) if file(SENTINEL, SENTINEL_BYTES_MAX)?.is_some_and(|text| is_sentinel(&text)) => {
+        Some(bytes) if file(VERSION_FILE, VERSION_FILE_BYTES_MAX)?.is_some_and(|text| is_version_file(&text)) => {
             Ok(LinkList::decode(&bytes))
         }
         _ => Ok(Some(LinkList::default())),

@@ -5,12 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::is_sentinel;
+use super::is_version_file;
 use crate::{
     attributes::Attributes,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR, is_taken, nested_path},
     scan::KEPT_MANIFEST,
-    sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree},
     transaction::{
         HOME, Library, PACKAGE_MARKER, TransactionError,
@@ -18,6 +17,7 @@ use crate::{
         mirror::{Entry, Made, Mirror, Site, Stamp, tree},
         receipt::RECEIPT,
     },
+    version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
     wishes::Wishes,
 };
 
@@ -33,7 +33,7 @@ impl<S: Store> Library<S> {
         let Some(receipt) = self.owned(name)?.and(self.receipt(name)?) else { return Ok(None) };
         let site = Site { top: name.to_owned(), inner: String::new() };
         let mut made = Made::default();
-        for (path, bytes) in [(SENTINEL, &mut made.sentinel), (LINK_LIST, &mut made.link_list)] {
+        for (path, bytes) in [(VERSION_FILE, &mut made.version_file), (LINK_LIST, &mut made.link_list)] {
             let read = read_all(&self.store, &path_of(name, path), LINK_LIST_BYTES_MAX as u64).ok().flatten();
             let sent = receipt.manifest.files().iter().find(|file| file.path.as_str() == path);
             // Without the list, the links count as the user's.
@@ -88,18 +88,18 @@ impl Mirror {
     }
 }
 
-/// Whether `dir` holds the sentinel of a sending.
-pub(in crate::transaction) fn has_sentinel<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
-    match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
+/// Whether `dir` holds the version file of a sending.
+pub(in crate::transaction) fn has_version_file<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
+    match read_all(store, &path_of(dir, VERSION_FILE), VERSION_FILE_BYTES_MAX as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(false),
-        text => Ok(text?.is_some_and(|text| is_sentinel(&text))),
+        text => Ok(text?.is_some_and(|text| is_version_file(&text))),
     }
 }
 
 /// Removes from `dir`, durably, the files that made it a package.
 pub(in crate::transaction) fn remove_markers<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
-    if has_sentinel(store, dir)? {
-        store.remove_file(&path_of(dir, SENTINEL))?;
+    if has_version_file(store, dir)? {
+        store.remove_file(&path_of(dir, VERSION_FILE))?;
     }
     // The files there have their own names as hard links.
     remove_tree(store, &path_of(dir, LINKS_DIR))?;

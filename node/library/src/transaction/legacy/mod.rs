@@ -15,7 +15,7 @@ mod senders;
 
 use std::sync::Arc;
 
-pub(super) use self::senders::is_sentinel;
+pub(super) use self::senders::is_version_file;
 use super::{
     Cancel, HOME, Library, TransactionError, Whereabouts,
     inventory::{self, Written},

@@ -1,11 +1,11 @@
 //! Recognises the packages that are sendings. Version 0.1.1 wrote the Unix time as their version. Such a sending is
-//! recognised by its sentinel, and its sender is its author.
+//! recognised by its version file, and its sender is its author.
 
 use crate::{
     author::Author,
     manifest::Manifest,
-    sending::{Sender, title::sentinel_of},
-    sentinel::{SENTINEL, Title},
+    sending::{Sender, title::version_file_of},
+    version_file::{Title, VERSION_FILE},
 };
 
 /// Number of digits of a Unix time, from 2001 to 2286.
@@ -18,18 +18,19 @@ impl Sender {
         if !is_time(&title.version) {
             return Self::of_version(&title.version);
         }
-        let found = manifest.files().iter().find(|file| file.path.as_str() == SENTINEL)?;
-        if blake3::hash(sentinel_of(title).as_bytes()) != found.root {
+        let found = manifest.files().iter().find(|file| file.path.as_str() == VERSION_FILE)?;
+        if blake3::hash(version_file_of(title).as_bytes()) != found.root {
             return None;
         }
         Some(authors.first().map_or(Self(String::new()), |author| Self::of_peer(author.peer)))
     }
 }
 
-/// Whether `text` is the sentinel of a sending.
-pub(crate) fn is_sentinel(text: &[u8]) -> bool {
-    let Ok(title) = Title::read(text, SENTINEL) else { return false };
-    Sender::of_version(&title.version).is_some() || (is_time(&title.version) && sentinel_of(&title).as_bytes() == text)
+/// Whether `text` is the version file of a sending.
+pub(crate) fn is_version_file(text: &[u8]) -> bool {
+    let Ok(title) = Title::read(text, VERSION_FILE) else { return false };
+    Sender::of_version(&title.version).is_some()
+        || (is_time(&title.version) && version_file_of(&title).as_bytes() == text)
 }
 
 fn is_time(version: &str) -> bool {
@@ -53,7 +54,7 @@ mod tests {
         let (peer, other) = (PeerId::from_key_bytes([1; 32]), PeerId::from_key_bytes([2; 32]));
         for (text, sender) in [
             (
-                Heading { name: "game".to_owned(), sender: Sender::of_peer(other), is_dry_run: false }.sentinel(),
+                Heading { name: "game".to_owned(), sender: Sender::of_peer(other), is_dry_run: false }.version_file(),
                 Some(other),
             ),
             ("name=\"game\"\nversion=1798639274\nunpack=none\n".to_owned(), Some(peer)),
@@ -62,12 +63,12 @@ mod tests {
         ] {
             let mut hasher = FileHasher::new();
             hasher.update(text.as_bytes());
-            let file = FileEntry::new(SENTINEL.parse().expect("valid"), MODE_FILE, hasher.finish());
+            let file = FileEntry::new(VERSION_FILE.parse().expect("valid"), MODE_FILE, hasher.finish());
             let title = Title::read(text.as_bytes(), "folder").expect("valid");
             let manifest = Manifest::new(vec![file]).expect("valid");
             let found = Sender::of_package(&title, &manifest, &[Author::new(peer, LibraryId([0; 16]))]);
             assert_eq!(
-                (found, is_sentinel(text.as_bytes())),
+                (found, is_version_file(text.as_bytes())),
                 (sender.map(Sender::of_peer), sender.is_some()),
                 "{text}"
             );

@@ -22,12 +22,12 @@ use crate::{
     changes::Item,
     link_list::LINKS_DIR,
     piece::PIECE_BYTES,
-    sentinel::SENTINEL,
     store::{
         Access, Kind, Metadata, Status, Store, StoreError, create_dirs, glance, parent, path_of, read_all, remove_tree,
         replace_file, stretches,
     },
-    transaction::{Work, inventory, layout::SENTINEL_STAGED, legacy, modified_ns},
+    transaction::{Work, inventory, layout::STAGED_VERSION_FILE, legacy, modified_ns},
+    version_file::VERSION_FILE,
 };
 
 /// The reason for a hard link that cannot be made.
@@ -169,7 +169,7 @@ impl<S: Store> Library<S> {
             store.rename(&path_of(&new, LINKS_DIR), &work.substitutes())?;
         }
         // A commit of this download as a package may have begun.
-        for own in legacy::mirrors::MARKERS.into_iter().chain([SENTINEL_STAGED]) {
+        for own in legacy::mirrors::MARKERS.into_iter().chain([STAGED_VERSION_FILE]) {
             remove_tree(store, &path_of(&new, own))?;
         }
         store.sync_dir(&new)
@@ -185,10 +185,10 @@ impl<'a, S: Store> Run<'a, S> {
         }
     }
 
-    /// Takes the files of a package out of a former mirror. An edited sentinel becomes an old copy.
+    /// Takes the files of a package out of a former mirror. An edited version file becomes an old copy.
     fn remove_markers(&mut self, steps: &Steps) -> Result<(), StoreError> {
-        if steps.is_sentinel_edited && legacy::mirrors::has_sentinel(self.store, &self.mirror.site.top)? {
-            self.set_aside(SENTINEL)?;
+        if steps.is_version_file_edited && legacy::mirrors::has_version_file(self.store, &self.mirror.site.top)? {
+            self.set_aside(VERSION_FILE)?;
         }
         legacy::mirrors::remove_markers(self.store, &self.mirror.site.top)
     }

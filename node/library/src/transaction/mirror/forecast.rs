@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     changes::{Change, Item},
-    sentinel::SENTINEL,
     store::{Kind, Store, StoreError, parent, path_of},
     transaction::legacy,
+    version_file::VERSION_FILE,
 };
 
 /// The mode bit of a folder in which only owners may remove a name.
@@ -50,8 +50,8 @@ impl<S: Store> Library<S> {
                 forecast.opened.insert(path);
             }
         }
-        if steps.is_sentinel_edited && legacy::mirrors::has_sentinel(&self.store, &site.top)? {
-            let result = forecast.set_aside(SENTINEL);
+        if steps.is_version_file_edited && legacy::mirrors::has_version_file(&self.store, &site.top)? {
+            let result = forecast.set_aside(VERSION_FILE);
             forecast.tally.note("", result);
         }
         let mut put = BTreeSet::new();

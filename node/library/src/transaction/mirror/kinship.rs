@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Mirror, Site, Unfetched};
 use crate::{
-    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, sentinel::SENTINEL,
+    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, version_file::VERSION_FILE,
 };
 
 /// The indices of the files of `manifest` that come from the sender's disk.
 pub(super) fn users_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
     (0..manifest.files().len()).filter(|file| {
-        ![SENTINEL, LINK_LIST].contains(&manifest.files()[*file].path.as_str())
+        ![VERSION_FILE, LINK_LIST].contains(&manifest.files()[*file].path.as_str())
             && manifest.empty_folder(*file).is_none()
     })
 }

@@ -50,11 +50,11 @@ use crate::{
     changes::Item,
     link_list::LINK_LIST,
     manifest::FileEntry,
-    sentinel::SENTINEL,
     store::{
         Access, Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree,
         replace_file,
     },
+    version_file::VERSION_FILE,
     wishes::Wishes,
 };
 
@@ -91,9 +91,10 @@ pub struct Mirror {
 /// The two files of a sending's manifest that lie in no folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
-    /// The sentinel's text.
+    /// The version file's text.
     #[serde(with = "serde_bytes")]
-    pub sentinel: Vec<u8>,
+    #[serde(rename = "sentinel")]
+    pub version_file: Vec<u8>,
     /// The encoded link list; empty if there is none.
     #[serde(with = "serde_bytes")]
     pub link_list: Vec<u8>,
@@ -178,17 +179,17 @@ impl Stamp {
 }
 
 impl Mirror {
-    /// The content of `file`, if that is the sentinel or the link list.
+    /// The content of `file`, if that is the version file or the link list.
     #[must_use]
     pub fn made(&self, file: &FileEntry) -> Option<&[u8]> {
         match file.path.as_str() {
-            SENTINEL => Some(&self.made.sentinel),
+            VERSION_FILE => Some(&self.made.version_file),
             LINK_LIST => Some(&self.made.link_list),
             _ => None,
         }
     }
 
-    /// The sentinel and the link list.
+    /// The version file and the link list.
     #[must_use]
     pub const fn all_made(&self) -> &Made {
         &self.made

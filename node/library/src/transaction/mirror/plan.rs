@@ -57,9 +57,10 @@ pub struct Gains {
 pub(super) struct Steps {
     /// Whether the folder still has the hidden files of a package.
     pub(super) has_markers: bool,
-    /// Whether the package's sentinel differs from the one that was sent.
+    /// Whether the package's version file differs from the one that was sent.
     #[serde(default)]
-    pub(super) is_sentinel_edited: bool,
+    #[serde(rename = "is_sentinel_edited")]
+    pub(super) is_version_file_edited: bool,
     /// The folders that need another mode while the steps run, each as (path, that mode, the mode before).
     pub(super) opened: Vec<(String, u32, u32)>,
     /// What goes, each folder after its content. A file or link has the stamp with which it may be removed.
@@ -274,7 +275,8 @@ impl<S: Store> Library<S> {
             excluded: Listing::default(),
             steps: Steps {
                 has_markers: earlier.is_some_and(|mirror| mirror.is_former),
-                is_sentinel_edited: earlier.is_some_and(|mirror| mirror.is_former && mirror.made.sentinel.is_empty()),
+                is_version_file_edited: earlier
+                    .is_some_and(|mirror| mirror.is_former && mirror.made.version_file.is_empty()),
                 deferred: deferred_paths(&tree, unfetched),
                 ..Steps::default()
             },

@@ -14,9 +14,9 @@ use crate::{
     changes::Item,
     link_list::{LINKS_DIR, substitute},
     piece::Hash,
-    sentinel::SENTINEL,
     store::{Access, Kind, Status, Store, StoreError, glance, parent},
     transaction::inventory,
+    version_file::VERSION_FILE,
 };
 
 /// Maximum number of files that one survey syncs. Each sync may cost a flush of the disk's cache.
@@ -218,7 +218,7 @@ impl<S: Store> Library<S> {
         let mut files = Vec::new();
         for (index, file) in manifest.files().iter().enumerate() {
             let path = match file.path.as_str() {
-                SENTINEL => None,
+                VERSION_FILE => None,
                 _ if manifest.empty_folder(index).is_some() => None,
                 path if below(path, LINKS_DIR).is_some() => own_names.get(path).copied(),
                 path => site.path(path),

@@ -10,8 +10,8 @@ use crate::{
     changes::Item,
     link_list::{LINKS_DIR, Link, LinkList},
     manifest::MODE_PROGRAM,
-    sentinel::SENTINEL,
     store::{parent, path_of},
+    version_file::VERSION_FILE,
 };
 
 /// The place of a mirror in its library.
@@ -201,7 +201,7 @@ pub(in crate::transaction) fn build(site: &Site, receipt: &Receipt, made: &Made)
         let path = file.path.as_str();
         if let Some(folder) = manifest.empty_folder(index) {
             tree.add(site.path(folder)?, Wanted::plain(Item::Folder))?;
-        } else if path != SENTINEL && below(path, LINKS_DIR).is_none() {
+        } else if path != VERSION_FILE && below(path, LINKS_DIR).is_none() {
             tree.add(site.path(path)?, wanted.clone())?;
         }
     }

@@ -7,9 +7,9 @@ use crate::{
     attributes::Attributes,
     changes::{Changes, Removal, Terms},
     link_list::{LINK_LIST, Link, LinkList},
-    sentinel::Title,
     store::sim::{Fault, Keep, What},
     transaction::mirror::{Effects, Inner, Site, Survey, old_name},
+    version_file::Title,
     wishes::Wishes,
 };
 
@@ -20,10 +20,10 @@ fn sending(words: &[&str]) -> Origin {
 
 /// The same from the node whose id ends in `sender`.
 fn sending_by(sender: &str, words: &[&str]) -> Origin {
-    let sentinel = format!("name=p\nversion=sent-by-{sender}\n").into_bytes();
+    let version_file = format!("name=p\nversion=sent-by-{sender}\n").into_bytes();
     let files = words.iter().map(|word| word.split_once('=').unwrap_or((word, word)));
     let files = files.map(|(path, content)| (path.to_owned(), content.as_bytes().to_vec()));
-    Origin::of(files.chain([("version.ini".to_owned(), sentinel)]).collect())
+    Origin::of(files.chain([("version.ini".to_owned(), version_file)]).collect())
 }
 
 /// Pushes `origin` from the source with the number `source`. Paths that fail count as a failure of the disk.
@@ -177,9 +177,9 @@ fn crash_at_any_step_leaves_a_former_mirror_a_package_or_plain_files() {
 fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
     let base = with_package(&sending(&["a=1", "b=2"]), false);
     base.write_keeping_time("p/a", b"x");
-    let sentinel = "name=p\nversion=sent-by-abcdefgh\n; mine";
-    write(&base, "p/version.ini", sentinel.as_bytes());
-    let after = format!("a=1 a.old=x b=5 version.ini.old={sentinel}");
+    let version_file = "name=p\nversion=sent-by-abcdefgh\n; mine";
+    write(&base, "p/version.ini", version_file.as_bytes());
+    let after = format!("a=1 a.old=x b=5 version.ini.old={version_file}");
     let next = sending(&["a=1", "b=5"]);
     crash_everywhere(&base, (&next, Removal::Allowed), &after);
     let sent = send_with(&open(&base), &next, (Removal::Allowed, 1), Wishes::default()).expect("works");

@@ -15,9 +15,9 @@ use crate::{
 };
 
 fn version(number: u8, files: &[(&str, &str)]) -> Origin {
-    let sentinel = ("version.ini".to_owned(), format!("version={number}").into_bytes());
+    let version_file = ("version.ini".to_owned(), format!("version={number}").into_bytes());
     Origin::of(
-        files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec())).chain([sentinel]).collect(),
+        files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec())).chain([version_file]).collect(),
     )
 }
 

@@ -324,9 +324,9 @@ impl Archive {
                 self.positions.advance(track, key, false);
                 self.positions.save(&mut self.warning);
             }
-            // While the entry is out of the ledger, it cannot be deleted to make room for its own sentinel.
+            // While the entry is out of the ledger, it cannot be deleted to make room for its own version file.
             let mut entry = self.entries.remove(at).expect("it has just been found");
-            let written = self.with_disk_space(track, |_| entry.write_sentinel());
+            let written = self.with_disk_space(track, |_| entry.write_version_file());
             self.entries.push_back(entry);
             written
         } else {
@@ -397,9 +397,9 @@ impl Archive {
                 return false;
             }
             entry.is_absent = !entry.is_intact();
-            if !entry.is_absent && entry.lacks_sentinel {
+            if !entry.is_absent && entry.lacks_version_file {
                 // The next review tries again.
-                let _ = entry.write_sentinel();
+                let _ = entry.write_version_file();
             }
             true
         });

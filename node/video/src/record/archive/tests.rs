@@ -1,6 +1,6 @@
 use banyan_system::problems::Problems;
 
-use super::{entry::SENTINEL, *};
+use super::{entry::VERSION_FILE, *};
 
 /// A fragment of 100 bytes.
 fn fragment() -> Vec<u8> {
@@ -74,7 +74,7 @@ fn quota_deletes_only_what_this_node_wrote_and_nobody_touched() {
     fs::write(&edited, "cut").expect("it is written");
     fs::rename(renamed.parent().expect("it has one"), library.join("keep")).expect("it is renamed");
     fs::write(annotated.with_file_name("notes"), "mine").expect("it is written");
-    fs::write(retitled.with_file_name(SENTINEL), "name=lesson\nversion=1\n").expect("it is written");
+    fs::write(retitled.with_file_name(VERSION_FILE), "name=lesson\nversion=1\n").expect("it is written");
     let mut archive = open(&library);
     let mut later: Vec<PathBuf> = (10..13).map(|second| record(&mut archive, second)).collect();
     assert!(plain.exists(), "what is changed or absent takes no room");
@@ -123,7 +123,7 @@ fn file_that_a_crash_cut_anywhere_is_completed_at_a_whole_fragment() {
         drop(archive);
         Archive::open(folder.path(), folder.path(), 500).expect("it opens");
         assert_eq!(fs::metadata(&file).ok().map(|file| file.len()), whole);
-        assert_eq!(file.with_file_name(SENTINEL).exists(), whole.is_some());
+        assert_eq!(file.with_file_name(VERSION_FILE).exists(), whole.is_some());
     }
 }
 
@@ -143,7 +143,7 @@ fn disk_that_is_away_costs_neither_the_ledger_nor_the_quota() {
     fs::remove_dir(&library).and_then(|()| fs::rename(&away, &library)).expect("it is back");
     record(&mut archive, 4);
     assert_eq!(early.map(|file| file.exists()), [false, true]);
-    assert!(interrupted.with_file_name(SENTINEL).exists());
+    assert!(interrupted.with_file_name(VERSION_FILE).exists());
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn ledger_of_version_0_2_0_opens_and_its_recording_counts() {
     let name = "cam-1_2026-12-31_15-25-47Z";
     let file = folder.path().join(format!("{name}/{name}.mp4"));
     fs::create_dir(folder.path().join(name)).and_then(|()| fs::write(&file, [0; 6531])).expect("it is written");
-    fs::write(file.with_file_name(SENTINEL), format!("name={name}\nversion=1\n")).expect("it is written");
+    fs::write(file.with_file_name(VERSION_FILE), format!("name={name}\nversion=1\n")).expect("it is written");
     let mut ledger: serde_json::Value =
         serde_json::from_str(include_str!("recordings-0.2.0.json")).expect("it is JSON");
     let modified: SystemTime = serde_json::from_value(ledger[0]["modified"].clone()).expect("it is a time");
@@ -307,7 +307,7 @@ fn recording_that_was_edited_in_place_outlives_its_age() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut archive = Archive::open(folder.path(), folder.path(), 1000).expect("it opens");
     let file = record(&mut archive, 0);
-    set_time(&file.with_file_name(SENTINEL), archive.entries[0].modified.expect("it is closed"));
+    set_time(&file.with_file_name(VERSION_FILE), archive.entries[0].modified.expect("it is closed"));
     set_time(&file, SystemTime::now() + HOUR);
     archive.expire(SystemTime::now() + 2 * HOUR);
     assert!(file.exists());

@@ -21,7 +21,7 @@ use banyan_library::{
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
     piece::FileHasher,
-    sentinel::{SENTINEL, Title},
+    version_file::{Title, VERSION_FILE},
 };
 use banyan_system::lock;
 use bytes::Bytes;
@@ -85,7 +85,7 @@ pub(crate) struct Manner {
 /// An open file of a parcel.
 #[derive(Debug)]
 pub(crate) enum ParcelFile {
-    /// The content of the sentinel or of the link list.
+    /// The content of the version file or of the link list.
     Made(Bytes),
     /// A file's index in the listing, and the file if the node could open it.
     Listed(usize, Option<File>),
@@ -104,7 +104,7 @@ pub(crate) struct Parcel {
     /// Whether it only [stands in](Self::stand_in) for a source that is missing.
     pub(crate) is_stand_in: bool,
     manner: Manner,
-    /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
+    /// The paths and contents of the files that lie on no disk: the version file, and the link list.
     made: Vec<(&'static str, Bytes)>,
     files: Files,
     /// For each file of the manifest, its index in the listing. `None` for those in `made`, and for empty folders.
@@ -195,10 +195,10 @@ impl Parcel {
         let listing = &files.listing;
         let mut heading =
             Heading { name: listing.name.clone(), sender: manner.sender.clone(), is_dry_run: manner.is_dry_run };
-        let sentinel = heading.sentinel();
-        // Receivers read the name from the sentinel, which cannot hold every one. The wishes have the exact name.
+        let version_file = heading.version_file();
+        // Receivers read the name from the version file, which cannot hold every one. The wishes have the exact name.
         let title =
-            Title::new(&listing.name, &heading.sender.version()).and_then(|_| Title::read(sentinel.as_bytes(), ""));
+            Title::new(&listing.name, &heading.sender.version()).and_then(|_| Title::read(version_file.as_bytes(), ""));
         heading.name = title.map_err(|error| bad(&error))?.name;
         let mut entries = Vec::with_capacity(listing.files.len() + 2);
         let mut unread = BTreeMap::new();
@@ -212,7 +212,7 @@ impl Parcel {
         }
         let (links, skipped) = without_unread(listing, &unread);
         let link_list = if links.0.is_empty() { Vec::new() } else { links.encode() };
-        let mut made = vec![(SENTINEL, Bytes::from(sentinel))];
+        let mut made = vec![(VERSION_FILE, Bytes::from(version_file))];
         made.extend((!link_list.is_empty()).then(|| (LINK_LIST, link_list.clone().into())));
         for (path, bytes) in &made {
             let mut hasher = FileHasher::new();

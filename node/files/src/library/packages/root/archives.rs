@@ -1,15 +1,15 @@
 //! Test installs of packages that were created on this node. They warn the author of archives that other nodes could
 //! not unpack.
 //!
-//! A test reads the whole package, so its result is cached on disk until the archives or the sentinel change.
+//! A test reads the whole package, so its result is cached on disk until the archives or the version file change.
 
 use std::{collections::BTreeMap, path::Path};
 
 use banyan_library::{
     manifest::Manifest,
-    sentinel::SENTINEL,
     transaction::{Cancel, TransactionError},
     unpack::{Installer, Limits, UnpackError, Unpacker},
+    version_file::VERSION_FILE,
 };
 use banyan_system::{lock, logging};
 use serde::{Deserialize, Serialize};
@@ -43,14 +43,14 @@ impl Checks {
     }
 }
 
-/// A hash of the inputs of a test install: all file names, and the content of the archives and the sentinel. `None` if
+/// A hash of the inputs of a test install: all file names, and the content of the archives and the version file. `None` if
 /// the package has no archive.
 fn fingerprint(manifest: &Manifest) -> Option<[u8; 32]> {
     let (mut hasher, mut has_archive) = (blake3::Hasher::new(), false);
     for file in manifest.files() {
         let is_archive = Installer::is_archive(file.path.as_str());
         hasher.update(file.path.as_str().as_bytes()).update(&[0]);
-        if is_archive || file.path.as_str() == SENTINEL {
+        if is_archive || file.path.as_str() == VERSION_FILE {
             hasher.update(&file.root);
         }
         has_archive |= is_archive;

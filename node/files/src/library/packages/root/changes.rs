@@ -7,8 +7,8 @@ use std::{
 
 /// The quiet period: a folder is scanned when nothing in it has changed for this long.
 const QUIET: Duration = Duration::from_millis(700);
-/// The longer quiet period, used if other files changed after the sentinel.
-/// A copy operation that wrote the sentinel first may still be running.
+/// The longer quiet period, used if other files changed after the version file.
+/// A copy operation that wrote the version file first may still be running.
 pub(super) const QUIET_UNMARKED: Duration = Duration::from_secs(3);
 /// The interval between checks of a folder that never becomes quiet.
 const BUSY_EVERY: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use banyan_library::{
     Sender,
     author::{self, Author},
     manifest::PackageId,
-    sentinel::Title,
     store::Store,
+    version_file::Title,
 };
 use banyan_system::lock;
 use serde::{Deserialize, Serialize};
@@ -131,7 +131,7 @@ impl Root {
         }
         let receipt = self.known_receipt(folder, package).ok().flatten();
         let title = receipt.as_ref().and_then(|receipt| receipt.title.clone());
-        // A sentinel without a name uses its folder's name, which differs between nodes. So treat it as having `name`.
+        // A version file without a name uses its folder's name, which differs between nodes. So treat it as having `name`.
         let Some(title) = title.or_else(|| self.title(folder, name).ok()?) else { return sender.is_none() };
         let found = match receipt {
             Some(receipt) => Sender::of_package(&title, &receipt.manifest, &receipt.authors),

@@ -10,8 +10,8 @@ use banyan_library::{
     author::Author,
     catalog::{Entry, Holding},
     manifest::{Manifest, PackageId},
-    sentinel::Title,
     transaction::{Audit, Listing, Receipt},
+    version_file::Title,
 };
 
 use super::rewritten::Rewritten;

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use banyan_library::{
     Inner, Mirror, Sender,
     manifest::PackageId,
-    scan::find_sentinel,
-    sentinel::{SENTINEL, Title},
+    scan::find_version_file,
     store::{Store, StoreError},
     transaction::{Audit, TransactionError},
+    version_file::{Title, VERSION_FILE},
 };
 use banyan_system::{lock, logging};
 
@@ -41,9 +41,9 @@ impl Root {
         if self.library.owned(top).is_ok_and(|owned| owned.is_some()) {
             return None;
         }
-        let has_users_sentinel = find_sentinel(self.library.store(), top, SENTINEL)
+        let has_users_version_file = find_version_file(self.library.store(), top, VERSION_FILE)
             .is_ok_and(|found| found.is_some_and(|name| !mirror.has(&name)));
-        if has_users_sentinel {
+        if has_users_version_file {
             let Audit { missing, changed, .. } = self.library.audit_mirror(&mirror).ok()?;
             let files = (0..mirror.receipt.manifest.files().len()).filter_map(|file| mirror.place_of(file));
             if missing.len() + changed.len() == files.count() {

@@ -1,5 +1,5 @@
 //! A *root* is one shared folder. This module holds its packages, and serializes the operations on them. A subfolder is
-//! a package if it contains the *sentinel*, the file `version.ini`.
+//! a package if it contains the *version file*, the file `version.ini`.
 
 mod archives;
 mod changes;
@@ -27,9 +27,9 @@ use banyan_library::{
     Mirror,
     manifest::{Manifest, PackageId},
     scan::{self, Index, ScanError},
-    sentinel::{SENTINEL, Title},
     store::{Store, path_of, write_new},
     transaction::{self, Depth, LibraryId, OWNER, Recovered},
+    version_file::{Title, VERSION_FILE},
 };
 use banyan_system::{lock, logging, platform::files::canonical};
 use tokio::sync::Notify;
@@ -60,7 +60,7 @@ const RELEASE_CHECKS: u32 = 100;
 const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of folder problems reported for a root.
 const PROBLEMS_MAX: usize = 32;
-/// Maximum number of folders without a sentinel that are reported.
+/// Maximum number of folders without a version file that are reported.
 const UNSHARED_MAX: usize = 64;
 
 /// A fault that affects a whole root.
@@ -139,7 +139,8 @@ impl Root {
             std::io::ErrorKind::WouldBlock => bad("another process has it open".to_owned()),
             _ => bad(error.to_string()),
         })?;
-        let (library, recovered) = DiskLibrary::open(store, SENTINEL, id).map_err(|error| bad(error.to_string()))?;
+        let (library, recovered) =
+            DiskLibrary::open(store, VERSION_FILE, id).map_err(|error| bad(error.to_string()))?;
         let index = Index::load(library.store(), INDEX_FILE).unwrap_or_default();
         let sources = load_sources(&library, &path);
         for (folder, error) in &recovered.failed {
@@ -225,8 +226,8 @@ impl Root {
         unshared.map(|(folder, _)| folder.clone()).take(UNSHARED_MAX).collect()
     }
 
-    /// Makes a folder a package by writing its sentinel. A fetched folder becomes the user's own package if the user
-    /// has changed the name or version in its sentinel. Returns whether a sentinel was written. Blocks.
+    /// Makes a folder a package by writing its version file. A fetched folder becomes the user's own package if the user
+    /// has changed the name or version in its version file. Returns whether a version file was written. Blocks.
     pub(crate) fn make_package(&self, folder: &str) -> Result<bool, LibraryError> {
         let refused = || {
             LibraryError::NotFound(format!("{folder} is not a folder in {} that is not shared", self.path.display()))
@@ -243,7 +244,7 @@ impl Root {
             let is_whole = self.packages().get(folder).is_some_and(|local| local.intact_manifest().is_some());
             if now.is_none() || now == fetched || is_whole {
                 let text = format!(
-                    "{folder} was fetched; to share it as your own, first change name= or version= in its {SENTINEL}"
+                    "{folder} was fetched; to share it as your own, first change name= or version= in its {VERSION_FILE}"
                 );
                 return Err(LibraryError::NotFound(text));
             }
@@ -255,11 +256,11 @@ impl Root {
         }
         let title = Title::new(folder, FIRST_VERSION).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let text = format!("name={}\nversion={}\n", title.name, title.version);
-        write_new(self.library.store(), &path_of(folder, SENTINEL), text.as_bytes())?;
+        write_new(self.library.store(), &path_of(folder, VERSION_FILE), text.as_bytes())?;
         Ok(true)
     }
 
-    /// Scans the `folder` that was just made a package, and fails if it cannot be one. A sentinel that `is_new` is then
+    /// Scans the `folder` that was just made a package, and fails if it cannot be one. A version file that `is_new` is then
     /// removed, so that the user can mend the folder and repeat the command. Blocks.
     pub(super) fn read_new_package(
         &self,
@@ -271,7 +272,7 @@ impl Root {
         let problem = lock(&self.remarks).get(folder).and_then(|remarks| remarks.problem.clone());
         let Some(problem) = problem else { return Ok(()) };
         if is_new {
-            self.library.store().remove_file(&path_of(folder, SENTINEL))?;
+            self.library.store().remove_file(&path_of(folder, VERSION_FILE))?;
             self.schedule_scan(folder, Change::Final);
         }
         Err(LibraryError::BadPackage(problem))

@@ -15,8 +15,8 @@ use banyan_library::{
     manifest::Manifest,
     piece::PIECE_BYTES,
     scan::{Contents, Found},
-    sentinel::SENTINEL,
     store::read_all,
+    version_file::VERSION_FILE,
 };
 use banyan_system::lock;
 
@@ -64,13 +64,13 @@ impl Rewritten {
 }
 
 impl Root {
-    /// Copies the small files of the package in `folder` that were written last. A new sentinel always counts as a new
+    /// Copies the small files of the package in `folder` that were written last. A new version file always counts as a new
     /// package, so it gets no copy. Blocks.
     pub(super) fn copy_rewritten(&self, folder: &str, contents: &Contents, manifest: &Manifest) -> Rewritten {
         let since_ns = now_ns() - RECENT_NS;
         let mut recent: Vec<&Found> =
             contents.files.iter().filter(|file| file.metadata.modified_ns > since_ns).collect();
-        recent.retain(|file| file.metadata.size <= PIECE_BYTES.into() && file.path.as_str() != SENTINEL);
+        recent.retain(|file| file.metadata.size <= PIECE_BYTES.into() && file.path.as_str() != VERSION_FILE);
         let mut rewritten = Rewritten::default();
         if recent.is_empty() {
             return rewritten;

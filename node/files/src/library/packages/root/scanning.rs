@@ -11,9 +11,9 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     path::OWN_PREFIX,
     scan::{self, Contents, Index, ScanError},
-    sentinel::{SENTINEL, SENTINEL_BYTES_MAX, Title, TitleError, is_called},
     store::{Kind, Store, StoreError, path_of, read_all},
     transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError},
+    version_file::{Title, TitleError, VERSION_FILE, VERSION_FILE_BYTES_MAX, is_called},
 };
 use banyan_system::{lock, logging};
 
@@ -30,7 +30,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(30);
 /// If the size of a constantly changing folder differs by less than this between two checks,
 /// assume that the folder is in use rather than being copied.
 const TRICKLE_BYTES: u64 = 64 * 1024;
-/// The version of a fetched package whose sentinel and receipt are both gone.
+/// The version of a fetched package whose version file and receipt are both gone.
 const UNKNOWN_VERSION: &str = "0";
 
 /// The problems and notes about one folder, for the user.
@@ -356,9 +356,11 @@ impl Root {
 
     /// Writes the missing receipt of `folder`. If the write fails, the receipt is kept only in memory. Blocks.
     pub(super) fn add_receipt(&self, folder: &str, manifest: Arc<Manifest>) -> Arc<Receipt> {
-        let sentinel = manifest.files().iter().find(|file| file.path.as_str() == SENTINEL);
-        let text = read_all(self.library.store(), &path_of(folder, SENTINEL), SENTINEL_BYTES_MAX as u64).ok().flatten();
-        let text = text.filter(|text| sentinel.is_some_and(|file| blake3::hash(text) == file.root));
+        let version_file = manifest.files().iter().find(|file| file.path.as_str() == VERSION_FILE);
+        let text = read_all(self.library.store(), &path_of(folder, VERSION_FILE), VERSION_FILE_BYTES_MAX as u64)
+            .ok()
+            .flatten();
+        let text = text.filter(|text| version_file.is_some_and(|file| blake3::hash(text) == file.root));
         let title = text.and_then(|text| Title::read(&text, folder).ok());
         let receipt = Receipt { manifest, title, authors: Vec::new(), attributes: None };
         if let Err(error) = self.library.add_receipt(folder, &receipt) {
@@ -369,8 +371,8 @@ impl Root {
 
     pub(super) fn title(&self, dir: &str, folder: &str) -> Result<Option<Title>, ReadError> {
         let store = self.library.store();
-        let Some(sentinel) = scan::find_sentinel(store, dir, SENTINEL)? else { return Ok(None) };
-        let text = read_all(store, &path_of(dir, &sentinel), SENTINEL_BYTES_MAX as u64)?;
+        let Some(version_file) = scan::find_version_file(store, dir, VERSION_FILE)? else { return Ok(None) };
+        let text = read_all(store, &path_of(dir, &version_file), VERSION_FILE_BYTES_MAX as u64)?;
         Ok(text.map(|text| Title::read(&text, folder)).transpose()?)
     }
 
@@ -397,7 +399,7 @@ impl Root {
         }
         let target = path.symlink_metadata().is_ok_and(|metadata| metadata.is_symlink()).then(|| path.canonicalize());
         let target =
-            target?.ok().filter(|target| !target.starts_with(&self.path) && target.join(SENTINEL).is_file())?;
+            target?.ok().filter(|target| !target.starts_with(&self.path) && target.join(VERSION_FILE).is_file())?;
         let above = target.parent().unwrap_or(&target).display();
         Some(format!("{folder}: a link out of this folder, which is not followed; share {above} as well"))
     }
@@ -421,8 +423,8 @@ impl Root {
             _ => match self.packages().get(*folder).map(|local| &local.content) {
                 Some(Content::Copy(receipt, _)) if has_path(&receipt.manifest, &inside.join("/")) => Change::Final,
                 Some(Content::Copy(..) | Content::Unknown(_)) => return,
-                Some(Content::Sent(..)) if !matches!(inside, [name] if is_called(name, SENTINEL)) => return,
-                _ if matches!(inside, [name] if is_called(name, SENTINEL)) => Change::Final,
+                Some(Content::Sent(..)) if !matches!(inside, [name] if is_called(name, VERSION_FILE)) => return,
+                _ if matches!(inside, [name] if is_called(name, VERSION_FILE)) => Change::Final,
                 _ => Change::Partial,
             },
         };
@@ -457,10 +459,10 @@ fn has_path(manifest: &Manifest, path: &str) -> bool {
     first_from(path) == Some(path) || first_from(&below).is_some_and(|file| file.starts_with(&below))
 }
 
-/// Whether any file was modified within `QUIET_UNMARKED`, and later than the sentinel.
+/// Whether any file was modified within `QUIET_UNMARKED`, and later than the version file.
 fn is_being_written(contents: &Contents) -> bool {
-    let sentinel = contents.files.iter().find(|file| file.path.as_str() == SENTINEL);
-    let (marked, now) = (sentinel.map_or(0, |file| file.metadata.modified_ns), now_ns());
+    let version_file = contents.files.iter().find(|file| file.path.as_str() == VERSION_FILE);
+    let (marked, now) = (version_file.map_or(0, |file| file.metadata.modified_ns), now_ns());
     let lately = now - QUIET_UNMARKED.as_nanos() as i128..=now;
     contents.files.iter().any(|file| file.metadata.modified_ns > marked && lately.contains(&file.metadata.modified_ns))
 }

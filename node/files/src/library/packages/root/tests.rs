@@ -40,7 +40,7 @@ fn folder_counts_as_being_read_until_its_first_scan_has_ended() {
 /// A root with the folder `dir`, which is a package of this title.
 fn with(dir: &Path, folder: &str, title: &str) -> Arc<Root> {
     fs::create_dir_all(dir.join(folder)).expect("makes");
-    fs::write(dir.join(folder).join(SENTINEL), format!("name={title}\nversion=1\n")).expect("writes");
+    fs::write(dir.join(folder).join(VERSION_FILE), format!("name={title}\nversion=1\n")).expect("writes");
     let (root, _) = Root::open(dir).expect("opens");
     root.scan(&|| false).expect("is not interrupted");
     root
@@ -120,9 +120,9 @@ fn change_is_read_in_its_own_folder_and_not_at_all_in_local() {
     }
     assert!(read_changes(&root).is_empty());
     for folder in ["game", "other"] {
-        fs::write(root.path.join(folder).join(SENTINEL), "version=2").expect("writes");
+        fs::write(root.path.join(folder).join(VERSION_FILE), "version=2").expect("writes");
     }
-    root.on_change(&root.path.join("game").join(SENTINEL), true);
+    root.on_change(&root.path.join("game").join(VERSION_FILE), true);
     assert_eq!(read_changes(&root), ["game"]);
     let versions: Vec<String> = root.packages().values().map(|local| local.title.version.clone()).collect();
     assert_eq!(versions, ["2", "1"]);
@@ -134,7 +134,7 @@ fn folder_is_not_listed_while_it_grows_but_while_a_program_logs_in_it() {
     let root = with(dir.path(), "other", "other");
     let game = root.path.join("game");
     fs::create_dir(&game).expect("makes");
-    fs::write(game.join(SENTINEL), "version=1").expect("writes");
+    fs::write(game.join(VERSION_FILE), "version=1").expect("writes");
     let is_listed_after = |file: &str, text: &str| {
         fs::write(game.join(file), text).expect("writes");
         root.read_folder("game", ScanReason::Busy, &|| true).expect("is not interrupted");

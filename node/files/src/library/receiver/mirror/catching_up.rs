@@ -12,7 +12,7 @@ use std::{
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
     Heading, Mirror, Question, SUMMARIES_MAX, Sender, Subject, Summary, Wishes, attributes::Attributes,
-    manifest::PackageId, sentinel::Title,
+    manifest::PackageId, version_file::Title,
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;

@@ -22,9 +22,9 @@ use banyan_library::{
     attributes::Attributes,
     author::Author,
     piece::{PIECE_BYTES, Piece},
-    sentinel::{SENTINEL, Title},
     store::StoreError,
     transaction::{Receipt, TransactionError},
+    version_file::{Title, VERSION_FILE},
 };
 use banyan_system::lock;
 
@@ -106,10 +106,11 @@ impl Coming {
         if self.wishes().name.is_empty() { &self.title().name } else { &self.wishes().name }
     }
 
-    /// Whether the manifest's file with the index `file` is one of the source: no sentinel, link list or empty folder.
+    /// Whether the manifest's file with the index `file` is one of the source: no version file, link list or empty folder.
     fn is_from_source(&self, file: usize) -> bool {
         let manifest = &self.receipt.manifest;
-        manifest.empty_folder(file).is_none() && ![SENTINEL, LINK_LIST].contains(&manifest.files()[file].path.as_str())
+        manifest.empty_folder(file).is_none()
+            && ![VERSION_FILE, LINK_LIST].contains(&manifest.files()[file].path.as_str())
     }
 
     /// The content of the manifest's file at `path`, if that is `known`. It is empty if there is no such file.
@@ -120,12 +121,12 @@ impl Coming {
         }
     }
 
-    /// The sentinel and the link list, if the list is known without a download. An unknown sentinel is empty.
+    /// The version file and the link list, if the list is known without a download. An unknown version file is empty.
     fn known_made(&self, to: &Destination) -> Option<Made> {
         let before = to.earlier.as_ref().map(|earlier| earlier.all_made().clone()).unwrap_or_default();
         let told = self.made_file(LINK_LIST, &self.wishes().link_list);
         let link_list = told.or_else(|| self.made_file(LINK_LIST, &before.link_list))?;
-        Some(Made { sentinel: self.made_file(SENTINEL, &before.sentinel).unwrap_or_default(), link_list })
+        Some(Made { version_file: self.made_file(VERSION_FILE, &before.version_file).unwrap_or_default(), link_list })
     }
 }
 
@@ -403,7 +404,7 @@ fn begin(coming: &Coming, to: &Destination, work: &str, unfetched: &Unfetched) -
     }
 }
 
-/// Takes the sentinel and the link list from the mirror's record, as far as they are still the same. Blocks.
+/// Takes the version file and the link list from the mirror's record, as far as they are still the same. Blocks.
 fn copy_made(download: &mut DiskDownload, to: &Destination) -> Result<(), LibraryError> {
     let manifest = Arc::clone(download.manifest());
     for (index, file) in manifest.files().iter().enumerate() {

@@ -8,8 +8,8 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     Inner, Mirror, SUPERSEDED, Sender, Site, Unfetched, fold,
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
-    sentinel::{SENTINEL, is_called},
     store::{Kind, Store, parts, path_of},
+    version_file::{VERSION_FILE, is_called},
 };
 use banyan_system::platform::files::canonical;
 
@@ -306,7 +306,7 @@ fn is_name(name: &str) -> bool {
     parts(name).is_ok_and(|parts| parts.len() == 1) && name.len() <= PART_BYTES_MAX && (cfg!(unix) || suits_windows)
 }
 
-/// Whether something at `top` can be taken neither for the library's own files nor for the sentinel of a package.
+/// Whether something at `top` can be taken neither for the library's own files nor for the version file of a package.
 fn is_open_to_senders(top: &str) -> bool {
     let names: Vec<&str> = top.split('/').collect();
     // Disks of Windows know the library's folder by a short name too.
@@ -314,7 +314,7 @@ fn is_open_to_senders(top: &str) -> bool {
         fold(name).starts_with(OWN_PREFIX)
             || (name.contains('~') && PackagePath::new(name).is_ok_and(|path| path.is_foreign_to_windows()))
     };
-    !names.iter().any(is_own) && !matches!(names[..], [_, name] if is_called(name, SENTINEL))
+    !names.iter().any(is_own) && !matches!(names[..], [_, name] if is_called(name, VERSION_FILE))
 }
 
 #[cfg(test)]

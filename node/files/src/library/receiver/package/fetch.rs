@@ -13,9 +13,9 @@ use banyan_library::{
     attributes::Attributes,
     author::Author,
     manifest::Manifest,
-    sentinel::Title,
     store::{StoreError, path_of},
     transaction::{INSTALLED_DIR, Report, TransactionError},
+    version_file::Title,
 };
 use banyan_system::logging;
 use tokio::time::sleep;

@@ -1,4 +1,4 @@
-//! The sentinel: the file that makes a folder a package, and says its title and version.
+//! The version file: the file that makes a folder a package, and says its title and version.
 
 use std::borrow::Cow;
 
@@ -6,10 +6,10 @@ use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use super::path::PackagePath;
 
-/// The default name of the sentinel.
-pub const SENTINEL: &str = "version.ini";
-/// Largest sentinel that is read, in bytes.
-pub const SENTINEL_BYTES_MAX: usize = 64 * 1024;
+/// The default name of the version file.
+pub const VERSION_FILE: &str = "version.ini";
+/// Largest version file that is read, in bytes.
+pub const VERSION_FILE_BYTES_MAX: usize = 64 * 1024;
 /// Longest title, in bytes.
 pub const TITLE_BYTES_MAX: usize = 256;
 /// Longest version, in bytes.
@@ -24,20 +24,20 @@ pub struct Title {
     pub version: String,
 }
 
-/// An invalid title; the sentinel's writer is at fault.
+/// An invalid title; the version file's writer is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TitleError {
-    /// The sentinel is too large.
+    /// The version file is too large.
     #[error("the version file is larger than 65536 bytes")]
     Large,
-    /// The sentinel's text encoding is invalid.
+    /// The version file's text encoding is invalid.
     #[error("the encoding of the version file is unknown: save it as UTF-8")]
     Encoding,
     /// The name or version is missing, too long or has control characters.
     #[error("{0} is empty, too long, or has control characters")]
     Field(&'static str),
-    /// The name chosen for the sentinel is not a valid file name.
-    #[error("the sentinel {0:?} is not the name of a file in the package's folder")]
+    /// The name chosen for the version file is not a valid file name.
+    #[error("the version file {0:?} is not the name of a file in the package's folder")]
     Name(String),
 }
 
@@ -57,35 +57,35 @@ impl Title {
         Ok(Self { name: name.to_owned(), version: version.to_owned() })
     }
 
-    /// Parses the title from a sentinel's first `name=…` line and first `version=…` line. Sections, comments and other
+    /// Parses the title from a version file's first `name=…` line and first `version=…` line. Sections, comments and other
     /// keys are ignored. A missing name defaults to `folder`. The text may be in any encoding that editors on Windows
     /// save: UTF-8, UTF-16 or Windows-1252.
     ///
     /// # Errors
-    /// [`TitleError`] if the sentinel has no valid title.
-    pub fn read(sentinel: &[u8], folder: &str) -> Result<Self, TitleError> {
-        if sentinel.len() > SENTINEL_BYTES_MAX {
+    /// [`TitleError`] if the version file has no valid title.
+    pub fn read(version_file: &[u8], folder: &str) -> Result<Self, TitleError> {
+        if version_file.len() > VERSION_FILE_BYTES_MAX {
             return Err(TitleError::Large);
         }
-        let field = |key| values(sentinel, key).map(|values| values.into_iter().next());
+        let field = |key| values(version_file, key).map(|values| values.into_iter().next());
         Self::new(&field("name")?.unwrap_or_else(|| folder.to_owned()), &field("version")?.unwrap_or_default())
     }
 }
 
-/// The comma-separated patterns in the sentinel's `unpack=…` lines. `None` if it has no such line.
-pub(crate) fn unpack_patterns(sentinel: &[u8]) -> Result<Option<Vec<String>>, TitleError> {
-    let lines = values(sentinel, "unpack")?;
+/// The comma-separated patterns in the version file's `unpack=…` lines. `None` if it has no such line.
+pub(crate) fn unpack_patterns(version_file: &[u8]) -> Result<Option<Vec<String>>, TitleError> {
+    let lines = values(version_file, "unpack")?;
     let patterns =
         lines.iter().flat_map(|line| line.split(',')).map(|it| it.trim().trim_matches('"').replace('\\', "/"));
     let patterns = patterns.filter(|pattern| !pattern.is_empty() && !pattern.eq_ignore_ascii_case("none"));
     Ok((!lines.is_empty()).then(|| patterns.collect()))
 }
 
-/// The values of all `key=…` lines in `sentinel`, without comments and quotes.
-fn values(sentinel: &[u8], key: &str) -> Result<Vec<String>, TitleError> {
+/// The values of all `key=…` lines in `version_file`, without comments and quotes.
+fn values(version_file: &[u8], key: &str) -> Result<Vec<String>, TitleError> {
     // Only UTF-16 has zero bytes. Other text is decoded value by value, so that a stray byte in a comment does not change a title.
-    let wide = if sentinel.contains(&0) { Some(decode(sentinel)?) } else { None };
-    let text = wide.as_deref().map_or(sentinel, str::as_bytes);
+    let wide = if version_file.contains(&0) { Some(decode(version_file)?) } else { None };
+    let text = wide.as_deref().map_or(version_file, str::as_bytes);
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let mut values = Vec::new();
     for line in text.split(|byte| matches!(byte, b'\r' | b'\n')) {
@@ -123,13 +123,13 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TitleError> {
     if is_malformed { Err(TitleError::Encoding) } else { Ok(text) }
 }
 
-/// Whether `name` equals `sentinel`, ignoring ASCII case as Windows does.
+/// Whether `name` equals `version_file`, ignoring ASCII case as Windows does.
 #[must_use]
-pub fn is_called(name: &str, sentinel: &str) -> bool {
-    name.eq_ignore_ascii_case(sentinel)
+pub fn is_called(name: &str, version_file: &str) -> bool {
+    name.eq_ignore_ascii_case(version_file)
 }
 
-/// Checks the name of a sentinel: one file in the package's folder.
+/// Checks the name of a version file: one file in the package's folder.
 ///
 /// # Errors
 /// [`TitleError::Name`] if the name is invalid.
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn title_and_version_come_from_the_sentinel() {
+    fn title_and_version_come_from_the_version_file() {
         let read = |text: &str| Title::read(text.as_bytes(), "folder").map(|title| (title.name, title.version));
         let title = |name: &str, version: &str| Ok((name.to_owned(), version.to_owned()));
         assert_eq!(read("name=Quake\nversion=1.32"), title("Quake", "1.32"));
@@ -167,11 +167,11 @@ mod tests {
         assert_eq!(read("name=x"), Err(TitleError::Field("the version")));
         assert_eq!(read("name=\nversion=1"), Err(TitleError::Field("the name")));
         assert_eq!(read(&format!("name={}\nversion=1", "x".repeat(257))), Err(TitleError::Field("the name")));
-        assert_eq!(read(&"\n".repeat(SENTINEL_BYTES_MAX + 1)), Err(TitleError::Large));
+        assert_eq!(read(&"\n".repeat(VERSION_FILE_BYTES_MAX + 1)), Err(TitleError::Large));
     }
 
     #[test]
-    fn sentinel_may_be_saved_as_editors_on_windows_do() {
+    fn version_file_may_be_saved_as_editors_on_windows_do() {
         let text = "[package]\r\nname=Übung – 1\r\nversion=2\r\n";
         let wide = |mark: &[u8], bytes: fn(u16) -> [u8; 2]| {
             [mark, &*text.encode_utf16().flat_map(bytes).collect::<Vec<_>>()].concat()
@@ -199,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn a_sentinel_is_a_file_at_the_root() {
-        assert!(check_name(SENTINEL).is_ok());
+    fn a_version_file_is_a_file_at_the_root() {
+        assert!(check_name(VERSION_FILE).is_ok());
         assert!(check_name("a/b").is_err() && check_name("..").is_err() && check_name("local").is_err());
     }
 
