@@ -63,9 +63,9 @@ impl Gossip {
 
     /// Tracks that this node wants to follow and of which it knows no origin.
     fn tracks_without_origin(&self) -> impl Iterator<Item = &TrackName> {
-        let wished =
+        let requested =
             self.own.body.tracks.iter().filter(|(_, entry)| entry.role == Role::Member && entry.depth.is_none());
-        wished
+        requested
             .map(|(track, _)| track)
             .filter(|track| !self.table.publications(track).any(|(.., publication)| publication.is_published()))
     }

@@ -74,7 +74,7 @@ pub enum Command {
         channel: u64,
         /// What the channel carries.
         #[serde(flatten)]
-        wish: Wish,
+        request: FollowRequest,
     },
     /// Says how many objects of a channel the client has written.
     Written {
@@ -97,7 +97,7 @@ pub enum Command {
 
 /// The arguments of a request that follows one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
+pub struct FollowRequest {
     /// The track.
     pub track: TrackName,
     /// The request's query, such as `position=7:100`.
@@ -218,7 +218,7 @@ impl Session {
     /// A command for a channel that is not open is ignored: the node may just have closed it.
     fn obey(&mut self, command: Command) -> Result<(), ApiError> {
         match command {
-            Command::Follow { channel, wish } => return self.open(channel, wish),
+            Command::Follow { channel, request } => return self.open(channel, request),
             Command::Written { channel, objects } => {
                 if let Some(channel) = self.channels.get(&channel) {
                     channel.written.send_replace(objects);
@@ -239,7 +239,7 @@ impl Session {
         Ok(())
     }
 
-    fn open(&mut self, channel: u64, wish: Wish) -> Result<(), ApiError> {
+    fn open(&mut self, channel: u64, request: FollowRequest) -> Result<(), ApiError> {
         if channel == REPORTS || self.channels.contains_key(&channel) {
             return Err(bad_command("its channel is in use"));
         }
@@ -250,7 +250,7 @@ impl Session {
         let (confirm, confirmations) = mpsc::channel(1);
         let shared = Arc::clone(&self.shared);
         let task = self.tasks.spawn(async move {
-            let Err(error) = shared.serve(channel, wish, progress, confirmations).await;
+            let Err(error) = shared.serve(channel, request, progress, confirmations).await;
             shared.report(&Report::Closed { channel, error: error.view }).await;
             channel
         });
@@ -313,19 +313,19 @@ impl Shared {
     async fn serve(
         &self,
         channel: u64,
-        wish: Wish,
+        request: FollowRequest,
         written: watch::Receiver<u64>,
         confirmations: mpsc::Receiver<()>,
     ) -> Result<Infallible, ApiError> {
-        let uri = format!("/?{}", wish.query).parse().map_err(|_| bad_command("its query cannot be read"))?;
-        let digest = wish.digest.map(|digest| digest.parse()).transpose();
+        let uri = format!("/?{}", request.query).parse().map_err(|_| bad_command("its query cannot be read"))?;
+        let digest = request.digest.map(|digest| digest.parse()).transpose();
         let digest = digest.map_err(|_| bad_command("its digest cannot be read"))?;
-        let (from, name) = query::follow(&uri, wish.durable)?;
-        let name = if wish.durable { name.or_else(|| Some(self.default_name.clone())) } else { None };
+        let (from, name) = query::follow(&uri, request.durable)?;
+        let name = if request.durable { name.or_else(|| Some(self.default_name.clone())) } else { None };
         let starting = self.starting.acquire().await.expect("nobody closes the semaphore");
-        let start_time = if lock(&self.published).remove(&wish.track) { START_TIME } else { START_TIME_UNPUBLISHED };
-        let mut follower = self.node.follow(wish.track, from).await?;
-        if wish.durable && wish.store {
+        let start_time = if lock(&self.published).remove(&request.track) { START_TIME } else { START_TIME_UNPUBLISHED };
+        let mut follower = self.node.follow(request.track, from).await?;
+        if request.durable && request.store {
             follower.begin_in_store();
         }
         let fed = follower.until_fed();

@@ -12,11 +12,11 @@ use super::{
     changes::{Changes, Removal, Terms},
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, nested_path},
     manifest::{MANIFEST_BYTES_MAX, Manifest},
+    options::TransferOptions,
     path::PackagePath,
     scan,
     store::{Kind, Store, StoreError, parent, path_of},
     transaction::modified_ns,
-    wishes::Wishes,
 };
 
 /// The bits of a mode that a sending gives exactly: the permissions and the sticky bit.
@@ -59,12 +59,13 @@ pub struct Attributes {
     /// Whether a sent folder lies one level deep in its package, because it has names that packages keep for themselves.
     #[serde(default, rename = "n", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) nested: bool,
-    /// Whether the sender has [`Wishes`], without which a receiver must not go on.
+    /// Whether the sender has [`TransferOptions`], without which a receiver must not go on.
     #[serde(default, rename = "w", skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_wishes: bool,
+    pub(crate) has_options: bool,
     /// Set by the receiver of a sending, until that is in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) wishes: Option<Wishes>,
+    #[serde(rename = "wishes")]
+    pub(crate) options: Option<TransferOptions>,
     /// Set by the receiver of a sending: whether it has these attributes from the node that pushed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) pushed: bool,
@@ -173,28 +174,28 @@ impl Attributes {
             .map(|mode| Some(u32::from(u16::from_be_bytes(*mode))).filter(|mode| *mode != 0))
     }
 
-    /// Adds the sender's terms, and says that it has wishes.
+    /// Adds the sender's terms, and says that it has options.
     #[must_use]
     pub fn with_terms(self, terms: Terms) -> Self {
-        Self { terms: Some(terms), has_wishes: true, ..self }
+        Self { terms: Some(terms), has_options: true, ..self }
     }
 
-    /// Whether the sender has wishes, which the receiver has to ask for.
+    /// Whether the sender has options, which the receiver has to ask for.
     #[must_use]
-    pub const fn has_wishes(&self) -> bool {
-        self.has_wishes
+    pub const fn has_options(&self) -> bool {
+        self.has_options
     }
 
-    /// Adds the wishes that the sender has told.
+    /// Adds the options that the sender has told.
     #[must_use]
-    pub fn with_wishes(self, wishes: Wishes) -> Self {
-        Self { wishes: Some(wishes), ..self }
+    pub fn with_options(self, options: TransferOptions) -> Self {
+        Self { options: Some(options), ..self }
     }
 
-    /// The wishes that the sender has told.
+    /// The options that the sender has told.
     #[must_use]
-    pub const fn wishes(&self) -> Option<&Wishes> {
-        self.wishes.as_ref()
+    pub const fn options(&self) -> Option<&TransferOptions> {
+        self.options.as_ref()
     }
 
     /// Says whether a sent folder lies one level deep in its package.
@@ -230,13 +231,13 @@ impl Attributes {
     /// These attributes as a receiver saves them that has them from the node that pushes the sending.
     #[must_use]
     pub fn into_pushed(self) -> Self {
-        Self { pushed: true, changes: None, wishes: None, ..self }
+        Self { pushed: true, changes: None, options: None, ..self }
     }
 
     /// These attributes for, or from, a node that only passes the package on.
     #[must_use]
     pub fn into_second_hand(self) -> Self {
-        Self { pushed: false, changes: None, has_wishes: false, wishes: None, ..self }
+        Self { pushed: false, changes: None, has_options: false, options: None, ..self }
     }
 
     /// Whether this node has the attributes from the node that pushed the sending.
@@ -298,7 +299,7 @@ impl Attributes {
         Self::decode_saved(bytes, manifest)
     }
 
-    /// Decodes attributes that this node has saved, and that may have wishes of any size.
+    /// Decodes attributes that this node has saved, and that may have options of any size.
     pub(crate) fn decode_saved(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
         let files = manifest.files();
         let attributes: Self = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok()?;

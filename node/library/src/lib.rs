@@ -26,6 +26,7 @@ pub mod journal;
 mod link_list;
 mod link_paths;
 pub mod manifest;
+mod options;
 pub mod path;
 pub mod piece;
 pub mod push;
@@ -41,7 +42,6 @@ pub mod transaction;
 pub mod unpack;
 pub mod version_file;
 pub mod wire;
-mod wishes;
 pub use changes::{Change, Changes, Removal, Terms};
 pub use download::ring::FOLLOWED;
 pub use download::seeders::{CongestedSeeders, Swarm};
@@ -50,6 +50,7 @@ pub use excludes::{Excludes, NameRules, TooManyRules};
 pub use instalments::Need;
 pub use link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
 pub use link_paths::{Hop, resolves};
+pub use options::{LINK_LIST_TOLD_BYTES_MAX, TransferOptions};
 pub use path::fold;
 pub use piece::{hash_piece, hashes_of_pieces};
 pub use records::{
@@ -80,4 +81,3 @@ pub use transaction::mirror::{
     Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
 };
 pub use wire::{Place, Platform, PushReport, Question};
-pub use wishes::{LINK_LIST_TOLD_BYTES_MAX, Wishes};

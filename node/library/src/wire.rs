@@ -115,8 +115,8 @@ pub enum Question {
     Anchors(PackageId),
     /// The dates and modes of a package.
     Attributes(PackageId),
-    /// The wishes for a sending.
-    Wishes(PackageId),
+    /// The options for a sending.
+    TransferOptions(PackageId),
     /// The [`PushReport`] on a package that was pushed to the peer.
     PushReport(PackageId),
     /// The summaries of the sendings that the peer holds, and that were meant for the asking node too.
@@ -281,9 +281,11 @@ impl Question {
     #[must_use]
     pub const fn answer_bytes_max(self) -> usize {
         match self {
-            Self::Manifest(_) | Self::Attributes(_) | Self::Wishes(_) | Self::PushReport(_) | Self::Description(_) => {
-                MANIFEST_BYTES_MAX
-            }
+            Self::Manifest(_)
+            | Self::Attributes(_)
+            | Self::TransferOptions(_)
+            | Self::PushReport(_)
+            | Self::Description(_) => MANIFEST_BYTES_MAX,
             Self::Records(_) => TABLE_BYTES_MAX,
             Self::Catalog(_)
             | Self::Platform

@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, time::Duration};
 
 use banyan_api::{
-    below::Wish,
+    below::FollowRequest,
     records::{Notice, NoticeKind, Record, RecordReader},
 };
 use banyan_gossip::TrackName;
@@ -269,9 +269,14 @@ impl Follower<'_> {
         let (confirm, confirmations) = mpsc::channel(1);
         let mut chunks = if let Some(connection) = connection {
             let digest = Some(self.digest.to_string());
-            let wish =
-                Wish { track: self.track.clone(), query, durable: self.is_named(), digest, store: self.is_new_file };
-            Chunks::Shared(connection.follow(wish, confirmations, self.output.progress()))
+            let request = FollowRequest {
+                track: self.track.clone(),
+                query,
+                durable: self.is_named(),
+                digest,
+                store: self.is_new_file,
+            };
+            Chunks::Shared(connection.follow(request, confirmations, self.output.progress()))
         } else {
             Chunks::Own(self.request(&query, confirmations).await?)
         };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_api::{
-    below::{Command, REPORTS, Report, Wish},
+    below::{Command, FollowRequest, REPORTS, Report},
     records::{Record, RecordReader},
 };
 use banyan_gossip::TrackName;
@@ -95,7 +95,7 @@ impl Connection {
     /// Returns the chunks of the track's records, which end with the connection.
     pub(crate) fn follow(
         self: Arc<Self>,
-        wish: Wish,
+        request: FollowRequest,
         mut confirmations: mpsc::Receiver<()>,
         (before, mut written): (u64, watch::Receiver<u64>),
     ) -> mpsc::Receiver<Outcome<Bytes>> {
@@ -109,7 +109,7 @@ impl Connection {
         channels.open.insert(channel, sender);
         drop(channels);
         banyan_system::spawn(async move {
-            self.send(&Command::Follow { channel, wish }).await;
+            self.send(&Command::Follow { channel, request }).await;
             loop {
                 let command = tokio::select! {
                     biased;

@@ -9,7 +9,7 @@ use axum::{
     response::Response,
 };
 use banyan_files::library::{Library, LibraryError, Links, Listing, Order};
-use banyan_library::{Excludes, NameRules, Removal, Wishes};
+use banyan_library::{Excludes, NameRules, Removal, TransferOptions};
 use banyan_proto::views::{
     library::JobView,
     sending::{LinkTreatment, SendRequest},
@@ -96,7 +96,14 @@ fn order(request: SendRequest, links: Links) -> Result<Order, ApiError> {
         can_copy_links: true,
         removal: if exact || request.delete == Some(true) { Removal::Allowed } else { Removal::Never },
         serial: fastrand::u32(..),
-        wishes: Wishes { into, adopt, overwrite: overwrite || exact, exact, excludes, ..Wishes::default() },
+        options: TransferOptions {
+            into,
+            adopt,
+            overwrite: overwrite || exact,
+            exact,
+            excludes,
+            ..TransferOptions::default()
+        },
         dry_run,
         expect,
         standing,
@@ -119,7 +126,7 @@ fn choices(words: &[String]) -> Result<Vec<String>, ApiError> {
 /// `order` for receivers of which some cannot hold links. A folder that cannot be copied goes only to the others. Blocks.
 fn with_copies(order: Order, links: Links) -> Order {
     let Listing { source, name, .. } = &order.listing;
-    let copied = Listing::of(source.clone(), name.clone(), (links.without_list(), &order.wishes.excludes));
+    let copied = Listing::of(source.clone(), name.clone(), (links.without_list(), &order.options.excludes));
     Order { listing: copied.unwrap_or(order.listing), can_copy_links: false, ..order }
 }
 

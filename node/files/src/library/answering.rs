@@ -23,7 +23,7 @@ impl Handler for Library {
                 Question::Authors(package) => packages.authors_blob(package),
                 Question::Anchors(package) => packages.anchors_blob(package).await,
                 Question::Attributes(package) => packages.attributes_blob(package).await,
-                Question::Wishes(package) => receiver.wishes_blob(&peer, package),
+                Question::TransferOptions(package) => receiver.options_blob(&peer, package),
                 Question::Sendings => Some(receiver.summaries_blob(&peer)),
                 Question::PushReport(package) if receiver.accepts(&peer) => {
                     Some(cbor::encode(&receiver.push_report(package)))

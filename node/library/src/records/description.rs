@@ -11,7 +11,7 @@ use crate::{
     cbor,
     changes::{Removal, Terms},
     manifest::{Manifest, PackageId},
-    wishes::Wishes,
+    options::TransferOptions,
 };
 
 /// Names a description, without giving its package away.
@@ -44,8 +44,9 @@ pub struct Description {
     /// The encoded attributes, without what belongs to one command or one receiver.
     #[serde(with = "serde_bytes")]
     attributes: Vec<u8>,
-    /// The wishes. The id covers those that describe the source and its place.
-    pub wishes: Wishes,
+    /// The options. The id covers those that describe the source and its place.
+    #[serde(rename = "wishes")]
+    pub options: TransferOptions,
 }
 
 impl DescriptionId {
@@ -59,8 +60,8 @@ impl DescriptionId {
 impl Permits {
     /// Those of the command with `terms` and `wishes`.
     #[must_use]
-    pub const fn new(terms: Terms, wishes: &Wishes) -> Self {
-        let Wishes { adopt, overwrite, exact, .. } = *wishes;
+    pub const fn new(terms: Terms, options: &TransferOptions) -> Self {
+        let TransferOptions { adopt, overwrite, exact, .. } = *options;
         Self { removal: terms.removal, serial: terms.serial, adopt, overwrite, exact }
     }
 
@@ -74,31 +75,36 @@ impl Permits {
 impl Description {
     /// The description of a transfer, from what its sender or a receiver has.
     #[must_use]
-    pub fn new(package: PackageId, title: String, attributes: &Attributes, wishes: Wishes) -> Self {
+    pub fn new(package: PackageId, title: String, attributes: &Attributes, options: TransferOptions) -> Self {
         let terms = attributes.terms.map(|terms| Terms { removal: Removal::default(), serial: 0, ..terms });
         let attributes = Attributes { terms, ..attributes.clone().into_second_hand() }.encode();
-        Self { package, title, attributes, wishes }
+        Self { package, title, attributes, options }
     }
 
     /// The id.
     #[must_use]
     pub fn id(&self) -> DescriptionId {
         // These fields change with each repeat of a command, and have no effect on the files.
-        let wishes =
-            Wishes { meant: Vec::new(), sent_ms: None, version: 0, record: Vec::new(), ..self.wishes.lasting() };
-        let covered = (self.package, &self.title, serde_bytes::Bytes::new(&self.attributes), wishes);
+        let options = TransferOptions {
+            meant: Vec::new(),
+            sent_ms: None,
+            version: 0,
+            record: Vec::new(),
+            ..self.options.lasting()
+        };
+        let covered = (self.package, &self.title, serde_bytes::Bytes::new(&self.attributes), options);
         DescriptionId { package: short_hash(&self.package.0), hash: *blake3::hash(&cbor::encode(&covered)).as_bytes() }
     }
 
-    /// The attributes and wishes as the sender would have told them, with the `permits` of its record. `None` if they do not
+    /// The attributes and options as the sender would have told them, with the `permits` of its record. `None` if they do not
     /// fit `manifest`.
     #[must_use]
     pub fn attributes(&self, manifest: &Manifest, permits: Permits) -> Option<Attributes> {
         let Permits { removal, serial, adopt, overwrite, exact } = permits;
         let attributes = Attributes::decode(&self.attributes, manifest)?;
         let terms = Terms { removal, serial, ..attributes.terms? };
-        let Wishes { link_list, begun_ms, .. } = self.wishes.clone();
-        let wishes = Wishes { adopt, overwrite, exact, link_list, begun_ms, ..self.wishes.lasting() };
-        Some(attributes.with_terms(terms).into_pushed().with_wishes(wishes))
+        let TransferOptions { link_list, begun_ms, .. } = self.options.clone();
+        let options = TransferOptions { adopt, overwrite, exact, link_list, begun_ms, ..self.options.lasting() };
+        Some(attributes.with_terms(terms).into_pushed().with_options(options))
     }
 }

@@ -11,7 +11,7 @@ use super::{
     table::{REMEMBERED_S, Table},
     *,
 };
-use crate::{attributes::Attributes, wishes::Wishes};
+use crate::{attributes::Attributes, options::TransferOptions};
 
 /// Keys that cost no time.
 struct Unchecked;
@@ -43,7 +43,7 @@ fn location(name: &str) -> Location {
 }
 
 fn description() -> Description {
-    Description::new(PackageId([7; 32]), "model".into(), &Attributes::default(), Wishes::default())
+    Description::new(PackageId([7; 32]), "model".into(), &Attributes::default(), TransferOptions::default())
 }
 
 fn standing(name: &str, to: &str) -> Body {
@@ -194,16 +194,16 @@ fn a_location_is_the_same_however_it_is_written() {
 
 #[test]
 fn the_id_of_a_description_covers_the_source_but_not_the_command() {
-    let with = |change: fn(&mut Wishes)| {
+    let with = |change: fn(&mut TransferOptions)| {
         let mut description = description();
-        change(&mut description.wishes);
+        change(&mut description.options);
         description.id()
     };
     assert_eq!(with(|it| (it.overwrite, it.sent_ms, it.version) = (true, Some(1), 2)), description().id());
     assert_ne!(with(|it| it.into = Some("elsewhere".into())), description().id());
     let private = Attributes { top_mode: Some(0o700), ..Attributes::default() };
     assert_ne!(
-        Description::new(PackageId([7; 32]), "model".into(), &private, Wishes::default()).id(),
+        Description::new(PackageId([7; 32]), "model".into(), &private, TransferOptions::default()).id(),
         description().id()
     );
 }

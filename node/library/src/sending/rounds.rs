@@ -168,7 +168,7 @@ impl<E> Rounds<E> {
     }
 
     /// A round has run to its end, whoever has failed, or was cut short. A target that tells of another command has joined
-    /// the offer to a job that had already read its terms and wishes, and is asked again.
+    /// the offer to a job that had already read its terms and options, and is asked again.
     pub fn handle_offered(&mut self, roll: &mut Roll, result: Result<(), E>) -> Step<E> {
         let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.outcome.is_none());
         if unconfirmed.is_empty() || self.confirmations_left == 0 || result.is_err() {

@@ -16,7 +16,7 @@ use banyan_api::{
     },
 };
 use banyan_files::library::{LibraryError, Links, Listing, Order};
-use banyan_library::{Excludes, NameRules, Removal, Wishes};
+use banyan_library::{Excludes, NameRules, Removal, TransferOptions};
 use banyan_system::{
     platform::Signal,
     text::{self, some_of},
@@ -196,20 +196,20 @@ async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes
             // The terminal may be gone.
             let _ = writeln!(io::stdout(), "{}:", one_line(&listing.name));
         }
-        let wishes = Wishes {
+        let options = TransferOptions {
             into: args.into.clone(),
             adopt: args.adopt,
             overwrite: args.overwrite || args.exact,
             exact: args.exact,
             excludes,
-            ..Wishes::default()
+            ..TransferOptions::default()
         };
         let (mut begun, timeout) =
             (None, args.timeout.map(|time| if args.detach { time } else { time.saturating_sub(started.elapsed()) }));
         let sent = tokio::select! {
             biased;
             signal = interruption(&mut signals) => Err(signal),
-            sent = send_one(client, (args, &wishes), (listing, timeout), (&mut begun, output)) => Ok(sent),
+            sent = send_one(client, (args, &options), (listing, timeout), (&mut begun, output)) => Ok(sent),
         };
         let sent = match (sent, begun) {
             (Ok(sent), _) => sent,
@@ -310,7 +310,7 @@ fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
 /// Sends one file or folder within `timeout`, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
 async fn send_one(
     client: &Client,
-    (args, wishes): (&Send, &Wishes),
+    (args, options): (&Send, &TransferOptions),
     (listing, timeout): (Listing, Option<Duration>),
     (begun, output): (&mut Option<u64>, &mut Output),
 ) -> Outcome {
@@ -322,10 +322,10 @@ async fn send_one(
             warn("symbolic links are sent as copies of their targets", &listing.copied_links);
         }
         warn("these links lead out of the folder; --copy-unsafe-links sends their targets", &listing.stray_links);
-        let (to, mut wishes) = (args.to.clone(), wishes.clone());
+        let (to, mut options) = (args.to.clone(), options.clone());
         if args.delete_excluded {
             // Receivers spare only what they know to be excluded. An offer would list its source by the same patterns.
-            wishes.excludes = Excludes::default();
+            options.excludes = Excludes::default();
         }
         let order = Order {
             listing,
@@ -337,7 +337,7 @@ async fn send_one(
             can_copy_links,
             removal,
             serial,
-            wishes,
+            options,
             dry_run,
             expect,
             standing,
@@ -350,7 +350,7 @@ async fn send_one(
     let (job, _reader) = match (begin(listing, true).await, with_links) {
         // All get copies if some receiver cannot hold links. A folder that cannot be copied goes only to the others.
         (Err(failure), Some(listing)) if failure.view.code == LibraryError::NoLinks.code() => {
-            let how = (args.links().without_list(), &wishes.excludes);
+            let how = (args.links().without_list(), &options.excludes);
             let copied = Listing::of(listing.source.clone(), listing.name.clone(), how);
             begin(copied.unwrap_or(listing), false).await?
         }

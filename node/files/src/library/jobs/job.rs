@@ -11,7 +11,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Description, Outcome, Permits, Sender, Subject, Wishes,
+    Description, Outcome, Permits, Sender, Subject, TransferOptions,
     download::{Progress, SourceState, Why},
     manifest::PackageId,
     transaction::Cancel,
@@ -96,8 +96,8 @@ pub(crate) struct Job {
     pub(crate) earlier_sender: OnceLock<Option<PeerId>>,
     /// At a sender, once the job has ended: whether the sending has succeeded.
     pub(crate) verdict: OnceLock<VerdictView>,
-    /// At a receiver that catches up: the wishes that a peer has passed on.
-    pub(crate) wishes: OnceLock<Wishes>,
+    /// At a receiver that catches up: the options that a peer has passed on.
+    pub(crate) options: OnceLock<TransferOptions>,
     /// At a receiver that follows a transfer record.
     pub(crate) recorded: OnceLock<Recorded>,
     is_withdrawn: AtomicBool,
@@ -187,7 +187,7 @@ impl Job {
             delivered: OnceLock::new(),
             earlier_sender: OnceLock::new(),
             verdict: OnceLock::new(),
-            wishes: OnceLock::new(),
+            options: OnceLock::new(),
             recorded: OnceLock::new(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),

@@ -105,7 +105,7 @@ impl Held {
         let attributes = match self {
             Self::Complete { local: Local { content: Content::Made(..), .. }, .. } => return true,
             Self::Complete { local: Local { content: Content::Sent(mirror, _), .. }, .. }
-                if !mirror.wishes.record.is_empty() =>
+                if !mirror.options.record.is_empty() =>
             {
                 return true;
             }
@@ -113,7 +113,7 @@ impl Held {
             Self::Partial(partial) => partial.attributes.as_ref(),
             Self::Sent(parcel) => Some(&parcel.attributes),
         };
-        attributes.is_some_and(|it| it.is_for_all() || it.wishes().is_some_and(|wishes| !wishes.record.is_empty()))
+        attributes.is_some_and(|it| it.is_for_all() || it.options().is_some_and(|options| !options.record.is_empty()))
     }
 
     pub(crate) fn pieces(&self) -> PieceSet {

@@ -68,7 +68,7 @@ impl Receiver {
                     if !is_pushed {
                         return (authors, Some(attributes.into_second_hand()));
                     }
-                    if let Some(attributes) = self.with_wishes(peer, job.package, attributes.into_pushed()).await {
+                    if let Some(attributes) = self.with_options(peer, job.package, attributes.into_pushed()).await {
                         return (authors, Some(attributes));
                     }
                 }

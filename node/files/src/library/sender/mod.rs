@@ -19,7 +19,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Audience, Removal, Sender as SenderId, Standing, Subject, Terms, Wishes,
+    Audience, Removal, Sender as SenderId, Standing, Subject, Terms, TransferOptions,
     catalog::{Entry, Holding},
     manifest::PackageId,
 };
@@ -77,9 +77,10 @@ pub struct Order {
     /// A random number that tells this order from a repeat.
     #[serde(default)]
     pub serial: u32,
-    /// The wishes that the user has named.
+    /// The options that the user has named.
     #[serde(default)]
-    pub wishes: Wishes,
+    #[serde(rename = "wishes")]
+    pub options: TransferOptions,
     /// Whether the receivers only tell what would change.
     #[serde(default)]
     pub dry_run: bool,
@@ -129,7 +130,7 @@ impl Sending {
 
     /// Whether this sending is for the same nodes and the same place as the `earlier` one of its name.
     fn repeats(&self, earlier: &Self) -> bool {
-        self.audience == earlier.audience && self.parcel.wishes.into == earlier.parcel.wishes.into
+        self.audience == earlier.audience && self.parcel.options.into == earlier.parcel.options.into
     }
 }
 
@@ -187,8 +188,8 @@ impl Sender {
         if order.removal == Removal::Allowed && order.listing.file_count() == 0 {
             return Err(LibraryError::EmptySource(order.listing.source.display().to_string()));
         }
-        order.wishes.begun_ms = Some(now_ms());
-        order.wishes.sent_ms = order.wishes.begun_ms;
+        order.options.begun_ms = Some(now_ms());
+        order.options.sent_ms = order.options.begun_ms;
         let audience = Audience::new(&order.to);
         self.records.catch_up().await;
         if order.keep_offering.is_none() {
@@ -201,15 +202,15 @@ impl Sender {
         self.declare(&mut order).await?;
         let known = self.candidates(&audience, order.standing).await?;
         if known.contains_key(&self.cx.me) {
-            self.receiver.source_in_place(&order.listing, order.wishes.into.as_deref()).await?;
+            self.receiver.source_in_place(&order.listing, order.options.into.as_deref()).await?;
         }
         let able =
             audience.select(&known).filter(|(peer, _, standing)| *standing == Standing::Able && *peer != self.cx.me);
         let able: Vec<PeerId> = able.map(|(peer, ..)| peer).collect();
         if !audience.is_everybody() {
-            order.wishes.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();
+            order.options.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();
         }
-        order.wishes.part_of = order.listing.folders_above_among(order.wishes.into.as_deref().unwrap_or_default());
+        order.options.part_of = order.listing.folders_above_among(order.options.into.as_deref().unwrap_or_default());
         if order.can_copy_links && order.listing.has_links() && !self.without_links(able.clone()).await.is_empty() {
             return Err(LibraryError::NoLinks);
         }
@@ -250,7 +251,7 @@ impl Sender {
             is_for_all: audience.is_everybody() && !order.dry_run,
             rate: order.rate,
             terms,
-            wishes: order.wishes,
+            options: order.options,
         };
         let is_alone = !matches!(reading, Reading::Listed(Some(_)));
         let parcel = Arc::new(match reading {

@@ -36,10 +36,10 @@ impl Sender {
     /// Makes `order` a standing transfer if it asks for that, or if one to the same location and nodes is in effect.
     /// Otherwise a forgotten flag would leave new nodes asking for a revision that nobody has.
     pub(super) async fn declare(&self, order: &mut Order) -> Result<(), LibraryError> {
-        let location = Location { into: order.wishes.into.clone(), name: order.listing.name.clone() };
+        let location = Location { into: order.options.into.clone(), name: order.listing.name.clone() };
         let to: Vec<String> = order.to.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
         let is_update = self.records.state().table.standing_for(&location, &to).is_some();
-        (order.declaration, order.wishes.version, order.wishes.record) = (None, 0, Vec::new());
+        (order.declaration, order.options.version, order.options.record) = (None, 0, Vec::new());
         // An offer lists its source again and again, and so has no one content.
         let is_implied = !order.standing;
         order.standing |= is_update && order.keep_offering.is_none();
@@ -52,9 +52,9 @@ impl Sender {
             self.receiver.source_in_place(&order.listing, location.into.as_deref()).await != Ok(None);
         self.check_source(&order.listing.source, &location)?;
         // A node that comes later may have a folder of that name, and nobody is there to confirm it. Its files are kept.
-        order.wishes.adopt |= !order.wishes.overwrite && !order.wishes.exact;
+        order.options.adopt |= !order.options.overwrite && !order.options.exact;
         order.declaration = Some(Declaration { to, sender_label, is_source_in_place, is_implied });
-        order.wishes.version = self.records.next_version();
+        order.options.version = self.records.next_version();
         Ok(())
     }
 
@@ -66,7 +66,7 @@ impl Sender {
             let top = source.strip_prefix(&root.path).ok().and_then(Path::to_str);
             if let Some(Content::Sent(mirror, _)) = top.and_then(|top| Some(root.packages().get(top)?.content.clone()))
                 && current.iter().any(|it| {
-                    it.bytes() == mirror.wishes.record && it.location().is_some_and(|at| at.name == location.name)
+                    it.bytes() == mirror.options.record && it.location().is_some_and(|at| at.name == location.name)
                 })
             {
                 return Err(LibraryError::KeptByTransfer(source.display().to_string()));
@@ -75,7 +75,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Puts the signed record of a standing transfer into the wishes of `parcel`. Each receiver stores it with the files.
+    /// Puts the signed record of a standing transfer into the options of `parcel`. Each receiver stores it with the files.
     pub(super) fn sign(&self, parcel: &mut Parcel, declaration: &Declaration) -> Result<(), LibraryError> {
         let Declaration { to, sender_label, is_source_in_place, .. } = declaration.clone();
         let standing = StandingTransfer {
@@ -84,15 +84,15 @@ impl Sender {
             package: parcel.manifest.id(),
             bytes: parcel.manifest.bytes(),
             description: description_of(parcel).id(),
-            permits: Permits::new(parcel.terms, &parcel.wishes),
+            permits: Permits::new(parcel.terms, &parcel.options),
             sender_label,
             is_source_in_place,
         };
-        let record = self.records.sign(parcel.wishes.version, Body::Standing(standing))?;
+        let record = self.records.sign(parcel.options.version, Body::Standing(standing))?;
         if !self.records.state().table.has_room_for(record.bytes().len()) {
             return Err(LibraryError::Busy("the mesh has too many standing transfers; withdraw some".to_owned()));
         }
-        parcel.wishes.record = record.bytes().to_vec();
+        parcel.options.record = record.bytes().to_vec();
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl Sender {
                 holders: named,
                 description: description_of(&parcel).id(),
                 // Nobody watches what happens on a node that returns weeks later.
-                permits: Permits::new(parcel.terms, &parcel.wishes).cautious(),
+                permits: Permits::new(parcel.terms, &parcel.options).cautious(),
             })
         };
         if let Ok(missed) = self.cx.blocking(describe).await {
@@ -146,9 +146,9 @@ impl Sender {
 }
 
 fn location_of(parcel: &Parcel) -> Location {
-    Location { into: parcel.wishes.into.clone(), name: parcel.wishes.name.clone() }
+    Location { into: parcel.options.into.clone(), name: parcel.options.name.clone() }
 }
 
 fn description_of(parcel: &Parcel) -> Description {
-    Description::new(parcel.manifest.id(), parcel.heading.name.clone(), &parcel.attributes, parcel.wishes.clone())
+    Description::new(parcel.manifest.id(), parcel.heading.name.clone(), &parcel.attributes, parcel.options.clone())
 }

@@ -16,7 +16,7 @@ impl Sender {
         let parcel = Arc::clone(&sending.parcel);
         let list = move || {
             let manner = parcel.manner().clone();
-            let listing = parcel.listing().again(&manner.wishes.excludes)?;
+            let listing = parcel.listing().again(&manner.options.excludes)?;
             Ok((Files::new(listing, None), manner))
         };
         self.replace(sending, self.cx.blocking(list).await?).await
@@ -34,7 +34,7 @@ impl Sender {
         (files, mut manner): (Files, Manner),
     ) -> Result<Arc<Sending>, LibraryError> {
         // The record of a standing transfer names its content.
-        manner.wishes.version += u64::from(sending.declaration.is_some());
+        manner.options.version += u64::from(sending.declaration.is_some());
         let parcel = Arc::new(self.pack((files, manner), sending.declaration.clone(), sending.deadline).await?);
         let next = Arc::new(Sending { parcel, ..sending.clone() });
         let replaced = sending.parcel.manifest.id();

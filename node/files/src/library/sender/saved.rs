@@ -170,12 +170,12 @@ impl Sender {
         }
         let late = LibraryError::TimedOut(format!("the time for {} is up", order.order.listing.name));
         // Some saved orders have only the seconds: see `legacy`.
-        order.order.wishes.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
+        order.order.options.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
         let mut order = order.remainder(now_s()).ok_or(late)?;
         let relist = move || {
             // Only a kept offer follows its source. Any other sending is what the user has seen listed.
             if order.keep_offering.is_some() {
-                match order.listing.again(&order.wishes.excludes) {
+                match order.listing.again(&order.options.excludes) {
                     Ok(listing) => order.listing = listing,
                     // Its disk may be mounted later. That is a problem only once a node is due.
                     Err(error) => {
@@ -218,7 +218,7 @@ mod tests {
                 can_copy_links: false,
                 removal: Default::default(),
                 serial: 0,
-                wishes: Default::default(),
+                options: Default::default(),
                 dry_run: false,
                 expect: None,
                 standing: false,

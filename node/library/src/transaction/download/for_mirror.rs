@@ -15,7 +15,7 @@ use crate::{
     version_file::VERSION_FILE_BYTES_MAX,
 };
 
-/// Size limit of saved attributes, which include the sender's wishes.
+/// Size limit of saved attributes, which include the sender's options.
 const SAVED_BYTES_MAX: u64 = 3 * MANIFEST_BYTES_MAX as u64;
 
 impl<S: Store> Library<S> {

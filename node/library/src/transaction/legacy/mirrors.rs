@@ -9,6 +9,7 @@ use super::is_version_file;
 use crate::{
     attributes::Attributes,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR, is_taken, nested_path},
+    options::TransferOptions,
     scan::KEPT_MANIFEST,
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree},
     transaction::{
@@ -18,7 +19,6 @@ use crate::{
         receipt::RECEIPT,
     },
     version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
-    wishes::Wishes,
 };
 
 /// The hidden files of a package.
@@ -54,7 +54,7 @@ impl<S: Store> Library<S> {
         Ok(Some(Mirror {
             site,
             receipt,
-            wishes: Wishes::default(),
+            options: TransferOptions::default(),
             begun_ms: 0,
             made,
             entries,

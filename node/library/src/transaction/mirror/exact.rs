@@ -1,4 +1,4 @@
-//! The part of a plan that makes an [exact](crate::wishes::Wishes::exact) copy: it also removes what no sending has put
+//! The part of a plan that makes an [exact](crate::options::TransferOptions::exact) copy: it also removes what no sending has put
 //! into the mirror, and what users have changed there.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ impl<S: Store> Planner<'_, S> {
     /// Plans to remove all that is on the disk and is neither sent, excluded nor kept on record.
     pub(super) fn plan_exact(&mut self, source: &str) -> Result<(), TransactionError> {
         // As for the files that were sent, a path that the sender could not read may be the successor.
-        if !self.wishes.exact || self.wishes.unread().next().is_some() {
+        if !self.options.exact || self.options.unread().next().is_some() {
             return Ok(());
         }
         self.steps.is_exact = true;
@@ -51,7 +51,7 @@ impl<S: Store> Planner<'_, S> {
         if is_wanted.is_none()
             && (is_marker
                 || inner_mirror_of(self.inner, path).is_some()
-                || is_spared(self.look.site, (self.wishes, search.source), path, is_folder))
+                || is_spared(self.look.site, (self.options, search.source), path, is_folder))
         {
             return Ok(false);
         }

@@ -50,12 +50,12 @@ use crate::{
     changes::Item,
     link_list::LINK_LIST,
     manifest::FileEntry,
+    options::TransferOptions,
     store::{
         Access, Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree,
         replace_file,
     },
     version_file::VERSION_FILE,
-    wishes::Wishes,
 };
 
 /// The folder of the records, each named by a hash of its mirror's path.
@@ -72,8 +72,8 @@ pub struct Mirror {
     pub site: Site,
     /// The last sending.
     pub receipt: Receipt,
-    /// Its [lasting](Wishes::lasting) wishes. They are empty in some records: see `legacy`.
-    pub wishes: Wishes,
+    /// Its [lasting](TransferOptions::lasting) options. They are empty in some records: see `legacy`.
+    pub options: TransferOptions,
     /// The Unix time at which it began, by this node's clock. On the disk this is the record's date, so that a repeat which
     /// changes nothing need not write the record.
     pub begun_ms: i64,
@@ -128,7 +128,8 @@ struct Stored<Entries> {
     entries: Entries,
     has_modes: bool,
     #[serde(default)]
-    wishes: Wishes,
+    #[serde(rename = "wishes")]
+    options: TransferOptions,
     #[serde(default)]
     begun_ms: i64,
 }
@@ -223,16 +224,17 @@ impl Mirror {
             made: self.made.clone(),
             entries: &self.entries,
             has_modes: self.has_modes,
-            wishes: self.wishes.clone(),
+            options: self.options.clone(),
             begun_ms: self.begun_ms,
         })
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms } = ciborium::from_reader(bytes).ok()?;
+        let Stored { site, receipt, made, entries, has_modes, options, begun_ms } =
+            ciborium::from_reader(bytes).ok()?;
         let receipt = Receipt::decode(&receipt)?;
         let names = tree::build(&site, &receipt, &made)?.names;
-        Some(Self { site, receipt, wishes, begun_ms, made, entries, names, has_modes, is_former: false })
+        Some(Self { site, receipt, options, begun_ms, made, entries, names, has_modes, is_former: false })
     }
 }
 

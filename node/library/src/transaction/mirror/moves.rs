@@ -18,10 +18,10 @@ use crate::{
     attributes::Attributes,
     changes::{Item, Removal},
     manifest::Manifest,
+    options::TransferOptions,
     path::PackagePath,
     store::{Store, create_dirs, parent, path_of, remove_tree, sync_dirs},
     transaction::Work,
-    wishes::Wishes,
 };
 
 /// A planned move.
@@ -94,11 +94,11 @@ fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Att
     if PackagePath::new(&site.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
         return true;
     }
-    let none = Wishes::default();
-    let wishes = attributes.wishes().unwrap_or(&none);
+    let none = TransferOptions::default();
+    let options = attributes.options().unwrap_or(&none);
     attributes.removal() == Removal::Allowed
-        && wishes.unread().next().is_none()
-        && !is_spared(site, (wishes, &attributes.source_in_package(&wishes.name)), path, false)
+        && options.unread().next().is_none()
+        && !is_spared(site, (options, &attributes.source_in_package(&options.name)), path, false)
 }
 
 impl<S: Store> Library<S> {

@@ -1,7 +1,7 @@
 //! Mirrors within mirrors. A path is on the record of the newest sending that has reached it.
 //!
 //! A sending into a *part* of a mirror starts from the outer record's entries there, and leaves a record of its own. The next
-//! sending of the whole takes that back. A part is what the whole has had, or what [came from](Wishes::part_of) a folder of its
+//! sending of the whole takes that back. A part is what the whole has had, or what [came from](TransferOptions::part_of) a folder of its
 //! name. Any other inner mirror stays separate, unless the outer one reaches it. So does a part that the whole has never
 //! had, unless the sending of the whole may remove files.
 
@@ -18,8 +18,8 @@ use super::{
 use crate::{
     changes::{Item, Removal},
     manifest::Manifest,
+    options::TransferOptions,
     store::path_of,
-    wishes::Wishes,
 };
 
 /// The mirrors within a folder, by the paths of their tops from there.
@@ -53,7 +53,7 @@ impl Mirror {
     /// Whether this mirror, at `top` within the site `whole`, is a part of what was sent there. `record` is that of `whole`.
     #[must_use]
     pub fn is_part_of(&self, (whole, record): (&Site, Option<&Self>), top: &str) -> bool {
-        record.is_some_and(|record| record.has(top)) || self.wishes.part_of.contains(&whole.shown(""))
+        record.is_some_and(|record| record.has(top)) || self.options.part_of.contains(&whole.shown(""))
     }
 
     /// A record without entries, of the same time and disk as this one.
@@ -61,7 +61,7 @@ impl Mirror {
         Self {
             site,
             receipt,
-            wishes: Wishes { version: self.wishes.version, ..Wishes::default() },
+            options: TransferOptions { version: self.options.version, ..TransferOptions::default() },
             begun_ms: self.begun_ms,
             made: Made::default(),
             entries: BTreeMap::new(),

@@ -19,11 +19,11 @@ use super::{
 use crate::{
     attributes::is_private,
     changes::{Change, Changes, Item},
+    options::TransferOptions,
     repositories::is_status_cache,
     store::{Kind, Status, Store, parent},
     transaction::{Listing, modified_ns},
     unpack::UnpackError,
-    wishes::Wishes,
 };
 
 /// A planned update of a mirror.
@@ -219,7 +219,7 @@ impl Update {
 pub(super) struct Planner<'a, S> {
     pub(super) look: Look<'a, S>,
     pub(super) tree: &'a Tree,
-    pub(super) wishes: &'a Wishes,
+    pub(super) options: &'a TransferOptions,
     has_modes: bool,
     /// What is at each path of the sending and of the record.
     pub(super) seen: BTreeMap<&'a str, Status>,
@@ -251,12 +251,12 @@ impl<S: Store> Library<S> {
         let invalid = || UnpackError::Archive { path: site.top.clone(), reason: "its paths are not valid".to_owned() };
         let tree = tree::build(site, receipt, &made).ok_or_else(invalid)?;
         let mut attributes = receipt.attributes.clone().unwrap_or_default();
-        let wishes = attributes.wishes.take().unwrap_or_default();
-        let source = attributes.source_in_package(&wishes.name);
-        let transfer = (&tree, attributes.removal(), wishes.exact);
+        let options = attributes.options.take().unwrap_or_default();
+        let source = attributes.source_in_package(&options.name);
+        let transfer = (&tree, attributes.removal(), options.exact);
         let Joined { record, taken: overlaps, separate } =
             join((site, earlier, inner), transfer, &|path, is_folder| {
-                is_spared(site, (&wishes, &source), path, is_folder)
+                is_spared(site, (&options, &source), path, is_folder)
             });
         let earlier = record.as_deref();
         let recorded = earlier.into_iter().flat_map(|mirror| mirror.entries.keys());
@@ -266,7 +266,7 @@ impl<S: Store> Library<S> {
         let mut planner = Planner {
             look: Look { store: &self.store, site, earlier, survey, progress },
             tree: &tree,
-            wishes: &wishes,
+            options: &options,
             has_modes: earlier.is_none_or(|mirror| mirror.has_modes),
             seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
             unsent_seen: BTreeMap::new(),
@@ -302,22 +302,22 @@ impl<S: Store> Library<S> {
         remarks.extend(excluded.after("without --delete-excluded it keeps what it got earlier:"));
         remarks
             .extend(closed.after("its node is not in the group of the folder or the old file, which so cannot read"));
-        let lasting = wishes.lasting();
+        let lasting = options.lasting();
         let is_recorded = earlier.is_some_and(|earlier| {
             overlaps.is_empty()
-                && earlier.wishes == Wishes { sent_ms: earlier.wishes.sent_ms, ..lasting.clone() }
+                && earlier.options == TransferOptions { sent_ms: earlier.options.sent_ms, ..lasting.clone() }
                 && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
                 && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
         });
         let receipt = Receipt { attributes: Some(attributes), ..receipt.clone() };
         let names = tree.names.clone();
-        let mut begun_ms = wishes.begun_ms.unwrap_or(0);
+        let mut begun_ms = options.begun_ms.unwrap_or(0);
         if let Some(earlier) = earlier.filter(|earlier| earlier.receipt.manifest == receipt.manifest) {
             begun_ms = begun_ms.max(earlier.begun_ms);
         }
         let site = site.clone();
         let mirror =
-            Mirror { site, receipt, wishes: lasting, begun_ms, made, entries, names, has_modes, is_former: false };
+            Mirror { site, receipt, options: lasting, begun_ms, made, entries, names, has_modes, is_former: false };
         Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed, remarks })
     }
 }
@@ -357,7 +357,7 @@ impl<S: Store> Planner<'_, S> {
             entries.iter().find(|(path, ..)| *path == mirror.site.inner).map(|(_, mode, _)| *mode)
         });
         let is_closed_here = is_private(now) && sent_before.is_none_or(|before| before & !now & 0o044 != 0);
-        if is_closed_here && !self.wishes.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
+        if is_closed_here && !self.options.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
     }
 
     /// Decides on each entry of the sending.
@@ -501,7 +501,7 @@ impl<S: Store> Planner<'_, S> {
         if let Some(change) = change {
             self.count(change, path, &wanted.item);
         }
-        if (self.wishes.overwrite || self.wishes.exact || is_status_cache(path)) && !is_folder && seen.is_some() {
+        if (self.options.overwrite || self.options.exact || is_status_cache(path)) && !is_folder && seen.is_some() {
             replaces = Replaces::Any(before);
         }
         self.steps.puts.push((path.to_owned(), replaces));

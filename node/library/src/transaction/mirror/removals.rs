@@ -6,9 +6,9 @@ use super::{Entry, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_
 use crate::{
     attributes::{Attributes, folders_of},
     changes::{Change, Item, Removal},
+    options::TransferOptions,
     path::fold,
     store::{Kind, Store, parent},
-    wishes::Wishes,
 };
 
 impl<S: Store> Planner<'_, S> {
@@ -16,13 +16,13 @@ impl<S: Store> Planner<'_, S> {
     pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
         let Some(mirror) = self.look.earlier else { return Ok(()) };
         let is_repair = !attributes.was_pushed() && mirror.receipt.manifest == receipt.manifest;
-        let name = &self.wishes.name;
+        let name = &self.options.name;
         let source = mirror.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
         // The sender is told once. A record without a name has no patterns, and skipped paths are named anyway.
         let is_newly_excluded = !is_repair
-            && !mirror.wishes.name.is_empty()
-            && mirror.wishes.excludes != self.wishes.excludes
-            && self.wishes.skipped.is_empty();
+            && !mirror.options.name.is_empty()
+            && mirror.options.excludes != self.options.excludes
+            && self.options.skipped.is_empty();
         let (mut lost, mut spared) = (Vec::new(), Vec::new());
         for (path, entry) in &mirror.entries {
             let is_folder = entry.item == Item::Folder;
@@ -33,7 +33,7 @@ impl<S: Store> Planner<'_, S> {
             {
                 continue;
             }
-            if coming.is_none() && (is_repair || is_spared(self.look.site, (self.wishes, &source), path, is_folder)) {
+            if coming.is_none() && (is_repair || is_spared(self.look.site, (self.options, &source), path, is_folder)) {
                 self.entries.insert(path.clone(), entry.clone());
                 spared.push(path.as_str());
                 if is_newly_excluded && !is_folder {
@@ -65,7 +65,7 @@ impl<S: Store> Planner<'_, S> {
             return Ok(());
         }
         // What seems lost may have moved to a path that the sender could not read, or have its successor there.
-        let must_wait = self.wishes.unread().next().is_some();
+        let must_wait = self.options.unread().next().is_some();
         let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
         for (path, entry) in lost.into_iter().rev() {
             if self.is_edited(path, entry)? || self.is_respelt(path, &folded)? {
@@ -143,6 +143,6 @@ impl<S: Store> Planner<'_, S> {
 }
 
 /// Whether the sender has left out `path` of the mirror at `site`. `source` is the path of the sender's folder in the manifest.
-pub(super) fn is_spared(site: &Site, (wishes, source): (&Wishes, &str), path: &str, is_folder: bool) -> bool {
-    below(&site.in_package(path), source).is_some_and(|path| !path.is_empty() && wishes.spares(path, is_folder))
+pub(super) fn is_spared(site: &Site, (options, source): (&TransferOptions, &str), path: &str, is_folder: bool) -> bool {
+    below(&site.in_package(path), source).is_some_and(|path| !path.is_empty() && options.spares(path, is_folder))
 }

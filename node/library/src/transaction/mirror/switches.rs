@@ -45,7 +45,7 @@ impl<S: Store> Planner<'_, S> {
         if !steps.removals.is_empty() && !switches.is_empty() {
             self.steps.pinned = self.pinned_by(&switches);
         }
-        self.steps.is_partial = !self.steps.deferred.is_empty() || self.wishes.unread().next().is_some();
+        self.steps.is_partial = !self.steps.deferred.is_empty() || self.options.unread().next().is_some();
         self.steps.switches = switches;
     }
 
@@ -132,13 +132,13 @@ impl Update {
     /// Finds the links that resolve at the sender and will not here. The update treats them as not having arrived.
     /// `root` is the absolute path of the store, and `on_disk` looks at an absolute path.
     pub fn check_links(&mut self, root: &str, on_disk: &dyn Fn(&str) -> Hop) {
-        let (site, wishes) = (&self.mirror.site, &self.mirror.wishes);
-        if wishes.outward_links.is_empty() {
+        let (site, options) = (&self.mirror.site, &self.mirror.options);
+        if options.outward_links.is_empty() {
             return;
         }
         let top = format!("{}/{}", root.trim_end_matches('/'), site.top);
         let removed: BTreeSet<&str> = self.steps.removals.iter().map(|(path, _)| path.as_str()).collect();
-        let companions: BTreeSet<&str> = wishes.companions.iter().map(String::as_str).collect();
+        let companions: BTreeSet<&str> = options.companions.iter().map(String::as_str).collect();
         let is_in_companion = |place: &str| {
             below(place, parent(&top)).and_then(|it| it.split('/').next()).is_some_and(|it| companions.contains(it))
         };
@@ -152,7 +152,7 @@ impl Update {
             None if below(&top, place).is_some() || is_in_companion(place) => Hop::Other,
             None => on_disk(place),
         };
-        let links = wishes.outward_links.iter().filter_map(|link| site.path(link));
+        let links = options.outward_links.iter().filter_map(|link| site.path(link));
         let sent = links.filter(|path| self.tree.wanted.contains_key(*path));
         let dead = sent.filter(|path| !resolves(&path_of(&top, path), &mut look)).map(str::to_owned).collect();
         self.steps.dead_links = dead;

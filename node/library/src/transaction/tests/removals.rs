@@ -7,10 +7,10 @@ use crate::{
     attributes::Attributes,
     changes::{Changes, Removal, Terms},
     link_list::{LINK_LIST, Link, LinkList},
+    options::TransferOptions,
     store::sim::{Fault, Keep, What},
     transaction::mirror::{Effects, Inner, Site, Survey, old_name},
     version_file::Title,
-    wishes::Wishes,
 };
 
 /// A sending from words: `path=content`, or a path that is its own content.
@@ -33,7 +33,7 @@ fn send(
     removal: Removal,
     source: u64,
 ) -> Result<Changes, TransactionError> {
-    Ok(send_with(library, origin, (removal, source), Wishes::default())?.changes)
+    Ok(send_with(library, origin, (removal, source), TransferOptions::default())?.changes)
 }
 
 /// As [`send`], with `wishes`. Also checks that the forecast names the same old copies.
@@ -41,9 +41,9 @@ fn send_with(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,
     (removal, source): (Removal, u64),
-    wishes: Wishes,
+    options: TransferOptions,
 ) -> Result<Effects, TransactionError> {
-    send_part(library, origin, (removal, source), wishes, None)
+    send_part(library, origin, (removal, source), options, None)
 }
 
 /// As [`send_with`]. With `deferred` it goes as on a full disk: the removals come first, and these files do not come yet.
@@ -51,12 +51,12 @@ fn send_part(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,
     (removal, source): (Removal, u64),
-    wishes: Wishes,
+    options: TransferOptions,
     deferred: Option<&[&str]>,
 ) -> Result<Effects, TransactionError> {
     let manifest = Arc::clone(&origin.manifest);
     let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
-    let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_wishes(wishes);
+    let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_options(options);
     let site = Site { top: "p".to_owned(), inner: String::new() };
     let earlier = library.mirrors()?.pop().map_or_else(|| library.former_mirror("p"), |it| Ok(Some(it)))?;
     let (inner, mut survey) = (Inner::new(), Survey::default());
@@ -182,7 +182,7 @@ fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
     let after = format!("a=1 a.old=x b=5 version.ini.old={version_file}");
     let next = sending(&["a=1", "b=5"]);
     crash_everywhere(&base, (&next, Removal::Allowed), &after);
-    let sent = send_with(&open(&base), &next, (Removal::Allowed, 1), Wishes::default()).expect("works");
+    let sent = send_with(&open(&base), &next, (Removal::Allowed, 1), TransferOptions::default()).expect("works");
     let mut named = Listing::default();
     named.extend(["version.ini.old".to_owned(), "a.old".to_owned()]);
     assert_eq!(sent.set_aside, named);
@@ -193,15 +193,15 @@ fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_
     let disk = with_package(&sending(&["p/a=1", "p/b=2", "p/local/db=3"]), false);
     let library = open(&disk);
     let next = sending(&["a=1", "b=2"]);
-    let wishes = Wishes {
+    let options = TransferOptions {
         name: "p".to_owned(),
         excludes: vec!["/local".to_owned()].try_into().expect("valid"),
-        ..Wishes::default()
+        ..TransferOptions::default()
     };
     let keeping = disk.fork();
-    send_with(&open(&keeping), &next, (Removal::Never, 1), wishes.clone()).expect("works");
+    send_with(&open(&keeping), &next, (Removal::Never, 1), options.clone()).expect("works");
     assert_eq!(files(&keeping, "p"), "a=1 b=2 p/a=1 p/b=2 p/local/db=3");
-    send_with(&library, &next, (Removal::Allowed, 1), wishes).expect("works");
+    send_with(&library, &next, (Removal::Allowed, 1), options).expect("works");
     assert_eq!(files(&disk, "p"), "a=1 b=2 p/local/db=3");
 }
 
@@ -209,16 +209,16 @@ fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_
 fn a_folder_that_an_excluded_file_has_kept_goes_with_that_file() {
     let disk = SimStore::new();
     let library = open(&disk);
-    let wishes = |excludes: Vec<String>| Wishes {
+    let options = |excludes: Vec<String>| TransferOptions {
         name: "p".to_owned(),
         excludes: excludes.try_into().expect("valid"),
-        ..Wishes::default()
+        ..TransferOptions::default()
     };
-    send_with(&library, &sending(&["a=1", "src/a.c=2", "src/a.o=3"]), (Removal::Allowed, 1), wishes(vec![]))
+    send_with(&library, &sending(&["a=1", "src/a.c=2", "src/a.o=3"]), (Removal::Allowed, 1), options(vec![]))
         .expect("works");
-    send_with(&library, &sending(&["a=2"]), (Removal::Allowed, 1), wishes(vec!["*.o".to_owned()])).expect("works");
+    send_with(&library, &sending(&["a=2"]), (Removal::Allowed, 1), options(vec!["*.o".to_owned()])).expect("works");
     assert_eq!(files(&disk, "p"), "a=2 src/a.o=3");
-    send_with(&library, &sending(&["a=3"]), (Removal::Allowed, 1), wishes(vec![])).expect("works");
+    send_with(&library, &sending(&["a=3"]), (Removal::Allowed, 1), options(vec![])).expect("works");
     assert_eq!(holds(&disk, &["a", "src"]), [true, false]);
 }
 
@@ -350,7 +350,7 @@ fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
     write(&base, "p/b", b"mine too");
     let next = sending(&["a=8", "b=9", "kind=0", "moved=6", "same=7"]);
     let part = |library: &Arc<Library<SimStore>>| {
-        send_part(library, &next, (Removal::Allowed, 1), Wishes::default(), Some(&["b", "kind"])).is_ok()
+        send_part(library, &next, (Removal::Allowed, 1), TransferOptions::default(), Some(&["b", "kind"])).is_ok()
     };
     after_every_crash(&base, &part, &|disk| {
         send(&open(disk), &next, Removal::Allowed, 1).expect("works");
@@ -432,10 +432,13 @@ fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
         write(&base, &format!("p/{path}"), b"mine");
     }
     let next = sending(&["a=1", "file=4", "folder/x=5"]);
-    let wishes =
-        Wishes { exact: true, excludes: vec!["*.log".to_owned()].try_into().expect("valid"), ..Wishes::default() };
+    let options = TransferOptions {
+        exact: true,
+        excludes: vec!["*.log".to_owned()].try_into().expect("valid"),
+        ..TransferOptions::default()
+    };
     let act =
-        |library: &Arc<Library<SimStore>>| send_with(library, &next, (Removal::Allowed, 1), wishes.clone()).is_ok();
+        |library: &Arc<Library<SimStore>>| send_with(library, &next, (Removal::Allowed, 1), options.clone()).is_ok();
     let before = files(&base, "p");
     after_every_crash(&base, &act, &|disk| {
         let is_new = open(disk).mirrors().expect("reads")[0].receipt.manifest == next.manifest;
@@ -454,7 +457,8 @@ fn pointer_file_changes_last_and_what_it_named_stays_until_then() {
         _ => assert!(files(disk, "p").contains("b=5") && files(disk, "p").ends_with("r2/x=6 r2/y=7")),
     };
     after_every_crash(&base, &|library| send(library, &next, Removal::Allowed, 1).is_ok(), &is_usable);
-    send_part(&open(&base), &next, (Removal::Allowed, 1), Wishes::default(), Some(&["a", "b"])).expect("works");
+    send_part(&open(&base), &next, (Removal::Allowed, 1), TransferOptions::default(), Some(&["a", "b"]))
+        .expect("works");
     assert_eq!(files(&base, "p"), "a=r1 b=1 r1/x=2 r1/y=3 r1/z=4 r2/x=6 r2/y=7");
 }
 
@@ -463,7 +467,8 @@ fn postponed_removals_wait_for_the_next_transfer_that_may_remove() {
     let disk = SimStore::new();
     let library = open(&disk);
     send(&library, &sending(&["a", "b", "c"]), Removal::Allowed, 1).expect("works");
-    let (next, unread) = (sending(&["x", "y"]), Wishes { skipped: vec!["z".to_owned()], ..Wishes::default() });
+    let (next, unread) =
+        (sending(&["x", "y"]), TransferOptions { skipped: vec!["z".to_owned()], ..TransferOptions::default() });
     send_with(&library, &next, (Removal::Allowed, 1), unread).expect("works");
     for (removal, removed) in [(Removal::Never, 0), (Removal::Allowed, 3)] {
         assert_eq!(send(&library, &next, removal, 1).expect("works").removed, removed);

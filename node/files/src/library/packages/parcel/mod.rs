@@ -16,7 +16,7 @@ use std::{
 };
 
 use banyan_library::{
-    Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes,
+    Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, TransferOptions,
     attributes::Attributes,
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
@@ -79,7 +79,7 @@ pub(crate) struct Manner {
     /// The limit of what leaves this node, in bytes a second.
     pub(crate) rate: Option<u64>,
     pub(crate) terms: Terms,
-    pub(crate) wishes: Wishes,
+    pub(crate) options: TransferOptions,
 }
 
 /// An open file of a parcel.
@@ -98,7 +98,7 @@ pub(crate) struct Parcel {
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) attributes: Attributes,
     pub(crate) terms: Terms,
-    pub(crate) wishes: Wishes,
+    pub(crate) options: TransferOptions,
     /// The paths from the source that are not sent, each with the reason.
     pub(crate) skipped: Vec<(String, String)>,
     /// Whether it only [stands in](Self::stand_in) for a source that is missing.
@@ -196,7 +196,7 @@ impl Parcel {
         let mut heading =
             Heading { name: listing.name.clone(), sender: manner.sender.clone(), is_dry_run: manner.is_dry_run };
         let version_file = heading.version_file();
-        // Receivers read the name from the version file, which cannot hold every one. The wishes have the exact name.
+        // Receivers read the name from the version file, which cannot hold every one. The options have the exact name.
         let title =
             Title::new(&listing.name, &heading.sender.version()).and_then(|_| Title::read(version_file.as_bytes(), ""));
         heading.name = title.map_err(|error| bad(&error))?.name;
@@ -225,7 +225,7 @@ impl Parcel {
         let index_of: HashMap<&str, usize> = listing.files.iter().map(|file| &*file.in_package).zip(0..).collect();
         let listed: Vec<Option<usize>> =
             manifest.files().iter().map(|file| index_of.get(file.path.as_str()).copied()).collect();
-        let wishes = Wishes {
+        let options = TransferOptions {
             name: listing.name.clone(),
             skipped: skipped.iter().map(|(path, _)| path.clone()).collect(),
             special: skipped.iter().filter(|(_, why)| why == SPECIAL).map(|(path, _)| path.clone()).collect(),
@@ -236,14 +236,14 @@ impl Parcel {
             } else {
                 Vec::new()
             },
-            ..manner.wishes.clone()
+            ..manner.options.clone()
         };
         Ok(Self {
             heading,
             attributes: attributes(listing, &manifest, &listed, (&manner, !links.0.is_empty())),
             manifest: Arc::new(manifest),
             terms: manner.terms,
-            wishes,
+            options,
             skipped,
             is_stand_in: false,
             pace: manner.rate.map(|rate| (rate.max(1), Mutex::new(Instant::now()))),
@@ -434,7 +434,7 @@ mod tests {
                 is_for_all: true,
                 rate: None,
                 terms,
-                wishes: Wishes::default(),
+                options: TransferOptions::default(),
             };
             Parcel::pack(Files::new(listing.clone(), command), manner, &SentHashes::default(), &|| true)
         };

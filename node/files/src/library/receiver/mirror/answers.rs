@@ -1,11 +1,11 @@
-//! The questions between a sender and its receivers beyond those of a push, such as for the sender's wishes.
+//! The questions between a sender and its receivers beyond those of a push, such as for the sender's options.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary, Wishes,
-    attributes::Attributes, cbor, manifest::PackageId, transaction::Receipt,
+    Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Mirror, Question, SUMMARIES_MAX, Sender, Summary,
+    TransferOptions, attributes::Attributes, cbor, manifest::PackageId, transaction::Receipt,
 };
 use tokio::time::sleep;
 
@@ -49,32 +49,33 @@ impl Receiver {
         Ok(attributes)
     }
 
-    /// Adds to the `attributes` of the sending `package` the wishes of `sender`, if that has any. `None` if it does not
+    /// Adds to the `attributes` of the sending `package` the options of `sender`, if that has any. `None` if it does not
     /// tell them, or has begun another sending meanwhile.
-    pub(in crate::library::receiver) async fn with_wishes(
+    pub(in crate::library::receiver) async fn with_options(
         self: &Arc<Self>,
         sender: PeerId,
         package: PackageId,
         attributes: Attributes,
     ) -> Option<Attributes> {
-        if !attributes.has_wishes() {
+        if !attributes.has_options() {
             return Some(attributes);
         }
-        let (serial, wishes): (u32, Wishes) = self.transfers.ask(sender, Question::Wishes(package)).await?;
-        (attributes.terms()?.serial == serial).then(|| attributes.with_wishes(wishes.heard(now_ms())))
+        let (serial, options): (u32, TransferOptions) =
+            self.transfers.ask(sender, Question::TransferOptions(package)).await?;
+        (attributes.terms()?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
     }
 
-    /// The wishes for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
-    pub(crate) fn wishes_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
+    /// The options for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
+    pub(crate) fn options_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
         if let Some(parcel) = self.packages.parcel(package) {
-            return Some(cbor::encode(&(parcel.terms.serial, parcel.wishes.clone().told(now_ms()))));
+            return Some(cbor::encode(&(parcel.terms.serial, parcel.options.clone().told(now_ms()))));
         }
         let Held::Complete { local, .. } = self.packages.held(package)? else { return None };
         let Content::Sent(mirror, _) = &local.content else { return None };
         if !may_pass_on(mirror, peer) {
             return None;
         }
-        Some(cbor::encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, told_wishes(mirror))))
+        Some(cbor::encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, told_options(mirror))))
     }
 
     /// The description `id`, if an unchanged copy of that transfer is here and may be passed on to `peer`.
@@ -84,14 +85,14 @@ impl Receiver {
             if let Content::Sent(mirror, _) = &local.content
                 && (*peer == self.cx.me
                     || (self.packages.held(local.package()).is_some()
-                        && (!mirror.wishes.record.is_empty() || may_pass_on(mirror, peer))))
+                        && (!mirror.options.record.is_empty() || may_pass_on(mirror, peer))))
             {
                 mirrors.push((Arc::clone(mirror), local.title.name.clone()));
             }
         }
         let describe = |(mirror, title): (Arc<Mirror>, String)| {
             let attributes = mirror.receipt.attributes.as_ref()?;
-            Some(Description::new(mirror.receipt.manifest.id(), title, attributes, told_wishes(&mirror)))
+            Some(Description::new(mirror.receipt.manifest.id(), title, attributes, told_options(&mirror)))
         };
         let find = move || mirrors.into_iter().filter_map(describe).find(|description| description.id() == id);
         self.cx.spawn_blocking(find).await.ok()?
@@ -116,11 +117,11 @@ impl Receiver {
                 summaries.push(Summary {
                     package: local.package(),
                     name: local.title.name.clone(),
-                    into: mirror.wishes.into.clone(),
+                    into: mirror.options.into.clone(),
                     sender,
                     serial: terms.serial,
                     age_ms: now_ms().abs_diff(mirror.begun_ms),
-                    sent_ms: mirror.wishes.sent_ms,
+                    sent_ms: mirror.options.sent_ms,
                     is_whole: local.intact_manifest().is_some(),
                 });
             }
@@ -140,13 +141,13 @@ impl Receiver {
     }
 }
 
-/// The wishes of `mirror`, as they are passed on.
-fn told_wishes(mirror: &Mirror) -> Wishes {
-    let mut wishes = Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() };
+/// The options of `mirror`, as they are passed on.
+fn told_options(mirror: &Mirror) -> TransferOptions {
+    let mut options = TransferOptions { begun_ms: Some(mirror.begun_ms), ..mirror.options.clone() };
     if mirror.all_made().link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
-        wishes.link_list.clone_from(&mirror.all_made().link_list);
+        options.link_list.clone_from(&mirror.all_made().link_list);
     }
-    wishes.told(now_ms())
+    options.told(now_ms())
 }
 
 /// Whether the sender of what `mirror` holds has meant `peer` too, and the record has all that `peer` needs.
@@ -154,7 +155,9 @@ fn may_pass_on(mirror: &Mirror, peer: &PeerId) -> bool {
     let is_for_all = mirror.receipt.attributes.as_ref().is_some_and(Attributes::is_for_all);
     // Without the patterns, a peer would remove what the sender has left out. After this clock was set back, the
     // sending would pass for the newest.
-    (is_for_all || mirror.wishes.meant.contains(peer)) && !mirror.wishes.name.is_empty() && mirror.begun_ms <= now_ms()
+    (is_for_all || mirror.options.meant.contains(peer))
+        && !mirror.options.name.is_empty()
+        && mirror.begun_ms <= now_ms()
 }
 
 /// The id of the node that has made the sending with `receipt`.

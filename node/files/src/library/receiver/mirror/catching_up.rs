@@ -11,7 +11,7 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Heading, Mirror, Question, SUMMARIES_MAX, Sender, Subject, Summary, Wishes, attributes::Attributes,
+    Heading, Mirror, Question, SUMMARIES_MAX, Sender, Subject, Summary, TransferOptions, attributes::Attributes,
     manifest::PackageId, version_file::Title,
 };
 use banyan_proto::views::library::JobView;
@@ -30,7 +30,7 @@ use crate::library::{
 
 /// Maximum number of peers that are asked for one command, or after one absence. Each needs a link.
 const PEERS_MAX: usize = 16;
-/// Number of holders that are asked for the wishes of a sending.
+/// Number of holders that are asked for the options of a sending.
 const HOLDERS_MAX: usize = 3;
 /// The time that peers have to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ impl Candidate {
     fn is_newer_than(&self, mirror: &Mirror) -> bool {
         let terms = mirror.receipt.attributes.as_ref().and_then(Attributes::terms);
         // The age and the senders' clocks must agree, so that no single wrong clock takes a folder back.
-        if let (Some(sent_ms), Some(here_ms)) = (self.summary.sent_ms, mirror.wishes.sent_ms)
+        if let (Some(sent_ms), Some(here_ms)) = (self.summary.sent_ms, mirror.options.sent_ms)
             && sent_ms < here_ms
         {
             return false;
@@ -192,7 +192,7 @@ impl Receiver {
             let Summary { package, name, into, sender, .. } = candidate.summary.clone();
             // One name may have been sent into several folders, also with the same content.
             let is_same = |job: &Arc<Job>| {
-                jobs.iter().all(|(own, _)| own.id != job.id) && job.wishes.get().is_none_or(|it| it.into == into)
+                jobs.iter().all(|(own, _)| own.id != job.id) && job.options.get().is_none_or(|it| it.into == into)
             };
             if let Some(job) = self.jobs.on_package(package).filter(is_same) {
                 job.note_offered_by(candidate.holders);
@@ -268,7 +268,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Carries out the `job` for `candidate`, with the wishes that one of its holders tells.
+    /// Carries out the `job` for `candidate`, with the options that one of its holders tells.
     async fn fetch_missed(self: &Arc<Self>, job: &Arc<Job>, candidate: Candidate) -> Result<(), LibraryError> {
         self.wait_for_turn(job).await?;
         // Another job may have brought it meanwhile.
@@ -279,7 +279,10 @@ impl Receiver {
         let Candidate { summary: Summary { package, name, into, .. }, begun_ms, holders } = candidate;
         let mut answers = FuturesUnordered::new();
         for peer in holders.into_iter().take(HOLDERS_MAX) {
-            answers.push(timeout(TIMEOUT, self.transfers.ask::<(u32, Wishes)>(peer, Question::Wishes(package))));
+            answers.push(timeout(
+                TIMEOUT,
+                self.transfers.ask::<(u32, TransferOptions)>(peer, Question::TransferOptions(package)),
+            ));
         }
         let told = loop {
             match answers.next().await {
@@ -291,8 +294,9 @@ impl Receiver {
         drop(answers);
         // A peer passes on neither what the sender has allowed, nor another place than it has told of.
         // Nor is this a standing transfer, whose description would have been checked.
-        let allowed = Wishes { link_list: told.link_list.clone(), record: Vec::new(), version: 0, ..told.lasting() };
-        job.wishes.get_or_init(|| Wishes { name, into, begun_ms: Some(begun_ms), ..allowed });
+        let allowed =
+            TransferOptions { link_list: told.link_list.clone(), record: Vec::new(), version: 0, ..told.lasting() };
+        job.options.get_or_init(|| TransferOptions { name, into, begun_ms: Some(begun_ms), ..allowed });
         self.fetch_or_repair(job, false).await
     }
 
@@ -337,7 +341,7 @@ impl Receiver {
                     continue;
                 }
                 // The records decide what replaces a standing transfer.
-                let is_standing = held.as_ref().is_some_and(|held| !held.wishes.record.is_empty());
+                let is_standing = held.as_ref().is_some_and(|held| !held.options.record.is_empty());
                 if !places.insert((name, into))
                     || is_standing
                     || here.as_ref().is_some_and(|here| !candidate.is_newer_than(here))

@@ -3,7 +3,8 @@
 use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
-    Applied, Changes, Effects, Made, Outcome, Sequel, Survey, Unfetched, Update, Wishes, transaction::TransactionError,
+    Applied, Changes, Effects, Made, Outcome, Sequel, Survey, TransferOptions, Unfetched, Update,
+    transaction::TransactionError,
 };
 use banyan_system::{lock, logging};
 use tokio::sync::OwnedMutexGuard;
@@ -48,7 +49,7 @@ pub(super) fn plan(
         Ok(mut update) => {
             update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
             // A revision that no node can hold must not take the place of the one in effect.
-            if !coming.wishes().record.is_empty()
+            if !coming.options().record.is_empty()
                 && let Some(text) =
                     update.dead_links().after("these links would lead nowhere; send it with --copy-unsafe-links:")
             {
@@ -234,16 +235,16 @@ impl Receiver {
     /// Lets a single file be replaced without an old copy if the inbox shares it. The user's changes stay there.
     pub(super) fn without_hidden_copies(&self, mut coming: Coming, to: &Destination) -> Coming {
         if self.inbox.is_some() && to.earlier.as_ref().is_some_and(|earlier| has_other_names(&to.root, earlier)) {
-            let wishes = Wishes { overwrite: true, ..coming.wishes().clone() };
-            coming.receipt.attributes = Some(coming.attributes().clone().with_wishes(wishes));
+            let options = TransferOptions { overwrite: true, ..coming.options().clone() };
+            coming.receipt.attributes = Some(coming.attributes().clone().with_options(options));
         }
         coming
     }
 
     /// Records that the program for arrivals is owed for `coming`, if that was pushed or is caught up with. Blocks.
     fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
-        // A job that has resumed after a restart has only the wishes that were saved.
-        let is_missed = job.wishes.get().is_some() || (!coming.wishes().name.is_empty() && !to.has_had(coming));
+        // A job that has resumed after a restart has only the options that were saved.
+        let is_missed = job.options.get().is_some() || (!coming.options().name.is_empty() && !to.has_had(coming));
         let missed = if is_missed { author_of(&coming.receipt) } else { None };
         match coming.pushed_by.or(missed) {
             Some(sender) => self.owe(&to.root, Debt::new(job, &to.site.top, sender)),
@@ -277,7 +278,7 @@ impl Receiver {
             let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
             let owe = || receiver.owe_for(&running, &coming, &at);
             let delivered =
-                receiver.deliver((&at.root, &at.site.top), coming.wishes().overwrite, (&owe, &keep_going))?;
+                receiver.deliver((&at.root, &at.site.top), coming.options().overwrite, (&owe, &keep_going))?;
             let Some(delivered) = delivered else { return Ok(false) };
             delivered.tell(&running, "is now");
             running.delivered.get_or_init(|| delivered.place);

@@ -18,7 +18,7 @@ impl Receiver {
     pub(super) fn dry_run(&self, job: &Job, coming: Coming, to: &Destination) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NoSource(format!("the links of {}", job.name));
         let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();
-        let overwrite = coming.wishes().overwrite;
+        let overwrite = coming.options().overwrite;
         let coming = self.without_hidden_copies(coming, to);
         let library = &to.root.library;
         let made = coming.known_made(to).ok_or_else(unknown)?;

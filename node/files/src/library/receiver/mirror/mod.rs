@@ -18,7 +18,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    LINK_LIST, Made, Mirror, Opening, Sender, Sequel, Unfetched, Unfinished, Wishes, Work,
+    LINK_LIST, Made, Mirror, Opening, Sender, Sequel, TransferOptions, Unfetched, Unfinished, Work,
     attributes::Attributes,
     author::Author,
     piece::{PIECE_BYTES, Piece},
@@ -78,32 +78,32 @@ impl Coming {
         let terms = other.receipt.attributes.as_ref().and_then(Attributes::terms);
         let is_same_command =
             terms.zip(self.attributes().terms()).is_some_and(|(one, other)| one.serial == other.serial);
-        let wishes = self.wishes();
+        let options = self.options();
         // All nodes must end with the same standing transfer, so the order of the records counts. Only its sender's push is
         // compared by age with an ordinary transfer, which that sender could not know of.
-        let is_older = if !wishes.record.is_empty() && (self.pushed_by.is_none() || !other.wishes.record.is_empty()) {
-            wishes.version <= other.wishes.version
+        let is_older = if !options.record.is_empty() && (self.pushed_by.is_none() || !other.options.record.is_empty()) {
+            options.version <= other.options.version
         } else {
-            wishes.begun_ms.is_some_and(|begun_ms| begun_ms < other.begun_ms && other.begun_ms <= now_ms())
+            options.begun_ms.is_some_and(|begun_ms| begun_ms < other.begun_ms && other.begun_ms <= now_ms())
         };
         !is_same_command && other.receipt.manifest != self.receipt.manifest && is_older
     }
 
     /// Takes over `attributes`. A sending that does not tell its age counts as new.
     fn set_attributes(&mut self, attributes: Attributes) {
-        let mut wishes = attributes.wishes().cloned().unwrap_or_default();
-        wishes.begun_ms.get_or_insert_with(now_ms);
-        self.receipt.attributes = Some(attributes.with_wishes(wishes));
+        let mut options = attributes.options().cloned().unwrap_or_default();
+        options.begun_ms.get_or_insert_with(now_ms);
+        self.receipt.attributes = Some(attributes.with_options(options));
     }
 
-    /// The sender's wishes. A copy that was only passed on may have none.
-    fn wishes(&self) -> &Wishes {
-        static NONE: LazyLock<Wishes> = LazyLock::new(Wishes::default);
-        self.attributes().wishes().unwrap_or(&NONE)
+    /// The sender's options. A copy that was only passed on may have none.
+    fn options(&self) -> &TransferOptions {
+        static NONE: LazyLock<TransferOptions> = LazyLock::new(TransferOptions::default);
+        self.attributes().options().unwrap_or(&NONE)
     }
 
     fn name(&self) -> &str {
-        if self.wishes().name.is_empty() { &self.title().name } else { &self.wishes().name }
+        if self.options().name.is_empty() { &self.title().name } else { &self.options().name }
     }
 
     /// Whether the manifest's file with the index `file` is one of the source: no version file, link list or empty folder.
@@ -124,7 +124,7 @@ impl Coming {
     /// The version file and the link list, if the list is known without a download. An unknown version file is empty.
     fn known_made(&self, to: &Destination) -> Option<Made> {
         let before = to.earlier.as_ref().map(|earlier| earlier.all_made().clone()).unwrap_or_default();
-        let told = self.made_file(LINK_LIST, &self.wishes().link_list);
+        let told = self.made_file(LINK_LIST, &self.options().link_list);
         let link_list = told.or_else(|| self.made_file(LINK_LIST, &before.link_list))?;
         Some(Made { version_file: self.made_file(VERSION_FILE, &before.version_file).unwrap_or_default(), link_list })
     }
@@ -212,7 +212,7 @@ impl Receiver {
         }
         if !fetched.download.have().is_full()
             && coming.pushed_by.is_none()
-            && coming.wishes().record.is_empty()
+            && coming.options().record.is_empty()
             && to.earlier.is_some()
             && self.transfers.holders(job).is_empty()
         {
@@ -243,7 +243,7 @@ impl Receiver {
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {
             fetched.download = self.transfers.fetch_pieces(job, fetched.download, &partial, liars).await?;
-            // An offer that has joined the running job may be a repeat with other terms, wishes or modes.
+            // An offer that has joined the running job may be a repeat with other terms, options or modes.
             if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
                 && let (_, Some(attributes)) = self.fetch_metadata(job, &coming.receipt.manifest, &[pusher]).await?
             {
@@ -260,11 +260,13 @@ impl Receiver {
 
     /// Notes in an ordinary transfer which standing ones it comes after, so that the node does not fetch those again.
     fn note_replaced(&self, coming: &mut Coming, to: &Destination) {
-        let wishes = coming.wishes();
-        if wishes.record.is_empty() && coming.attributes().was_pushed() {
-            let here = to.earlier.iter().chain(to.inner.values()).map(|mirror| mirror.wishes.version);
+        let options = coming.options();
+        if options.record.is_empty() && coming.attributes().was_pushed() {
+            let here = to.earlier.iter().chain(to.inner.values()).map(|mirror| mirror.options.version);
             let version = here.fold(self.records.state().table.latest_version_of(coming.name()), u64::max);
-            coming.set_attributes(coming.attributes().clone().with_wishes(Wishes { version, ..wishes.clone() }));
+            coming.set_attributes(
+                coming.attributes().clone().with_options(TransferOptions { version, ..options.clone() }),
+            );
         }
     }
 
@@ -284,7 +286,7 @@ impl Receiver {
         };
         let (authors, attributes) = match (&job.pushed, paused, here) {
             _ if let Some(parcel) = &own => {
-                let attributes = parcel.attributes.clone().into_pushed().with_wishes(parcel.wishes.clone());
+                let attributes = parcel.attributes.clone().into_pushed().with_options(parcel.options.clone());
                 (vec![Author::of_sender(self.cx.me)], Some(attributes))
             }
             _ if job.recorded.get().is_some() => job.recorded.get().map_or_else(Default::default, |recorded| {
@@ -300,12 +302,12 @@ impl Receiver {
         }
         // Without them, private files would arrive readable for all.
         let mut attributes = attributes.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
-        if attributes.wishes().is_none() && !attributes.was_pushed() {
-            if let Some(wishes) = job.wishes.get() {
-                attributes = attributes.with_wishes(wishes.clone());
+        if attributes.options().is_none() && !attributes.was_pushed() {
+            if let Some(options) = job.options.get() {
+                attributes = attributes.with_options(options.clone());
             } else if let Some(Content::Sent(mirror, _)) = local.map(|local| local.content) {
-                attributes =
-                    attributes.with_wishes(Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() });
+                attributes = attributes
+                    .with_options(TransferOptions { begun_ms: Some(mirror.begun_ms), ..mirror.options.clone() });
             }
         }
         let sender = job.subject.sending().expect("the job is on a sending").sender.clone();

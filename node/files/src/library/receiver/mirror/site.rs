@@ -1,4 +1,4 @@
-//! Chooses the place of a sending at this node: the path that its name and its wishes give, or none.
+//! Chooses the place of a sending at this node: the path that its name and its options give, or none.
 //!
 //! A sender can name only places within a library, and outside of its packages.
 
@@ -64,7 +64,7 @@ impl Destination {
 
     /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
     pub(super) fn choose(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        let to = match &coming.wishes().into {
+        let to = match &coming.options().into {
             _ if !coming.attributes().was_pushed() => Self::of_fetched(roots, coming)?,
             Some(into) => Self::within(roots, into, coming)?,
             None => Self::by_name(roots, coming)?,
@@ -84,7 +84,7 @@ impl Destination {
     /// Fails if the place holds what was never sent, unless that is mostly the `unfetched` files of `coming`.
     pub(super) fn check_users_folder(&self, coming: &Coming, unfetched: &Unfetched) -> Result<(), LibraryError> {
         let is_users = self.earlier.is_none() && self.is_occupied;
-        if is_users && !coming.wishes().adopt && !unfetched.is_most_of(&coming.receipt.manifest) {
+        if is_users && !coming.options().adopt && !unfetched.is_most_of(&coming.receipt.manifest) {
             return Err(self.stranger(coming));
         }
         Ok(())
@@ -94,8 +94,8 @@ impl Destination {
     pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
         for top in tops {
             let part = &self.inner[top];
-            if coming.wishes().adopt
-                || coming.wishes().exact
+            if coming.options().adopt
+                || coming.options().exact
                 || part.is_part_of((&self.site, self.earlier.as_deref()), top)
             {
                 continue;
@@ -111,10 +111,10 @@ impl Destination {
     /// The place of a sending that this node's user has asked for: the mirror that holds it, or an older sending of it, or
     /// else its name. A peer that passes it on can name a new folder only within a mirror.
     fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        let into = coming.wishes().into.as_deref();
+        let into = coming.options().into.as_deref();
         let in_place = held_for(roots, coming.name(), into);
         // The same content may lie in another place too.
-        if !coming.wishes().name.is_empty() {
+        if !coming.options().name.is_empty() {
             match (&in_place, into) {
                 (Some((root, held)), _) if held.receipt.manifest != coming.receipt.manifest => {
                     return Self::at_path(root, held.site.top.clone(), coming);
@@ -162,7 +162,7 @@ impl Destination {
         let name = coming.name();
         let name = if is_name(name) && is_open_to_senders(name) { name.to_owned() } else { folder_for(name) };
         let mut root = roots.iter().find(|root| root.sent_to(&name).is_some());
-        if root.is_none() && coming.wishes().adopt {
+        if root.is_none() && coming.options().adopt {
             root = roots.iter().find(|root| root.path.join(&name).symlink_metadata().is_ok());
         }
         let chosen = Self::at_path(root.or(roots.first()).ok_or(LibraryError::Unavailable)?, name.clone(), coming);
@@ -195,7 +195,7 @@ impl Destination {
         }
         let mut inner = coming.attributes().source_in_package(coming.name());
         // A single file has a folder of its own unless its sender names one. A nested folder stays so: see `legacy`.
-        let is_put_into = coming.wishes().into.is_some()
+        let is_put_into = coming.options().into.is_some()
             && (coming.attributes().was_pushed()
                 || top.contains('/')
                 || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
@@ -212,7 +212,7 @@ impl Destination {
         };
         if let Some(earlier) = &to.earlier
             && to.is_occupied
-            && !coming.wishes().adopt
+            && !coming.options().adopt
             && sender_of(earlier).as_ref() != Some(&coming.sender)
             && !earlier.is_akin(&to.site, &coming.receipt.manifest)
         {
@@ -253,7 +253,7 @@ pub(super) fn held_for(roots: &[Arc<Root>], name: &str, into: Option<&str>) -> O
         None => Some(name.to_owned()),
     };
     roots.iter().find_map(|root| {
-        let fetched = root.mirror(name).filter(|mirror| mirror.wishes.into.as_deref() == into);
+        let fetched = root.mirror(name).filter(|mirror| mirror.options.into.as_deref() == into);
         Some((Arc::clone(root), meant.as_ref().and_then(|top| root.sent_to(top)).or(fetched)?))
     })
 }

@@ -39,7 +39,7 @@ impl Receiver {
         // A sending can be installed only while it lies here as a package: see `legacy`.
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
         // To fetch the same whole again would take its newer parts back, which only a sender may do.
-        let is_users_request = job.pushed.is_none() && job.wishes.get().is_none();
+        let is_users_request = job.pushed.is_none() && job.options.get().is_none();
         if is_users_request
             && !install
             && let Some((root, folder, Local { content: Content::Sent(_, audit), .. })) = &here

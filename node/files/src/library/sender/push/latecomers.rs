@@ -41,7 +41,7 @@ impl Push {
         };
 
         // A failure is logged, and the receivers have the record anyway.
-        let _ = self.sender.records.merge(vec![sending.parcel.wishes.record.clone()]).await;
+        let _ = self.sender.records.merge(vec![sending.parcel.options.record.clone()]).await;
 
         let names = |peers: &[PeerId]| -> Vec<String> {
             let name = |peer: &PeerId| self.targets.get(peer).and_then(|it| self.label(peer, it));

@@ -10,7 +10,7 @@ impl Push {
     pub(super) async fn offer_to_self(&mut self) {
         let (sender, sending) = (&self.sender, self.current());
         let (me, parcel) = (sender.cx.me, &sending.parcel);
-        match sender.receiver.source_in_place(parcel.listing(), parcel.wishes.into.as_deref()).await {
+        match sender.receiver.source_in_place(parcel.listing(), parcel.options.into.as_deref()).await {
             Ok(None) => self.own = Some(sender.receiver.accept_push(me, self.offer(Vec::new()))),
             Ok(Some(path)) => {
                 self.is_source_in_place = true;

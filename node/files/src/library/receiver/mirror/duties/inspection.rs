@@ -69,14 +69,14 @@ fn inspect_standing(
         // A name that this disk cannot store has been changed.
         let Content::Sent(mirror, _) = &copy?.content else { return None };
         let found = roots.iter().find_map(|root| Some((Arc::clone(root), root.mirror(&mirror.site.top)?)));
-        found.filter(|(_, mirror)| mirror.wishes.record == record.bytes())
+        found.filter(|(_, mirror)| mirror.options.record == record.bytes())
     });
     let Some((root, mirror)) = held else { return lacking(None) };
     let local = root.packages().get(&mirror.site.top).cloned();
     let damage = local.as_ref().and_then(Local::damage);
-    if mirror.wishes.record != record.bytes() {
+    if mirror.options.record != record.bytes() {
         return match damage {
-            _ if mirror.wishes.version < record.version || mirror.receipt.manifest.id() == *package => lacking(None),
+            _ if mirror.options.version < record.version || mirror.receipt.manifest.id() == *package => lacking(None),
             Some(damage) => Found::Settled(
                 DutyState::Failed,
                 Some(format!("a later transfer in its place is incomplete: {damage}")),
@@ -115,5 +115,5 @@ fn unusable(error: &LibraryError) -> Found {
 pub(super) fn withdrawn_mirror(roots: &[Arc<Root>], withdrawal: &SignedRecord) -> Option<(Arc<Root>, Arc<Mirror>)> {
     let Location { into, name } = withdrawal.location()?;
     let (root, mirror) = held_for(roots, name, into.as_deref())?;
-    (!mirror.wishes.record.is_empty() && mirror.wishes.version < withdrawal.version).then_some((root, mirror))
+    (!mirror.options.record.is_empty() && mirror.options.version < withdrawal.version).then_some((root, mirror))
 }

@@ -159,12 +159,12 @@ impl Keeper {
         let moved_at = self.receiver.records.state().moved_at;
         for local in self.receiver.sent_here().into_iter().filter(|local| local.damage().is_none()) {
             if let Content::Sent(mirror, _) = local.content
-                && !mirror.wishes.record.is_empty()
-                && mirror.wishes.version >= moved_at
-                && versions.insert(mirror.wishes.version)
-                && !self.offered.contains(&mirror.wishes.version)
+                && !mirror.options.record.is_empty()
+                && mirror.options.version >= moved_at
+                && versions.insert(mirror.options.version)
+                && !self.offered.contains(&mirror.options.version)
             {
-                new.push(mirror.wishes.record.clone());
+                new.push(mirror.options.record.clone());
             }
         }
         self.offered = versions;

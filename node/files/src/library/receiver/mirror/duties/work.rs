@@ -81,9 +81,9 @@ impl Receiver {
         let described = unwanted.run_until_cancelled(self.fetch_description(record, id));
         let mut description =
             self.cx.stop.run_until_cancelled(described).await.flatten().flatten().ok_or_else(no_source)?;
-        description.wishes = description.wishes.heard(now_ms());
-        description.wishes.version = record.version;
-        description.wishes.record = if record.standing().is_some() { record.bytes().to_vec() } else { Vec::new() };
+        description.options = description.options.heard(now_ms());
+        description.options.version = record.version;
+        description.options.record = if record.standing().is_some() { record.bytes().to_vec() } else { Vec::new() };
 
         let heading =
             Heading { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
@@ -95,7 +95,7 @@ impl Receiver {
             // If the attempt ended as busy, a later part would overtake this transfer.
             self.jobs.enqueue(Kind::Update, description.package, subject)?
         };
-        job.wishes.get_or_init(|| description.wishes.clone());
+        job.options.get_or_init(|| description.options.clone());
         job.recorded.get_or_init(|| Recorded { sender: record.signer, description, permits });
         if record.standing().is_none() {
             // No catalog lists what was sent to some nodes only.

@@ -1,4 +1,4 @@
-//! A sender's *wishes*: where a sending goes at its receivers, and what it leaves alone there.
+//! A sender's *options*: where a sending goes at its receivers, and what it leaves alone there.
 
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
@@ -8,10 +8,10 @@ use crate::{excludes::Excludes, store::parent};
 /// A longer link list travels only as a file of the sending, which receivers pass on to each other, unless that is a dry run.
 pub const LINK_LIST_TOLD_BYTES_MAX: usize = 1024 * 1024;
 
-/// The wishes for one sending. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
+/// The options for one sending. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wishes {
+pub struct TransferOptions {
     /// The exact name of the file or folder, which a title may not be able to hold.
     pub name: String,
     /// The folder to put it into: a path from a library, or an absolute one within a library.
@@ -41,7 +41,7 @@ pub struct Wishes {
     /// The encoded link list, so that a receiver can plan before it fetches a piece. Empty if it is too long.
     #[serde(with = "serde_bytes")]
     pub link_list: Vec<u8>,
-    /// The Unix time at which the sending began, by the clock of the node that holds these wishes.
+    /// The Unix time at which the sending began, by the clock of the node that holds these options.
     pub begun_ms: Option<i64>,
     /// Stands for `begun_ms` on the way to another node, so that no two clocks are compared.
     pub age_ms: Option<u64>,
@@ -54,21 +54,21 @@ pub struct Wishes {
     pub version: u64,
 }
 
-impl Wishes {
-    /// These wishes as a node tells them whose clock shows `now_ms`.
+impl TransferOptions {
+    /// These options as a node tells them whose clock shows `now_ms`.
     #[must_use]
     pub fn told(self, now_ms: i64) -> Self {
         let age_ms = self.begun_ms.map(|begun_ms| now_ms.saturating_sub(begun_ms).max(0).unsigned_abs());
         Self { begun_ms: None, age_ms, ..self }
     }
 
-    /// The wishes that were [told](Self::told), for a node whose clock shows `now_ms`.
+    /// The options that were [told](Self::told), for a node whose clock shows `now_ms`.
     #[must_use]
     pub fn heard(self, now_ms: i64) -> Self {
         Self { begun_ms: self.age_ms.map(|age_ms| now_ms.saturating_sub_unsigned(age_ms).max(0)), age_ms: None, ..self }
     }
 
-    /// The wishes that describe the source and its place, without what one command allows and when it began.
+    /// The options that describe the source and its place, without what one command allows and when it began.
     #[must_use]
     pub fn lasting(&self) -> Self {
         Self {
@@ -107,10 +107,13 @@ mod tests {
     #[test]
     fn order_of_sendings_does_not_depend_on_their_senders_clocks() {
         let arrived = |begun_ms, senders_now_ms| {
-            Wishes { begun_ms: Some(begun_ms), ..Wishes::default() }.told(senders_now_ms).heard(5_000).begun_ms
+            TransferOptions { begun_ms: Some(begun_ms), ..TransferOptions::default() }
+                .told(senders_now_ms)
+                .heard(5_000)
+                .begun_ms
         };
         assert_eq!([arrived(900_000, 903_000), arrived(10, 20)], [Some(2_000), Some(4_990)]);
         assert_eq!(arrived(20, 10), Some(5_000), "the sender's clock was set back");
-        assert_eq!(Wishes { begun_ms: Some(1), ..Wishes::default() }.heard(5_000).begun_ms, None);
+        assert_eq!(TransferOptions { begun_ms: Some(1), ..TransferOptions::default() }.heard(5_000).begun_ms, None);
     }
 }
