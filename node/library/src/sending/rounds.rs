@@ -40,7 +40,7 @@ pub struct Rounds<E> {
     confirmations_left: usize,
     /// What has cut the present round short. It counts once the round is recorded.
     interruption: Option<E>,
-    /// Whether the parcel that is being made is for a new beginning with all that lack the last one.
+    /// Whether the snapshot that is being made is for a new beginning with all that lack the last one.
     is_beginning_again: bool,
     /// The new beginnings since the number of targets that have the sending has reached `done`.
     repacks: usize,
@@ -54,9 +54,9 @@ pub enum Step<E> {
     Look,
     /// List and hash the source as it is now. Then [`Rounds::handle_packed`] or [`Rounds::handle_unlisted`].
     Relist,
-    /// Make a parcel without the files that have changed. Then [`Rounds::handle_packed`].
+    /// Make a snapshot without the files that have changed. Then [`Rounds::handle_packed`].
     Repack,
-    /// [Fail](Roll::fail) the pending targets that cannot hold the parcel. Then [`Rounds::handle_checked`].
+    /// [Fail](Roll::fail) the pending targets that cannot hold the snapshot. Then [`Rounds::handle_checked`].
     Check,
     /// Run a round of the [`Roll`], and note the outcomes. Then [`Rounds::handle_offered`].
     Offer,
@@ -81,7 +81,7 @@ pub enum Ending<E> {
     Failed(E),
 }
 
-/// The state of a sending's parcel and job.
+/// The state of a sending's snapshot and job.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Condition {
     /// Whether a file was found changed since it was hashed.
@@ -111,7 +111,7 @@ impl<E> Rounds<E> {
         }
     }
 
-    /// The parcel has none of the source's files, and must never be offered. The source is listed when a node is due.
+    /// The snapshot has none of the source's files, and must never be offered. The source is listed when a node is due.
     pub const fn handle_stand_in(&mut self) {
         self.is_relisted = true;
         self.is_listing_fresh = false;
@@ -137,7 +137,7 @@ impl<E> Rounds<E> {
         if self.is_relisted && !is_fresh && (pending > 0 || condition.has_changed) { Step::Relist } else { Step::Check }
     }
 
-    /// A new parcel has taken the place of the last.
+    /// A new snapshot has taken the place of the last.
     pub fn handle_packed(&mut self, roll: &mut Roll) -> Step<E> {
         if !std::mem::take(&mut self.is_beginning_again) {
             return Step::Check;
@@ -160,7 +160,7 @@ impl<E> Rounds<E> {
         Step::Stall(STALL_INTERVAL, error)
     }
 
-    /// The targets that are still pending can hold the parcel.
+    /// The targets that are still pending can hold the snapshot.
     pub fn handle_checked(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
         self.asked = roll.pending().collect();
         self.confirmations_left = CONFIRMATIONS_MAX;
@@ -192,7 +192,7 @@ impl<E> Rounds<E> {
         }
     }
 
-    /// A wait has ended. An error is the job's end, or a fault of the parcel.
+    /// A wait has ended. An error is the job's end, or a fault of the snapshot.
     pub fn handle_waited(&mut self, roll: &Roll, result: Result<(), E>, condition: Condition) -> Step<E> {
         match result {
             Err(error) if condition.is_over || !(self.is_relisted && condition.has_changed) => {

@@ -22,8 +22,8 @@ use banyan_system::lock;
 
 use super::{
     Packages,
-    parcel::{Parcel, ParcelFile},
     root::{Content, Local, Root},
+    snapshot::{Snapshot, SnapshotFile},
 };
 use crate::fs_store::FsFile;
 
@@ -58,14 +58,14 @@ pub(crate) enum Held {
     },
     Partial(Arc<Partial>),
     /// Something that this node is sending, and that lies in no library folder.
-    Sent(Arc<Parcel>),
+    Sent(Arc<Snapshot>),
 }
 
 /// An open file of a package that this node holds.
 #[derive(Debug)]
 pub(crate) enum Opened {
     Stored(Arc<Root>, FsFile),
-    Sent(Arc<Parcel>, ParcelFile),
+    Sent(Arc<Snapshot>, SnapshotFile),
     /// The version file or the link list in the record of a mirror, or the copy of a file that is being rewritten.
     Made(Vec<u8>),
 }
@@ -82,7 +82,7 @@ impl Opened {
                 }
                 Some(())
             }
-            Self::Sent(parcel, file) => parcel.read(file, offset, buffer),
+            Self::Sent(snapshot, file) => snapshot.read(file, offset, buffer),
             Self::Made(bytes) => {
                 buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
                 Some(())
@@ -96,7 +96,7 @@ impl Held {
         match self {
             Self::Complete { manifest, .. } => manifest,
             Self::Partial(partial) => &partial.manifest,
-            Self::Sent(parcel) => &parcel.manifest,
+            Self::Sent(snapshot) => &snapshot.manifest,
         }
     }
 
@@ -111,7 +111,7 @@ impl Held {
             }
             Self::Complete { local, .. } => local.receipt().and_then(|receipt| receipt.attributes.as_ref()),
             Self::Partial(partial) => partial.attributes.as_ref(),
-            Self::Sent(parcel) => Some(&parcel.attributes),
+            Self::Sent(snapshot) => Some(&snapshot.attributes),
         };
         attributes.is_some_and(|it| it.is_for_all() || it.options().is_some_and(|options| !options.record.is_empty()))
     }
@@ -151,7 +151,7 @@ impl Held {
         let root = match self {
             Self::Complete { root, .. } => root,
             Self::Partial(partial) => &partial.root,
-            Self::Sent(parcel) => return Some(Opened::Sent(Arc::clone(parcel), parcel.open(file)?)),
+            Self::Sent(snapshot) => return Some(Opened::Sent(Arc::clone(snapshot), snapshot.open(file)?)),
         };
         let (entry, store) = (self.manifest().files().get(file)?, root.library.store());
         let opened = match self {

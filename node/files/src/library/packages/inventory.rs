@@ -16,8 +16,8 @@ use banyan_system::logging;
 use super::{
     Holdings,
     held::Held,
-    parcel::Parcel,
     root::{Fault, Local, Root},
+    snapshot::Snapshot,
 };
 
 /// The revision of every catalog of this node. No reader orders catalogs by it, but the digest covers it. With one revision,
@@ -40,7 +40,7 @@ pub(crate) struct Inventory {
     /// The locations of the intact packages and of the running downloads.
     pub(crate) held: BTreeMap<PackageId, Held>,
     /// What this node is sending.
-    pub(super) parcels: BTreeMap<PackageId, Arc<Parcel>>,
+    pub(super) snapshots: BTreeMap<PackageId, Arc<Snapshot>>,
     /// The packages that were sent to some nodes only. They are in no catalog, and are served to those who know their ids.
     unlisted: BTreeSet<PackageId>,
 }
@@ -55,7 +55,7 @@ impl Default for Inventory {
             damaged: BTreeSet::new(),
             senders: BTreeMap::new(),
             held: BTreeMap::new(),
-            parcels: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
             unlisted: BTreeSet::new(),
         }
     }
@@ -85,9 +85,13 @@ impl Inventory {
         };
         let unlisted: BTreeSet<PackageId> = offered.iter().filter(|it| is_unlisted(it)).map(|it| it.package).collect();
         offered.retain(|entry| !unlisted.contains(&entry.package));
-        let parcels =
-            holdings.parcels.values().filter(|it| it.attributes.is_for_all() && !held.contains_key(&it.manifest.id()));
-        offered.extend(parcels.map(|parcel| Entry::new(&parcel.manifest, parcel.heading.title(), Holding::Complete)));
+        let snapshots = holdings
+            .snapshots
+            .values()
+            .filter(|it| it.attributes.is_for_all() && !held.contains_key(&it.manifest.id()));
+        offered.extend(
+            snapshots.map(|snapshot| Entry::new(&snapshot.manifest, snapshot.heading.title(), Holding::Complete)),
+        );
         sort::by_key(&mut offered, |entry| entry.package);
         // A stored sending may have a time as its version, which peers would take for an author's newest.
         for entry in &mut offered {
@@ -97,8 +101,8 @@ impl Inventory {
         }
 
         let (own, announced) = (Arc::clone(&self.own), Arc::clone(&self.announced));
-        let parcels = holdings.parcels.clone();
-        let mut next = Self { changes: self.changes, own, announced, damaged, senders, held, parcels, unlisted };
+        let snapshots = holdings.snapshots.clone();
+        let mut next = Self { changes: self.changes, own, announced, damaged, senders, held, snapshots, unlisted };
         if self.lists(&entries, &offered, &next.damaged) {
             return next;
         }
@@ -106,7 +110,7 @@ impl Inventory {
         for root in holdings.roots() {
             report_left_out(root, &own);
         }
-        offered.retain(|entry| own.entry(entry.package).is_some() || next.parcels.contains_key(&entry.package));
+        offered.retain(|entry| own.entry(entry.package).is_some() || next.snapshots.contains_key(&entry.package));
         if !self.lists(own.entries(), &offered, &next.damaged) {
             (next.own, next.announced) = (Arc::new(own), Arc::new(Catalog::fitting(REVISION, offered)));
             next.changes += 1;

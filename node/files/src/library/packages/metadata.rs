@@ -38,7 +38,7 @@ impl Packages {
     /// The attributes of `package`. `None` if they are unknown.
     pub(crate) async fn attributes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         // The terms of a running sending are newer than those of a copy here.
-        let held = self.parcel(package).map(Held::Sent).or_else(|| self.held(package))?;
+        let held = self.snapshot(package).map(Held::Sent).or_else(|| self.held(package))?;
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {
                 Content::Made(manifest, known, _) => {
@@ -48,7 +48,7 @@ impl Packages {
                 _ => Some(local.receipt()?.attributes.clone()?.into_second_hand().encode()),
             },
             Held::Partial(partial) => Some(partial.attributes.clone()?.into_second_hand().encode()),
-            Held::Sent(parcel) => Some(parcel.attributes.encode()),
+            Held::Sent(snapshot) => Some(snapshot.attributes.encode()),
         };
         self.cx.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
     }

@@ -1,6 +1,6 @@
 //! The packages on this node, and those that its peers offer.
 //!
-//! A package lies in a shared folder (`folders`, `root`), or is a *parcel* that is being sent from where it lies
+//! A package lies in a shared folder (`folders`, `root`), or is a *snapshot* that is being sent from where it lies
 //! (`parcel`). The other parts of the library read an [`Inventory`] of them, and read files through [`Held`].
 
 mod folders;
@@ -8,12 +8,12 @@ mod held;
 mod inventory;
 mod lookup;
 mod metadata;
-mod parcel;
 mod peers;
 mod placing;
 mod record;
 mod root;
 mod selector;
+mod snapshot;
 mod watching;
 
 use std::{
@@ -36,17 +36,17 @@ pub(crate) use self::{
     inventory::Inventory,
     lookup::{Found, short_id},
     metadata::anchored,
-    parcel::{Files, Manner, Parcel, SentHashes, hop_on_disk},
     peers::PeerCatalogs,
     placing::Paused,
     record::Record,
     root::{Content, Local, Purpose, Root, differences, folder_for, list_paths, now_ms, now_ns, now_s, unpacker},
     selector::compare_versions,
+    snapshot::{Files, Manner, SentHashes, Snapshot, hop_on_disk},
 };
 pub use self::{
     folders::{FolderState, Memory},
-    parcel::{Errand, Links, Listing, Unread},
     selector::{ID_DIGITS_MIN, Selector},
+    snapshot::{Errand, Links, Listing, Unread},
 };
 use super::context::Context;
 
@@ -71,7 +71,7 @@ struct Holdings {
     folders: Vec<Folder>,
     /// Downloads that are under way.
     partials: BTreeMap<PackageId, Arc<Partial>>,
-    parcels: BTreeMap<PackageId, Arc<Parcel>>,
+    snapshots: BTreeMap<PackageId, Arc<Snapshot>>,
     inventory: Arc<Inventory>,
 }
 
@@ -116,29 +116,29 @@ impl Packages {
     }
 
     /// Lets peers fetch `parcel`, in place of the one that it `replaces`.
-    pub(crate) fn add_parcel(&self, parcel: Arc<Parcel>, replaces: Option<PackageId>) {
+    pub(crate) fn add_snapshot(&self, snapshot: Arc<Snapshot>, replaces: Option<PackageId>) {
         self.change(|holdings| {
-            holdings.parcels.retain(|package, _| Some(*package) != replaces);
-            holdings.parcels.insert(parcel.manifest.id(), parcel);
+            holdings.snapshots.retain(|package, _| Some(*package) != replaces);
+            holdings.snapshots.insert(snapshot.manifest.id(), snapshot);
         });
     }
 
-    pub(crate) fn remove_parcel(&self, package: PackageId) {
-        self.change(|holdings| drop(holdings.parcels.remove(&package)));
+    pub(crate) fn remove_snapshot(&self, package: PackageId) {
+        self.change(|holdings| drop(holdings.snapshots.remove(&package)));
     }
 
-    /// The parcel with the id `package`, if this node is sending it.
-    pub(crate) fn parcel(&self, package: PackageId) -> Option<Arc<Parcel>> {
-        self.inventory().parcels.get(&package).cloned()
+    /// The snapshot with the id `package`, if this node is sending it.
+    pub(crate) fn snapshot(&self, package: PackageId) -> Option<Arc<Snapshot>> {
+        self.inventory().snapshots.get(&package).cloned()
     }
 
     /// This node's complete or partial copy of `package`, if peers may fetch it.
     pub(crate) fn held(&self, package: PackageId) -> Option<Held> {
         let inventory = self.inventory();
-        let parcel = inventory.parcels.get(&package).cloned().map(Held::Sent);
+        let snapshot = inventory.snapshots.get(&package).cloned().map(Held::Sent);
         match inventory.held.get(&package).filter(|_| inventory.is_served(package)) {
             Some(held @ Held::Complete { .. }) => Some(held.clone()),
-            partial => parcel.or(partial.cloned()),
+            partial => snapshot.or(partial.cloned()),
         }
     }
 

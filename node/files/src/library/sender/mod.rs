@@ -1,6 +1,6 @@
 //! Brings a package to other nodes: one of the library (`push`), or a file or folder where it lies, for `banyan send`.
 //!
-//! An [`Order`] is hashed into a parcel, which the [packages](super::packages) then hold. Its `push` offers that to the
+//! An [`Order`] is hashed into a snapshot, which the [packages](super::packages) then hold. Its `push` offers that to the
 //! `nodes` that are meant, and they fetch it as any [transfer](super::transfer).
 
 mod nodes;
@@ -38,7 +38,7 @@ use super::{
     context::Context,
     error::LibraryError,
     jobs::{Job, Jobs, Kind},
-    packages::{Errand, Files, Listing, Manner, Packages, Parcel, SentHashes, now_ms, now_s},
+    packages::{Errand, Files, Listing, Manner, Packages, SentHashes, Snapshot, now_ms, now_s},
     receiver::Receiver,
     records::Records,
     transfer::Transfers,
@@ -107,7 +107,7 @@ enum Reading {
 /// A running sending.
 #[derive(Debug, Clone)]
 pub(crate) struct Sending {
-    pub(crate) parcel: Arc<Parcel>,
+    pub(crate) snapshot: Arc<Snapshot>,
     audience: Audience,
     pub(crate) deadline: Option<Instant>,
     offered_until: Option<Instant>,
@@ -130,7 +130,7 @@ impl Sending {
 
     /// Whether this sending is for the same nodes and the same place as the `earlier` one of its name.
     fn repeats(&self, earlier: &Self) -> bool {
-        self.audience == earlier.audience && self.parcel.options.into == earlier.parcel.options.into
+        self.audience == earlier.audience && self.snapshot.options.into == earlier.snapshot.options.into
     }
 }
 
@@ -254,28 +254,38 @@ impl Sender {
             options: order.options,
         };
         let is_alone = !matches!(reading, Reading::Listed(Some(_)));
-        let parcel = Arc::new(match reading {
+        let snapshot = Arc::new(match reading {
             Reading::Listed(command) => {
                 self.pack((Files::new(order.listing, command), manner), order.declaration.clone(), deadline).await?
             }
-            Reading::Missing => Parcel::stand_in(order.listing, manner)?,
+            Reading::Missing => Snapshot::stand_in(order.listing, manner)?,
         });
-        let packed = Arc::clone(&parcel);
+        let packed = Arc::clone(&snapshot);
         let is_relisted = order.keep_offering.is_some()
             && (is_alone || self.cx.blocking(move || Ok(packed.listing().is_visible())).await?);
         let offered_until = order.keep_offering.map(after);
         let Order { expect, declaration, standing: is_standing, .. } = order;
-        Ok(Sending { parcel, audience, deadline, offered_until, expect, is_relisted, saved, is_standing, declaration })
+        Ok(Sending {
+            snapshot,
+            audience,
+            deadline,
+            offered_until,
+            expect,
+            is_relisted,
+            saved,
+            is_standing,
+            declaration,
+        })
     }
 
     /// Lets the next sending of the source of `sending` read all its files.
     fn distrust_hashes(&self, sending: &Sending) {
-        self.sent_hashes.forget(sending.parcel.listing());
+        self.sent_hashes.forget(sending.snapshot.listing());
     }
 
     /// Starts the task of a sending that is registered.
     fn launch(self: &Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
-        self.packages.add_parcel(Arc::clone(&sending.parcel), None);
+        self.packages.add_snapshot(Arc::clone(&sending.snapshot), None);
         self.cx.spawn(Arc::clone(self).run_sending(job, sending));
     }
 
@@ -284,21 +294,21 @@ impl Sender {
         (files, manner): (Files, Manner),
         declaration: Option<Declaration>,
         deadline: Option<Instant>,
-    ) -> Result<Parcel, LibraryError> {
+    ) -> Result<Snapshot, LibraryError> {
         let (sender, unwanted): (_, CancellationToken) = (Arc::clone(self), self.cx.stop.child_token());
         let _when_dropped = unwanted.clone().drop_guard();
         self.cx
             .blocking(move || {
                 let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
                 let keep_going = || !unwanted.is_cancelled() && !is_late();
-                let mut parcel = match Parcel::pack(files, manner, &sender.sent_hashes, &keep_going) {
+                let mut snapshot = match Snapshot::pack(files, manner, &sender.sent_hashes, &keep_going) {
                     Err(LibraryError::Cancelled) if is_late() => {
                         Err(LibraryError::TimedOut("the timeout expired before it was read".to_owned()))
                     }
                     packed => packed,
                 }?;
-                declaration.map_or(Ok(()), |declaration| sender.sign(&mut parcel, &declaration))?;
-                Ok(parcel)
+                declaration.map_or(Ok(()), |declaration| sender.sign(&mut snapshot, &declaration))?;
+                Ok(snapshot)
             })
             .await
     }
@@ -306,7 +316,7 @@ impl Sender {
     /// Registers a sending and its job. An earlier sending of that name to the same nodes and place makes way. Any other
     /// goes first, unless it is kept on offer. One that `is_resumed` is refused if a newer one has begun since the restart.
     async fn begin_sending(&self, sending: &Arc<Sending>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
-        let Parcel { heading, manifest, .. } = &*sending.parcel;
+        let Snapshot { heading, manifest, .. } = &*sending.snapshot;
         let title = heading.title();
         if !self.packages.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
             return Err(LibraryError::NotFound(format!(
@@ -316,7 +326,7 @@ impl Sender {
         }
         let subject = Subject::Sending(heading.clone());
         let data_dir = if heading.is_dry_run { None } else { self.cx.data_dir.as_deref() };
-        let files = data_dir.map(|dir| Saved::new(dir, &sending.parcel.listing().name));
+        let files = data_dir.map(|dir| Saved::new(dir, &sending.snapshot.listing().name));
         let mut ended_offer = None;
         loop {
             {
@@ -326,7 +336,7 @@ impl Sender {
                     return Err(LibraryError::Busy(format!("{} was sent again", title.name)));
                 }
                 let running = self.jobs.offering(&subject);
-                let earlier = sendings.running.values().find(|earlier| earlier.parcel.heading == *heading);
+                let earlier = sendings.running.values().find(|earlier| earlier.snapshot.heading == *heading);
                 match (running, earlier) {
                     (Some(job), None) => job.cancel(),
                     (Some(job), Some(earlier)) if sending.repeats(earlier) => {

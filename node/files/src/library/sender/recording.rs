@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Order, Sender};
 use crate::library::{
     error::LibraryError,
-    packages::{Content, Parcel, now_s},
+    packages::{Content, Snapshot, now_s},
 };
 
 /// The record of a receiver is renewed after this time. Each renewal goes to all nodes.
@@ -76,30 +76,30 @@ impl Sender {
     }
 
     /// Puts the signed record of a standing transfer into the options of `parcel`. Each receiver stores it with the files.
-    pub(super) fn sign(&self, parcel: &mut Parcel, declaration: &Declaration) -> Result<(), LibraryError> {
+    pub(super) fn sign(&self, snapshot: &mut Snapshot, declaration: &Declaration) -> Result<(), LibraryError> {
         let Declaration { to, sender_label, is_source_in_place, .. } = declaration.clone();
         let standing = StandingTransfer {
-            location: location_of(parcel),
+            location: location_of(snapshot),
             to,
-            package: parcel.manifest.id(),
-            bytes: parcel.manifest.bytes(),
-            description: description_of(parcel).id(),
-            permits: Permits::new(parcel.terms, &parcel.options),
+            package: snapshot.manifest.id(),
+            bytes: snapshot.manifest.bytes(),
+            description: description_of(snapshot).id(),
+            permits: Permits::new(snapshot.terms, &snapshot.options),
             sender_label,
             is_source_in_place,
         };
-        let record = self.records.sign(parcel.options.version, Body::Standing(standing))?;
+        let record = self.records.sign(snapshot.options.version, Body::Standing(standing))?;
         if !self.records.state().table.has_room_for(record.bytes().len()) {
             return Err(LibraryError::Busy("the mesh has too many standing transfers; withdraw some".to_owned()));
         }
-        parcel.options.record = record.bytes().to_vec();
+        snapshot.options.record = record.bytes().to_vec();
         Ok(())
     }
 
     /// Records that the nodes `missed_by` were offline while `holders` got `parcel`.
     pub(super) async fn note_missed(
         self: &Arc<Self>,
-        parcel: Arc<Parcel>,
+        snapshot: Arc<Snapshot>,
         mut missed_by: Vec<PeerId>,
         mut holders: Vec<PeerId>,
     ) {
@@ -109,12 +109,12 @@ impl Sender {
         let named = holders.clone();
         let describe = move || {
             Ok(MissedTransfer {
-                location: location_of(&parcel).id(),
+                location: location_of(&snapshot).id(),
                 missed_by,
                 holders: named,
-                description: description_of(&parcel).id(),
+                description: description_of(&snapshot).id(),
                 // Nobody watches what happens on a node that returns weeks later.
-                permits: Permits::new(parcel.terms, &parcel.options).cautious(),
+                permits: Permits::new(snapshot.terms, &snapshot.options).cautious(),
             })
         };
         if let Ok(missed) = self.cx.blocking(describe).await {
@@ -145,10 +145,15 @@ impl Sender {
     }
 }
 
-fn location_of(parcel: &Parcel) -> Location {
-    Location { into: parcel.options.into.clone(), name: parcel.options.name.clone() }
+fn location_of(snapshot: &Snapshot) -> Location {
+    Location { into: snapshot.options.into.clone(), name: snapshot.options.name.clone() }
 }
 
-fn description_of(parcel: &Parcel) -> Description {
-    Description::new(parcel.manifest.id(), parcel.heading.name.clone(), &parcel.attributes, parcel.options.clone())
+fn description_of(snapshot: &Snapshot) -> Description {
+    Description::new(
+        snapshot.manifest.id(),
+        snapshot.heading.name.clone(),
+        &snapshot.attributes,
+        snapshot.options.clone(),
+    )
 }

@@ -13,10 +13,10 @@ use crate::library::{
 impl Sender {
     /// Registers, in place of `sending`, one of its source as that is now.
     pub(super) async fn relist(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
-        let parcel = Arc::clone(&sending.parcel);
+        let snapshot = Arc::clone(&sending.snapshot);
         let list = move || {
-            let manner = parcel.manner().clone();
-            let listing = parcel.listing().again(&manner.options.excludes)?;
+            let manner = snapshot.manner().clone();
+            let listing = snapshot.listing().again(&manner.options.excludes)?;
             Ok((Files::new(listing, None), manner))
         };
         self.replace(sending, self.cx.blocking(list).await?).await
@@ -24,8 +24,8 @@ impl Sender {
 
     /// Registers, in place of `sending`, one without the files that have changed or failed since they were hashed.
     pub(super) async fn repack(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
-        let parcel = Arc::clone(&sending.parcel);
-        self.replace(sending, self.cx.blocking(move || Ok(parcel.remainder())).await?).await
+        let snapshot = Arc::clone(&sending.snapshot);
+        self.replace(sending, self.cx.blocking(move || Ok(snapshot.remainder())).await?).await
     }
 
     async fn replace(
@@ -35,15 +35,15 @@ impl Sender {
     ) -> Result<Arc<Sending>, LibraryError> {
         // The record of a standing transfer names its content.
         manner.options.version += u64::from(sending.declaration.is_some());
-        let parcel = Arc::new(self.pack((files, manner), sending.declaration.clone(), sending.deadline).await?);
-        let next = Arc::new(Sending { parcel, ..sending.clone() });
-        let replaced = sending.parcel.manifest.id();
+        let snapshot = Arc::new(self.pack((files, manner), sending.declaration.clone(), sending.deadline).await?);
+        let next = Arc::new(Sending { snapshot, ..sending.clone() });
+        let replaced = sending.snapshot.manifest.id();
         {
             let running = &mut lock(&self.sendings).running;
             running.remove(&replaced);
-            running.insert(next.parcel.manifest.id(), Arc::clone(&next));
+            running.insert(next.snapshot.manifest.id(), Arc::clone(&next));
         }
-        self.packages.add_parcel(Arc::clone(&next.parcel), Some(replaced));
+        self.packages.add_snapshot(Arc::clone(&next.snapshot), Some(replaced));
         Ok(next)
     }
 }

@@ -67,8 +67,8 @@ impl Receiver {
 
     /// The options for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
     pub(crate) fn options_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
-        if let Some(parcel) = self.packages.parcel(package) {
-            return Some(cbor::encode(&(parcel.terms.serial, parcel.options.clone().told(now_ms()))));
+        if let Some(snapshot) = self.packages.snapshot(package) {
+            return Some(cbor::encode(&(snapshot.terms.serial, snapshot.options.clone().told(now_ms()))));
         }
         let Held::Complete { local, .. } = self.packages.held(package)? else { return None };
         let Content::Sent(mirror, _) = &local.content else { return None };

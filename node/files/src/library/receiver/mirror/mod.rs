@@ -206,8 +206,8 @@ impl Receiver {
             return self.clear_away(job, (coming, to), unfetched, progress).await;
         }
         let mut fetched = self.open_for_mirror(job, &mut coming, &to, unfetched).await?;
-        if let Some(parcel) = self.own_parcel(job)? {
-            let fetched = self.copy_from_source(job, parcel, fetched).await?;
+        if let Some(snapshot) = self.own_snapshot(job)? {
+            let fetched = self.copy_from_source(job, snapshot, fetched).await?;
             return self.commit(job, (coming, to), fetched, progress).await;
         }
         if !fetched.download.have().is_full()
@@ -278,15 +278,15 @@ impl Receiver {
     ) -> Result<(Coming, BTreeSet<PeerId>), LibraryError> {
         let local = self.packages.find_local(job.package).ok().map(|(_, _, local)| local);
         let here = local.as_ref().and_then(|local| local.receipt().cloned());
-        let own = self.own_parcel(job)?;
+        let own = self.own_snapshot(job)?;
         let known = paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest));
-        let (manifest, liars) = match known.or(own.as_ref().map(|parcel| &parcel.manifest)) {
+        let (manifest, liars) = match known.or(own.as_ref().map(|snapshot| &snapshot.manifest)) {
             Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
             None => self.transfers.fetch_manifest(job).await?,
         };
         let (authors, attributes) = match (&job.pushed, paused, here) {
-            _ if let Some(parcel) = &own => {
-                let attributes = parcel.attributes.clone().into_pushed().with_options(parcel.options.clone());
+            _ if let Some(snapshot) = &own => {
+                let attributes = snapshot.attributes.clone().into_pushed().with_options(snapshot.options.clone());
                 (vec![Author::of_sender(self.cx.me)], Some(attributes))
             }
             _ if job.recorded.get().is_some() => job.recorded.get().map_or_else(Default::default, |recorded| {

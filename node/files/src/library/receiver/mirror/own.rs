@@ -13,32 +13,32 @@ use super::{Fetched, site::resolve};
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
-    packages::{Listing, Parcel},
+    packages::{Listing, Snapshot},
     receiver::Receiver,
 };
 
 impl Receiver {
-    /// The parcel of `job`, if this node is its sender. Fails if the sending has ended.
-    pub(super) fn own_parcel(&self, job: &Job) -> Result<Option<Arc<Parcel>>, LibraryError> {
+    /// The snapshot of `job`, if this node is its sender. Fails if the sending has ended.
+    pub(super) fn own_snapshot(&self, job: &Job) -> Result<Option<Arc<Snapshot>>, LibraryError> {
         if job.pushed.as_ref().is_none_or(|pushed| pushed.by != self.cx.me) {
             return Ok(None);
         }
-        self.packages.parcel(job.package).map(Some).ok_or(LibraryError::Cancelled)
+        self.packages.snapshot(job.package).map(Some).ok_or(LibraryError::Cancelled)
     }
 
     /// Completes the download `fetched` from the source of `parcel`.
     pub(super) async fn copy_from_source(
         &self,
         job: &Arc<Job>,
-        parcel: Arc<Parcel>,
+        snapshot: Arc<Snapshot>,
         mut fetched: Fetched,
     ) -> Result<Fetched, LibraryError> {
         job.set_running(Phase::Fetching);
         let (job, stop) = (Arc::clone(job), self.cx.stop.clone());
         let copy = move || {
-            let (download, manifest) = (&mut fetched.download, &parcel.manifest);
+            let (download, manifest) = (&mut fetched.download, &snapshot.manifest);
             let changed = || LibraryError::Changed(format!("{} has changed while it was being sent", job.name));
-            let unread = || parcel.check().err().unwrap_or_else(changed);
+            let unread = || snapshot.check().err().unwrap_or_else(changed);
             let had = download.have().iter().filter_map(|piece| manifest.locate(piece));
             let (mut bytes, mut buffer) = (had.map(|at| u64::from(at.bytes)).sum::<u64>(), Vec::new());
             for file in 0..manifest.files().len() {
@@ -47,14 +47,14 @@ impl Receiver {
                 if missing.is_empty() {
                     continue;
                 }
-                let opened = parcel.open(file).ok_or_else(unread)?;
+                let opened = snapshot.open(file).ok_or_else(unread)?;
                 for (piece, at) in missing.into_iter().filter_map(|piece| Some((piece, manifest.locate(piece)?))) {
                     if job.cancel.is_cancelled() || stop.is_cancelled() {
                         download.checkpoint()?;
                         return Err(LibraryError::Cancelled);
                     }
                     buffer.resize(at.bytes as usize, 0);
-                    parcel.read(&opened, at.offset, &mut buffer).ok_or_else(unread)?;
+                    snapshot.read(&opened, at.offset, &mut buffer).ok_or_else(unread)?;
                     match download.write_piece(Instant::now(), piece, &buffer) {
                         Err(TransactionError::Piece(_)) => return Err(changed()),
                         written => written?,

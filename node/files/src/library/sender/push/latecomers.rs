@@ -29,19 +29,19 @@ impl Push {
             let text = "it is not a standing transfer, because no node has a copy to pass on";
             return Err(LibraryError::NotStanding(text.to_owned()));
         }
-        if holders.is_empty() || is_stopped || sending.parcel.heading.is_dry_run {
+        if holders.is_empty() || is_stopped || sending.snapshot.heading.is_dry_run {
             return result;
         }
         let Some(declaration) = &sending.declaration else {
             let missed_by = self.targets.those_of(&all, Recipient::is_lost);
             if !missed_by.is_empty() {
-                self.sender.note_missed(Arc::clone(&sending.parcel), missed_by, holders).await;
+                self.sender.note_missed(Arc::clone(&sending.snapshot), missed_by, holders).await;
             }
             return result;
         };
 
         // A failure is logged, and the receivers have the record anyway.
-        let _ = self.sender.records.merge(vec![sending.parcel.options.record.clone()]).await;
+        let _ = self.sender.records.merge(vec![sending.snapshot.options.record.clone()]).await;
 
         let names = |peers: &[PeerId]| -> Vec<String> {
             let name = |peer: &PeerId| self.targets.get(peer).and_then(|it| self.label(peer, it));

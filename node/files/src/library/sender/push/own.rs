@@ -9,8 +9,8 @@ impl Push {
     /// Offers the sending to this node's receiver, unless its source is in place already.
     pub(super) async fn offer_to_self(&mut self) {
         let (sender, sending) = (&self.sender, self.current());
-        let (me, parcel) = (sender.cx.me, &sending.parcel);
-        match sender.receiver.source_in_place(parcel.listing(), parcel.options.into.as_deref()).await {
+        let (me, snapshot) = (sender.cx.me, &sending.snapshot);
+        match sender.receiver.source_in_place(snapshot.listing(), snapshot.options.into.as_deref()).await {
             Ok(None) => self.own = Some(sender.receiver.accept_push(me, self.offer(Vec::new()))),
             Ok(Some(path)) => {
                 self.is_source_in_place = true;

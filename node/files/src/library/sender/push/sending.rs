@@ -43,7 +43,7 @@ impl Sender {
         let mut push = Push {
             sender: Arc::clone(&self),
             job,
-            manifest: Arc::clone(&sending.parcel.manifest),
+            manifest: Arc::clone(&sending.snapshot.manifest),
             activate_when: None,
             targets,
             own: None,
@@ -68,7 +68,7 @@ impl Sender {
             self.forget(sending.saved.clone()).await;
         }
         lock(&self.sendings).running.remove(&push.manifest.id());
-        self.packages.remove_parcel(push.manifest.id());
+        self.packages.remove_snapshot(push.manifest.id());
         push.job.verdict.get_or_init(|| push.verdict(&result, sending.expect));
         push.end(result);
     }
@@ -81,15 +81,15 @@ impl Push {
 
     /// Goes on with `sending`, which has other files than the one before, for the targets that lack that one.
     fn switch_to(&mut self, sending: Arc<Sending>) {
-        self.manifest = Arc::clone(&sending.parcel.manifest);
+        self.manifest = Arc::clone(&sending.snapshot.manifest);
         self.sending = Some(sending);
         self.report_skipped();
     }
 
-    /// Shows the paths that a target lacks, and those that the present parcel leaves out.
+    /// Shows the paths that a target lacks, and those that the present snapshot leaves out.
     fn report_skipped(&self) {
         let mut skipped = self.left_out.clone();
-        skipped.extend(self.current().parcel.skipped.iter().cloned());
+        skipped.extend(self.current().snapshot.skipped.iter().cloned());
         let listed = skipped.into_iter().take(SKIPPED_LISTED_MAX);
         self.job.set_skipped(listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect());
     }
@@ -101,7 +101,7 @@ impl Push {
             let sending = self.current();
             Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
         };
-        if self.current().parcel.is_stand_in {
+        if self.current().snapshot.is_stand_in {
             rounds.handle_stand_in();
         }
         let alarm = self.sender.cx.port.problems().alarm(OFFER_STALLED, &self.job.name);
@@ -129,7 +129,7 @@ impl Push {
                     rounds.handle_packed(&mut self.targets)
                 }
                 Step::Check => {
-                    if sending.parcel.has_links() {
+                    if sending.snapshot.has_links() {
                         let others = self.targets.pending().filter(|peer| *peer != self.sender.cx.me).collect();
                         let unable = self.sender.without_links(others).await;
                         self.targets.fail(&unable, "it cannot hold links or such names: use --copy-links");
@@ -167,8 +167,8 @@ impl Push {
     fn condition(&self) -> Condition {
         let sending = self.current();
         Condition {
-            has_changed: sending.parcel.has_changed(),
-            can_go_on: sending.parcel.can_go_on(),
+            has_changed: sending.snapshot.has_changed(),
+            can_go_on: sending.snapshot.can_go_on(),
             is_over: self.job.cancelled.is_cancelled() || self.sender.cx.stop.is_cancelled() || sending.is_late(),
         }
     }
@@ -207,7 +207,7 @@ impl Push {
             self.sender.distrust_hashes(sending);
         }
         if !self.targets.those_of(asked, Recipient::has_files).is_empty() {
-            self.left_out.extend(sending.parcel.skipped.iter().cloned());
+            self.left_out.extend(sending.snapshot.skipped.iter().cloned());
         }
         self.save_done().await;
         // One that has failed or was cut off is meant tomorrow, too.
@@ -226,7 +226,7 @@ impl Push {
             else {
                 continue;
             };
-            target.outcome = outcome.filter(|outcome| outcome.serial == sending.parcel.terms.serial);
+            target.outcome = outcome.filter(|outcome| outcome.serial == sending.snapshot.terms.serial);
             if target.is_done() {
                 target.place = place.filter(|(Place::Folder(path) | Place::Inbox(path))| path.len() <= PATH_BYTES_MAX);
                 target.remark = Some(remark).filter(|remark| remark.len() <= PATH_BYTES_MAX);
@@ -238,7 +238,7 @@ impl Push {
     pub(super) fn report_receivers(&self, views: &[SourceView]) {
         let Some(sending) = &self.sending else { return };
         let mut targets = self.targets.values();
-        let inner = &sending.parcel.listing().place;
+        let inner = &sending.snapshot.listing().place;
         self.job.set_receivers(views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect());
     }
 
@@ -279,7 +279,7 @@ impl Push {
         if sending.is_late() {
             return Err(LibraryError::TimedOut("the time is up".to_owned()));
         }
-        sending.parcel.check()
+        sending.snapshot.check()
     }
 }
 

@@ -29,7 +29,7 @@ use super::{
     sessions::SessionId,
 };
 use crate::library::{
-    packages::{Held, Parcel},
+    packages::{Held, Snapshot},
     transfer::{
         Transfers,
         passing::{Forward, Prefix},
@@ -70,8 +70,8 @@ struct Blocks {
     batch: Batch,
     /// The size of the blocks, with the zeros that are not sent.
     bytes: u64,
-    /// The parcel of this node that the first block belongs to, whose rate limit applies.
-    parcel: Option<Arc<Parcel>>,
+    /// The snapshot of this node that the first block belongs to, whose rate limit applies.
+    snapshot: Option<Arc<Snapshot>>,
 }
 
 impl Upload {
@@ -195,7 +195,7 @@ impl Upload {
         let Some((package, piece)) = first_read else {
             if !parts.is_empty() {
                 let batch = blocks::encode(parts, &mut self.gone, &self.transfers.buffers);
-                self.ready = Some(Blocks { batch, bytes, parcel: None });
+                self.ready = Some(Blocks { batch, bytes, snapshot: None });
             }
             return;
         };
@@ -204,12 +204,12 @@ impl Upload {
         self.reading = Some(reading);
         self.transfers.cx.spawn(async move {
             transfers.packages.wait_while_moving(package, piece).await;
-            let (parcel, buffers) = (transfers.packages.parcel(package), transfers.buffers.clone());
+            let (snapshot, buffers) = (transfers.packages.snapshot(package), transfers.buffers.clone());
             let _turn = transfers.sessions.reads.acquire().await;
             let read = move || {
                 let batch = blocks::encode(parts, &mut gone, &buffers);
                 // The session may have ended.
-                let _ = done.send((Blocks { batch, bytes, parcel }, gone));
+                let _ = done.send((Blocks { batch, bytes, snapshot }, gone));
             };
             // A panic shows in the log, and the peer gives up the blocks that it lacks.
             let _ = transfers.cx.spawn_blocking(read).await;
@@ -284,12 +284,12 @@ impl Upload {
     async fn write_blocks(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin + Send),
-        Blocks { batch, bytes, parcel }: Blocks,
+        Blocks { batch, bytes, snapshot }: Blocks,
     ) -> Result<(), SessionError> {
         let (begun, wire_bytes) = (Instant::now(), batch.len() as u64);
         self.transfers.cx.pace.wait(bytes).await;
-        if let Some(parcel) = parcel {
-            parcel.wait_for_rate(wire_bytes).await;
+        if let Some(snapshot) = snapshot {
+            snapshot.wait_for_rate(wire_bytes).await;
         }
         self.write(stream, batch).await?;
         self.note_progress(wire_bytes);

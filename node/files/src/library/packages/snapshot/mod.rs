@@ -1,4 +1,4 @@
-//! A *parcel*: something that this node sends, as a package whose files are read where they lie.
+//! A *snapshot*: something that this node sends, as a package whose files are read where they lie.
 
 mod hashing;
 mod listing;
@@ -74,7 +74,7 @@ pub(crate) enum ReadFault {
 pub(crate) struct Manner {
     pub(crate) sender: Sender,
     pub(crate) is_dry_run: bool,
-    /// Whether the parcel is listed for all nodes.
+    /// Whether the snapshot is listed for all nodes.
     pub(crate) is_for_all: bool,
     /// The limit of what leaves this node, in bytes a second.
     pub(crate) rate: Option<u64>,
@@ -82,9 +82,9 @@ pub(crate) struct Manner {
     pub(crate) options: TransferOptions,
 }
 
-/// An open file of a parcel.
+/// An open file of a snapshot.
 #[derive(Debug)]
-pub(crate) enum ParcelFile {
+pub(crate) enum SnapshotFile {
     /// The content of the version file or of the link list.
     Made(Bytes),
     /// A file's index in the listing, and the file if the node could open it.
@@ -93,7 +93,7 @@ pub(crate) enum ParcelFile {
 
 /// Something that this node is sending.
 #[derive(Debug)]
-pub(crate) struct Parcel {
+pub(crate) struct Snapshot {
     pub(crate) heading: Heading,
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) attributes: Attributes,
@@ -109,7 +109,7 @@ pub(crate) struct Parcel {
     files: Files,
     /// For each file of the manifest, its index in the listing. `None` for those in `made`, and for empty folders.
     listed: Vec<Option<usize>>,
-    /// The first failure to read a file, with its index in the listing. It ends the push of this parcel.
+    /// The first failure to read a file, with its index in the listing. It ends the push of this snapshot.
     fault: OnceLock<(usize, ReadFault)>,
     /// The limit in bytes a second, and the time until which it is used up.
     pace: Option<(u64, Mutex<Instant>)>,
@@ -182,7 +182,7 @@ impl Files {
     }
 }
 
-impl Parcel {
+impl Snapshot {
     /// Hashes `files`, and makes a package of those that can be read. The same content from the same sender has the
     /// same id. Blocks.
     pub(crate) fn pack(
@@ -255,7 +255,7 @@ impl Parcel {
         })
     }
 
-    /// A parcel that holds the place of an offer until its source can be listed again. It has no file, and is in no catalog.
+    /// A snapshot that holds the place of an offer until its source can be listed again. It has no file, and is in no catalog.
     pub(crate) fn stand_in(listing: Listing, manner: Manner) -> Result<Self, LibraryError> {
         let unlisted = Manner { is_for_all: false, ..manner.clone() };
         let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &SentHashes::default(), &|| true)?;
@@ -279,7 +279,7 @@ impl Parcel {
         &self.manner
     }
 
-    /// What to pack in place of this parcel: its files without the one that has failed, and without all others that have
+    /// What to pack in place of this snapshot: its files without the one that has failed, and without all others that have
     /// changed by now. Blocks.
     pub(crate) fn remainder(&self) -> (Files, Manner) {
         let mut files = self.files.clone();
@@ -300,28 +300,32 @@ impl Parcel {
         &self.files.listing
     }
 
-    /// Whether only receivers that carry out link lists can hold the parcel.
+    /// Whether only receivers that carry out link lists can hold the snapshot.
     pub(crate) const fn has_links(&self) -> bool {
         self.files.listing.has_links()
     }
 
     /// Opens the manifest's file with the index `file`. Blocks.
-    pub(crate) fn open(&self, file: usize) -> Option<ParcelFile> {
+    pub(crate) fn open(&self, file: usize) -> Option<SnapshotFile> {
         let Some(index) = *self.listed.get(file)? else {
             let path = self.manifest.files().get(file)?.path.as_str();
-            return self.made.iter().find(|(made, _)| *made == path).map(|(_, bytes)| ParcelFile::Made(bytes.clone()));
+            return self
+                .made
+                .iter()
+                .find(|(made, _)| *made == path)
+                .map(|(_, bytes)| SnapshotFile::Made(bytes.clone()));
         };
-        self.note(index, self.files.open(index)).map(|opened| ParcelFile::Listed(index, opened))
+        self.note(index, self.files.open(index)).map(|opened| SnapshotFile::Listed(index, opened))
     }
 
     /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
-    pub(crate) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
+    pub(crate) fn read(&self, file: &SnapshotFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
         match file {
-            ParcelFile::Made(bytes) => {
+            SnapshotFile::Made(bytes) => {
                 buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
                 Some(())
             }
-            ParcelFile::Listed(index, opened) => {
+            SnapshotFile::Listed(index, opened) => {
                 self.note(*index, self.files.read((*index, opened.as_ref()), offset, buffer))
             }
         }
@@ -436,7 +440,7 @@ mod tests {
                 terms,
                 options: TransferOptions::default(),
             };
-            Parcel::pack(Files::new(listing.clone(), command), manner, &SentHashes::default(), &|| true)
+            Snapshot::pack(Files::new(listing.clone(), command), manner, &SentHashes::default(), &|| true)
         };
         let id = pack(&listing, None).expect("packs").manifest.id();
         assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));
@@ -449,11 +453,11 @@ mod tests {
                 answer.send(listing.read((file, &opened), offset, &mut buffer).map(|()| buffer)).expect("it waits");
             }
         });
-        let parcel = pack(&hidden, Some(command)).expect("packs");
-        let (file, mut buffer) = (parcel.open(0).expect("opens"), [0; 4]);
-        parcel.read(&file, 3, &mut buffer).expect("reads");
-        assert_eq!((parcel.manifest.id(), &buffer, parcel.check()), (id, b"tent", Ok(())));
+        let snapshot = pack(&hidden, Some(command)).expect("packs");
+        let (file, mut buffer) = (snapshot.open(0).expect("opens"), [0; 4]);
+        snapshot.read(&file, 3, &mut buffer).expect("reads");
+        assert_eq!((snapshot.manifest.id(), &buffer, snapshot.check()), (id, b"tent", Ok(())));
         reader.join().expect("it does not panic");
-        assert!(parcel.read(&file, 0, &mut buffer).is_none() && parcel.check().is_err(), "the command has ended");
+        assert!(snapshot.read(&file, 0, &mut buffer).is_none() && snapshot.check().is_err(), "the command has ended");
     }
 }
