@@ -77,7 +77,7 @@ pub use store::{
 };
 pub use target::Target;
 pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
-pub use transaction::mirror::{
-    Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
+pub use transaction::received::{
+    Applied, Effects, Gains, Inner, Made, ReceivedFolder, Site, Survey, Unfetched, Update, old_name,
 };
 pub use wire::{Place, Platform, PushReport, Question};

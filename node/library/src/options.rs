@@ -16,7 +16,7 @@ pub struct TransferOptions {
     pub name: String,
     /// The folder to put it into: a path from a library, or an absolute one within a library.
     pub into: Option<String>,
-    /// The names in `into` that a folder above the source has too. The sending is a part of a mirror with such a name.
+    /// The names in `into` that a folder above the source has too. The sending is a part of a received folder with such a name.
     pub part_of: Vec<String>,
     /// The nodes that are meant, unless all are. A receiver passes the sending on to these alone.
     pub meant: Vec<PeerId>,

@@ -1,19 +1,19 @@
-//! The receiver of a sending. It goes in *attempts*: each looks at the mirror, and then removes, or fetches and commits.
-//! There are further attempts where room is short, and if the mirror changes under one.
+//! The receiver of a sending. It goes in *attempts*: each looks at the received folder, and then removes, or fetches and commits.
+//! There are further attempts where room is short, and if the received folder changes under one.
 
 use std::collections::BTreeSet;
 
 use crate::{
     changes::Changes,
     instalments::{Need, deferred},
-    transaction::mirror::{Effects, Unfetched},
+    transaction::received::{Effects, Unfetched},
 };
 
 /// Maximum number of downloads for one commit. A further one is needed if a file that was in place changes meanwhile.
 pub(super) const ATTEMPTS_MAX: usize = 3;
 
 /// Decides what a receiver does next. An attempt is [`open`](Self::open), [`plan`](Self::plan), and the `handle_*` method
-/// for its end. Nothing of this is saved: after a restart the mirror shows what is done.
+/// for its end. Nothing of this is saved: after a restart the received folder shows what is done.
 #[derive(Debug, Default)]
 pub struct Reception {
     /// The attempts in a row that were overtaken.
@@ -43,7 +43,7 @@ pub enum Opening {
     Plan,
     /// Delete the unfinished download.
     Abandon,
-    /// End the sending if the mirror lacks at most its modes and dates.
+    /// End the sending if the received folder lacks at most its modes and dates.
     TouchUp,
 }
 
@@ -89,12 +89,12 @@ pub enum Sequel {
     Done,
     /// Another attempt.
     Again,
-    /// Failure: the mirror keeps changing.
+    /// Failure: the received folder keeps changing.
     GiveUp,
 }
 
 impl Reception {
-    /// Whether the sending has changed the mirror already.
+    /// Whether the sending has changed the received folder already.
     pub fn has_begun(&self) -> bool {
         self.has_cleared || !self.tried.is_empty()
     }
@@ -160,7 +160,7 @@ impl Reception {
         Sequel::Again
     }
 
-    /// The mirror has changed since the plan, and the attempt has done nothing.
+    /// The received folder has changed since the plan, and the attempt has done nothing.
     pub const fn handle_overtaken(&mut self) -> Sequel {
         self.overtaken += 1;
         if self.overtaken < ATTEMPTS_MAX { Sequel::Again } else { Sequel::GiveUp }

@@ -48,7 +48,7 @@ pub struct Outcome {
     pub changes: Changes,
     /// The absolute path of the file or folder.
     pub path: String,
-    /// The absolute path of the mirror's top.
+    /// The absolute path of the received folder's top.
     pub top: String,
     /// The node that had made the last sending to this place.
     pub earlier_sender: Option<PeerId>,

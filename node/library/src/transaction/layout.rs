@@ -92,12 +92,12 @@ impl Work {
         self.child_path("probe")
     }
 
-    /// The commit record of a mirror's update.
+    /// The commit record of a received folder's update.
     pub(super) fn plan(&self) -> String {
         self.child_path("plan")
     }
 
-    /// The folder with the files that travel under substitute names, once a mirror's update is committed.
+    /// The folder with the files that travel under substitute names, once a received folder's update is committed.
     pub(super) fn substitutes(&self) -> String {
         self.child_path("substitutes")
     }

@@ -24,10 +24,10 @@
 //!       swap/                    new/ just before it is exchanged with the package, and the old package just after
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
-//!       plan                     the decision, if the download is for a mirror
+//!       plan                     the decision, if the download is for a received folder
 //!       probe                    was moved here to see whether users' files can be; or a link on its way to new/
-//!     sent/HASH                  the record of a mirror: a folder that was sent, and is updated in place
-//!     old/PATH.oldN              what users had changed in mirrors, from the second old copy of a file on
+//!     sent/HASH                  the record of a received folder: a folder that was sent, and is updated in place
+//!     old/PATH.oldN              what users had changed in received folders, from the second old copy of a file on
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ swap/ old/ intent
 //! ```
 //!
@@ -57,7 +57,7 @@ mod inventory;
 mod kept;
 mod layout;
 mod legacy;
-pub(crate) mod mirror;
+pub(crate) mod received;
 mod rebase;
 mod receipt;
 mod recovery;

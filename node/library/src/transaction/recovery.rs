@@ -63,7 +63,7 @@ impl<S: Store> Library<S> {
             Some(_) => return Err(TransactionError::NotOwned(work.dir.clone())),
         }
         if let Some(applied) = self.finish_update(work)? {
-            let new = Some(applied.mirror.receipt.manifest.id());
+            let new = Some(applied.received.receipt.manifest.id());
             return Ok(Some(Recovery::Finished(Intent { target: Target::Package, old: None, new })));
         }
         if let Some(intent) = intent::read(&self.store, &work.intent())? {

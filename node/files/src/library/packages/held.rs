@@ -39,7 +39,7 @@ pub(crate) struct Partial {
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) authors: Vec<Author>,
     pub(crate) attributes: Option<Attributes>,
-    /// The files that lie in a mirror already, by index, with their paths in the store.
+    /// The files that lie in a received folder already, by index, with their paths in the store.
     pub(crate) in_place: BTreeMap<usize, String>,
     /// The pieces that a later instalment of the sending brings.
     pub(crate) deferred: Vec<Piece>,
@@ -66,7 +66,7 @@ pub(crate) enum Held {
 pub(crate) enum Opened {
     Stored(Arc<Root>, FsFile),
     Sent(Arc<Snapshot>, SnapshotFile),
-    /// The version file or the link list in the record of a mirror, or the copy of a file that is being rewritten.
+    /// The version file or the link list in the record of a received folder, or the copy of a file that is being rewritten.
     Made(Vec<u8>),
 }
 
@@ -104,8 +104,8 @@ impl Held {
     pub(crate) fn is_for_all(&self) -> bool {
         let attributes = match self {
             Self::Complete { local: Local { content: Content::Made(..), .. }, .. } => return true,
-            Self::Complete { local: Local { content: Content::Sent(mirror, _), .. }, .. }
-                if !mirror.options.record.is_empty() =>
+            Self::Complete { local: Local { content: Content::Sent(received, _), .. }, .. }
+                if !received.options.record.is_empty() =>
             {
                 return true;
             }
@@ -162,13 +162,13 @@ impl Held {
                 (found.size == entry.size && audit.modified_ns.get(file) == Some(&modified_ns(&found)))
                     .then_some(opened)
             }
-            Self::Complete { local: Local { content: Content::Sent(mirror, _), .. }, .. } => {
-                if let Some(bytes) = mirror.made(entry) {
+            Self::Complete { local: Local { content: Content::Sent(received, _), .. }, .. } => {
+                if let Some(bytes) = received.made(entry) {
                     return Some(Opened::Made(bytes.to_vec()));
                 }
-                let path = mirror.place_of(file)?;
+                let path = received.place_of(file)?;
                 let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
-                mirror.is_unchanged(file, &found).then_some(opened)
+                received.is_unchanged(file, &found).then_some(opened)
             }
             Self::Complete { root, folder, local, .. } => {
                 if let Content::Made(_, _, rewritten) = &local.content

@@ -11,7 +11,7 @@ use std::{
 };
 
 use banyan_library::{
-    Mirror,
+    ReceivedFolder,
     attributes::Attributes,
     manifest::FileEntry,
     old_name,
@@ -97,25 +97,26 @@ type Hooks<'a> = (&'a dyn Fn() -> Result<(), LibraryError>, &'a dyn Fn() -> bool
 
 /// The index in the manifest and the path in the store of the file of `mirror`, if that is one for the inbox: a single
 /// file whose sender has named no folder.
-fn single_file(mirror: &Mirror) -> Option<(usize, String)> {
-    if !mirror.site.inner.is_empty() || !mirror.receipt.attributes.as_ref().is_some_and(Attributes::is_single_file) {
+fn single_file(received: &ReceivedFolder) -> Option<(usize, String)> {
+    if !received.site.inner.is_empty() || !received.receipt.attributes.as_ref().is_some_and(Attributes::is_single_file)
+    {
         return None;
     }
-    (0..mirror.receipt.manifest.files().len()).find_map(|file| Some((file, mirror.place_of(file)?)))
+    (0..received.receipt.manifest.files().len()).find_map(|file| Some((file, received.place_of(file)?)))
 }
 
 /// Whether `mirror` is a file for the inbox, and has a further name there or wherever the user has moved it. Blocks.
-pub(super) fn has_other_names(root: &Root, mirror: &Mirror) -> bool {
-    single_file(mirror).is_some_and(|(_, path)| is_shared(&root.path.join(path)))
+pub(super) fn has_other_names(root: &Root, received: &ReceivedFolder) -> bool {
+    single_file(received).is_some_and(|(_, path)| is_shared(&root.path.join(path)))
 }
 
-/// Spares the next sending from reading the mirror at `top`, whose file has just got a further name in the inbox. Blocks.
+/// Spares the next sending from reading the received folder at `top`, whose file has just got a further name in the inbox. Blocks.
 pub(super) fn note_link_in_inbox(root: &Root, top: &str) {
-    if let Some(mirror) = root.mirror(top)
-        && has_other_names(root, &mirror)
-        && let Ok(noted) = root.library.note_linked(&mirror)
+    if let Some(received) = root.received(top)
+        && has_other_names(root, &received)
+        && let Ok(noted) = root.library.note_linked(&received)
     {
-        root.set_mirror(Arc::new(noted), true);
+        root.set_received(Arc::new(noted), true);
     }
 }
 
@@ -128,7 +129,7 @@ fn is_shared(file: &Path) -> bool {
 }
 
 impl Receiver {
-    /// Puts the mirror at `top` into the inbox, if there is one and the mirror is a single file. A file that was changed
+    /// Puts the received folder at `top` into the inbox, if there is one and the received folder is a single file. A file that was changed
     /// there is kept as an old copy, unless `overwrite` is set. Blocks.
     pub(super) fn deliver(
         &self,
@@ -137,8 +138,8 @@ impl Receiver {
         hooks: Hooks<'_>,
     ) -> Result<Option<Delivered>, LibraryError> {
         let Some(inbox) = &self.inbox else { return Ok(None) };
-        let Some(mirror) = root.mirror(top) else { return Ok(None) };
-        let Some(sent) = Sent::of(root, &mirror) else { return Ok(None) };
+        let Some(received) = root.received(top) else { return Ok(None) };
+        let Some(sent) = Sent::of(root, &received) else { return Ok(None) };
         inbox.deliver(&sent, overwrite, hooks).map(Some)
     }
 
@@ -146,11 +147,11 @@ impl Receiver {
     /// change. Blocks.
     pub(super) fn forecast_delivery(
         &self,
-        (root, mirror): (&Arc<Root>, &Mirror),
+        (root, received): (&Arc<Root>, &ReceivedFolder),
         is_change: bool,
         overwrite: bool,
     ) -> Result<Option<Delivered>, LibraryError> {
-        let (Some(inbox), Some(sent)) = (&self.inbox, Sent::of(root, mirror)) else { return Ok(None) };
+        let (Some(inbox), Some(sent)) = (&self.inbox, Sent::of(root, received)) else { return Ok(None) };
         let inbox = lock(&inbox.0);
         let (_, earlier) = sent.deliveries_in(&inbox)?;
         if let Some(earlier) = &earlier
@@ -162,18 +163,18 @@ impl Receiver {
         Ok(Some(sent.place_in(&inbox, earlier, overwrite)))
     }
 
-    /// The place in the inbox of the mirror at `top`. Delivers it if a restart came between its commit and that. Blocks.
+    /// The place in the inbox of the received folder at `top`. Delivers it if a restart came between its commit and that. Blocks.
     pub(super) fn make_up_delivery(
         &self,
         (root, top): (&Arc<Root>, &str),
         keep_going: &dyn Fn() -> bool,
     ) -> Result<Option<PathBuf>, LibraryError> {
-        let (Some(_), Some(mirror)) = (&self.inbox, root.mirror(top)) else { return Ok(None) };
-        let Some(sent) = Sent::of(root, &mirror) else { return Ok(None) };
+        let (Some(_), Some(received)) = (&self.inbox, root.received(top)) else { return Ok(None) };
+        let Some(sent) = Sent::of(root, &received) else { return Ok(None) };
         let done = deliveries(root)?.into_iter().find(|it| it.title == sent.title && it.hash == sent.entry.root);
         match done.filter(|it| it.place.symlink_metadata().is_ok()) {
             Some(Delivery { place, .. }) => Ok(Some(place)),
-            None if root.library.audit_mirror(&mirror)?.is_intact() => {
+            None if root.library.audit_received(&received)?.is_intact() => {
                 Ok(self.deliver((root, top), false, (&|| Ok(()), keep_going))?.map(|delivered| delivered.place))
             }
             None => Err(LibraryError::Damaged(format!("{top} is no longer what was sent"))),
@@ -234,10 +235,10 @@ impl Inbox {
 
 impl<'a> Sent<'a> {
     /// The file of `mirror`, if that is one for the inbox.
-    fn of(root: &'a Arc<Root>, mirror: &'a Mirror) -> Option<Self> {
-        let (file, path) = single_file(mirror)?;
-        let title = mirror.receipt.title.clone()?;
-        Some(Self { root, path, entry: &mirror.receipt.manifest.files()[file], title: (title.name, title.version) })
+    fn of(root: &'a Arc<Root>, received: &'a ReceivedFolder) -> Option<Self> {
+        let (file, path) = single_file(received)?;
+        let title = received.receipt.title.clone()?;
+        Some(Self { root, path, entry: &received.receipt.manifest.files()[file], title: (title.name, title.version) })
     }
 
     fn place(&self) -> PathBuf {

@@ -1,16 +1,16 @@
 //! Changes what is on this node's disks: fetches what its user asks for, and what peers push or send to it.
 //!
-//! A job begins in `operations`, `pushed` or `mirror::duties`. It goes on in `package` for something that an author shares, and in `mirror`
+//! A job begins in `operations`, `pushed` or `received::duties`. It goes on in `package` for something that an author shares, and in `mirror`
 //! for something that was sent. Both fill a download with what is here already (`reuse`, `shifted`), have the rest
 //! [transferred](super::transfer), commit it, and then serve the `inbox` and the program for arrivals (`arrival`).
 
 mod arrival;
 mod inbox;
 mod metadata;
-mod mirror;
 mod operations;
 mod package;
 mod pushed;
+mod received;
 mod recovery;
 mod reuse;
 mod room;
@@ -25,8 +25,8 @@ use banyan_proto::views::library::JobView;
 use tokio::sync::mpsc;
 
 pub use self::operations::RemoveRecording;
-use self::{arrival::Turns, inbox::Inbox, mirror::duties::ReportRequest, operations::Recorder};
-pub(crate) use self::{mirror::duties::REQUESTS_MAX, pushed::IncomingPush};
+use self::{arrival::Turns, inbox::Inbox, operations::Recorder, received::duties::ReportRequest};
+pub(crate) use self::{pushed::IncomingPush, received::duties::REQUESTS_MAX};
 use super::{
     context::Context,
     error::LibraryError,

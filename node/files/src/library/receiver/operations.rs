@@ -128,9 +128,9 @@ impl Receiver {
             root.refresh_record(folder);
             return Ok(());
         }
-        if let Some(mirror) = root.mirror(folder) {
-            let left = root.library.remove_mirror(&mirror, &root.mirrors_within(folder))?;
-            root.forget_mirror(folder);
+        if let Some(received) = root.received(folder) {
+            let left = root.library.remove_received(&received, &root.received_within(folder))?;
+            root.forget_received(folder);
             if let Some(note) = left.after(&format!("removed what was sent as {}, and kept your", job.name)) {
                 job.note([note]);
             }

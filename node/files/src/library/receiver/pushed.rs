@@ -177,7 +177,7 @@ impl Receiver {
         let place = self.packages.find_local(package).ok().map(|(root, folder, _)| {
             match (job.as_ref().and_then(|job| job.delivered.get()), &outcome) {
                 (Some(file), _) => Place::Inbox(file.display().to_string()),
-                // Several mirrors may hold the same sending.
+                // Several received folders may hold the same sending.
                 (None, Some(outcome)) => Place::Folder(outcome.top.clone()),
                 (None, None) => Place::Folder(root.path.join(folder).display().to_string()),
             }

@@ -27,7 +27,7 @@ use crate::{
 pub(crate) enum Places {
     /// Under their paths in this folder.
     Package(String),
-    Mirror(Site),
+    ReceivedFolder(Site),
 }
 
 /// A folder from which pieces may be copied: it holds, or once held, the files of `manifest`.
@@ -42,13 +42,13 @@ impl Places {
     pub(crate) fn of(&self, file: &FileEntry) -> Option<String> {
         match self {
             Self::Package(folder) => Some(path_of(folder, file.path.as_str())),
-            Self::Mirror(site) => site.path(file.path.as_str()).map(|path| site.place(path)),
+            Self::ReceivedFolder(site) => site.path(file.path.as_str()).map(|path| site.place(path)),
         }
     }
 
     /// Whether anything is there. Blocks.
     fn exist_in(&self, root: &Root) -> bool {
-        let (Self::Package(top) | Self::Mirror(Site { top, .. })) = self;
+        let (Self::Package(top) | Self::ReceivedFolder(Site { top, .. })) = self;
         root.library.store().metadata(top).is_ok_and(|found| found.is_some())
     }
 }
@@ -65,7 +65,7 @@ impl Receiver {
                     local.manifest().filter(|_| is_replaced || self.packages.permits(&local.entry()))
                 {
                     let places = match &local.content {
-                        Content::Sent(mirror, _) => Places::Mirror(mirror.site.clone()),
+                        Content::Sent(received, _) => Places::ReceivedFolder(received.site.clone()),
                         _ => Places::Package(name.clone()),
                     };
                     donors.push(Donor { root: Arc::clone(&root), places, manifest: Arc::clone(manifest) });

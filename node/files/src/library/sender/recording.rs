@@ -64,9 +64,10 @@ impl Sender {
         let current = self.records.state().table.current();
         for root in self.packages.roots() {
             let top = source.strip_prefix(&root.path).ok().and_then(Path::to_str);
-            if let Some(Content::Sent(mirror, _)) = top.and_then(|top| Some(root.packages().get(top)?.content.clone()))
+            if let Some(Content::Sent(received, _)) =
+                top.and_then(|top| Some(root.packages().get(top)?.content.clone()))
                 && current.iter().any(|it| {
-                    it.bytes() == mirror.options.record && it.location().is_some_and(|at| at.name == location.name)
+                    it.bytes() == received.options.record && it.location().is_some_and(|at| at.name == location.name)
                 })
             {
                 return Err(LibraryError::KeptByTransfer(source.display().to_string()));

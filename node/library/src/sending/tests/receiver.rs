@@ -1,4 +1,4 @@
-//! A receiver with a drawn disk. Room is short, files cannot be written, users work in the mirror, and the node is killed.
+//! A receiver with a drawn disk. Room is short, files cannot be written, users work in the received folder, and the node is killed.
 
 use fastrand::Rng;
 
@@ -6,7 +6,7 @@ use crate::{
     changes::Changes,
     instalments::Need,
     sending::reception::{ATTEMPTS_MAX, Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
-    transaction::mirror::{Effects, Unfetched},
+    transaction::received::{Effects, Unfetched},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]

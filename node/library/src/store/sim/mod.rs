@@ -278,7 +278,7 @@ impl Store for SimStore {
         }))
     }
 
-    /// Never with a work folder, so that the crashes also meet the folders that are staged by way of their mirror.
+    /// Never with a work folder, so that the crashes also meet the folders that are staged by way of their received folder.
     fn bequeath_alike(&self, one: &str, other: &str) -> bool {
         !one.starts_with(".banyan") && !other.starts_with(".banyan")
     }

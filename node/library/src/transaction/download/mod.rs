@@ -1,6 +1,6 @@
 //! A download on the disk: pieces come in any order, and at the end the package is put in place.
 
-mod for_mirror;
+mod for_received;
 pub(crate) mod writing;
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
@@ -10,8 +10,8 @@ use super::{
     home,
     intent::Target,
     inventory, layout,
-    mirror::{Site, Unfetched},
     receipt::RECEIPT,
+    received::{Site, Unfetched},
 };
 use crate::{
     attributes::{Attributes, is_private},
@@ -48,9 +48,9 @@ pub struct Download<S: Store> {
     unsynced: BTreeSet<usize>,
     /// The files that are hard links to those of the version in place. Nothing may be written to them.
     linked: BTreeSet<usize>,
-    /// The files that lie in a mirror already or are deferred, and so are left out of `new/`.
+    /// The files that lie in a received folder already or are deferred, and so are left out of `new/`.
     in_place: BTreeSet<usize>,
-    is_for_mirror: bool,
+    is_for_received: bool,
     /// The files that are created only when their piece comes. See [`is_made_late`].
     unmade: BTreeSet<usize>,
     /// The files that were created since the last checkpoint, and whose names are not durable.
@@ -99,7 +99,7 @@ impl<S: Store> Library<S> {
         &self,
         claim: Claim<S>,
         manifest: Arc<Manifest>,
-        mirror: Option<(&Site, &Unfetched)>,
+        received: Option<(&Site, &Unfetched)>,
     ) -> Result<Download<S>, TransactionError> {
         let name = &claim.name;
         let work = Work::new(Area::Get, name);
@@ -123,8 +123,8 @@ impl<S: Store> Library<S> {
             written: BTreeSet::new(),
             unsynced: BTreeSet::new(),
             linked: BTreeSet::new(),
-            in_place: mirror.iter().flat_map(|(_, it)| it.found.keys().chain(&it.deferred)).copied().collect(),
-            is_for_mirror: mirror.is_some(),
+            in_place: received.iter().flat_map(|(_, it)| it.found.keys().chain(&it.deferred)).copied().collect(),
+            is_for_received: received.is_some(),
             unmade: BTreeSet::new(),
             unnamed: Vec::new(),
             journal: None,
@@ -132,7 +132,7 @@ impl<S: Store> Library<S> {
             keeps_modes: true,
             broken: false,
         };
-        download.open(mirror)?;
+        download.open(received)?;
         Ok(download)
     }
 
@@ -214,7 +214,7 @@ impl<S: Store> Download<S> {
     /// The disk is full or fails.
     pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
-        if self.is_for_mirror {
+        if self.is_for_received {
             // A change of a folder's mode may end what it passes on to new files, so the private modes wait for the seal.
             return Ok(self.store().restrict(&self.work.dir, 0o700)?);
         }
@@ -404,14 +404,14 @@ impl<S: Store> Download<S> {
     }
 
     /// Creates the folders and the missing files, except those that are made late, and reads the journal.
-    fn open(&mut self, mirror: Option<(&Site, &Unfetched)>) -> Result<(), TransactionError> {
+    fn open(&mut self, received: Option<(&Site, &Unfetched)>) -> Result<(), TransactionError> {
         let (package, pieces) = (self.manifest.id(), self.manifest.piece_count());
         let (store, journal) = (&self.claim.library.store, self.work.journal());
         let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
         let mut have = journal::read(package, pieces, &text);
         let (new, version_file) = (self.work.fresh(), &self.claim.library.version_file);
         let is_fresh = store.metadata(&new)?.is_none();
-        if let Some((site, unfetched)) = mirror {
+        if let Some((site, unfetched)) = received {
             self.stage_folders(site, unfetched)?;
         }
         create_dirs(store, &new)?;

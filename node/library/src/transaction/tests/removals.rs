@@ -1,4 +1,4 @@
-//! Updates of mirrors: what they remove and keep, also after a crash.
+//! Updates of received folders: what they remove and keep, also after a crash.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::{
     link_list::{LINK_LIST, Link, LinkList},
     options::TransferOptions,
     store::sim::{Fault, Keep, What},
-    transaction::mirror::{Effects, Inner, Site, Survey, old_name},
+    transaction::received::{Effects, Inner, Site, Survey, old_name},
     version_file::Title,
 };
 
@@ -58,7 +58,7 @@ fn send_part(
     let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_options(options);
     let site = Site { top: "p".to_owned(), inner: String::new() };
-    let earlier = library.mirrors()?.pop().map_or_else(|| library.former_mirror("p"), |it| Ok(Some(it)))?;
+    let earlier = library.received_folders()?.pop().map_or_else(|| library.former_received("p"), |it| Ok(Some(it)))?;
     let (inner, mut survey) = (Inner::new(), Survey::default());
     let at = (&site, earlier.as_ref(), &inner);
     let title = Title::read(&origin.files["version.ini"], "version.ini").ok();
@@ -71,7 +71,7 @@ fn send_part(
         unfetched.deferred = files.filter(|file| deferred.contains(&manifest.files()[*file].path.as_str())).collect();
     }
     library.rebase("w", &manifest)?;
-    let mut download = library.download_for_mirror("w", manifest, (&site, &unfetched))?;
+    let mut download = library.download_for_received("w", manifest, (&site, &unfetched))?;
     for piece in download.have().missing().collect::<Vec<_>>() {
         download.write_piece(Instant::now(), piece, origin.piece(piece))?;
     }
@@ -130,7 +130,8 @@ fn crash_everywhere(base: &SimStore, (next, removal): (&Origin, Removal), after:
         for keep in [Keep::None, Keep::All, Keep::Names, Keep::Random(at), Keep::Random(!at)] {
             let disk = disk.lose_power(keep);
             let library = open(&disk);
-            let is_new = library.mirrors().expect("reads").iter().any(|it| it.receipt.manifest == next.manifest);
+            let is_new =
+                library.received_folders().expect("reads").iter().any(|it| it.receipt.manifest == next.manifest);
             assert_eq!(files(&disk, "p"), if is_new { after } else { &before }, "{removal:?} {at} {keep:?}");
             assert!(is_new || !is_done, "{removal:?} {at} {keep:?}");
         }
@@ -167,14 +168,14 @@ fn crash_at_any_step_of_changes_of_kind_loses_no_edit() {
 }
 
 #[test]
-fn crash_at_any_step_leaves_a_former_mirror_a_package_or_plain_files() {
+fn crash_at_any_step_leaves_a_former_received_a_package_or_plain_files() {
     let base = with_package(&sending(&["a=1", "b=2", "c=3"]), false);
     write(&base, "p/mine", b"4");
     crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Allowed), "a=1 b=5 mine=4");
 }
 
 #[test]
-fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
+fn edits_in_a_former_received_are_seen_and_kept_as_old_copies() {
     let base = with_package(&sending(&["a=1", "b=2"]), false);
     base.write_keeping_time("p/a", b"x");
     let version_file = "name=p\nversion=sent-by-abcdefgh\n; mine";
@@ -189,7 +190,7 @@ fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
 }
 
 #[test]
-fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_stay() {
+fn files_leave_the_subfolder_of_a_former_received_only_if_asked_and_excluded_ones_stay() {
     let disk = with_package(&sending(&["p/a=1", "p/b=2", "p/local/db=3"]), false);
     let library = open(&disk);
     let next = sending(&["a=1", "b=2"]);
@@ -368,7 +369,7 @@ fn damaged_record_and_id_are_set_aside() {
     for path in [&record, ".banyan/owner", ".banyan/lock"] {
         write(&disk, path, b"x");
     }
-    assert!(open(&disk).mirrors().expect("reads").is_empty());
+    assert!(open(&disk).received_folders().expect("reads").is_empty());
     assert!([".banyan/sent.damaged", ".banyan/owner.damaged"].iter().all(|it| read(&disk, it) == Some(b"x".to_vec())));
     assert_eq!(files(&disk, "p"), "a=1");
 }
@@ -441,7 +442,7 @@ fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
         |library: &Arc<Library<SimStore>>| send_with(library, &next, (Removal::Allowed, 1), options.clone()).is_ok();
     let before = files(&base, "p");
     after_every_crash(&base, &act, &|disk| {
-        let is_new = open(disk).mirrors().expect("reads")[0].receipt.manifest == next.manifest;
+        let is_new = open(disk).received_folders().expect("reads")[0].receipt.manifest == next.manifest;
         assert_eq!(files(disk, "p"), if is_new { "a=1 file=4 folder/x=5 own/keep.log=mine" } else { &before });
     });
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_library::{
-    Mirror, Sender,
+    ReceivedFolder, Sender,
     author::Author,
     catalog::{Entry, Holding},
     manifest::{Manifest, PackageId},
@@ -40,7 +40,7 @@ pub(crate) enum Content {
     Copy(Arc<Receipt>, Arc<Audit>),
     /// Sent: plain files, whose record lies outside of the folder. The audit lists those that differ from the record, and
     /// as `edited` those that a later sending of a part has replaced or removed.
-    Sent(Arc<Mirror>, Arc<Audit>),
+    Sent(Arc<ReceivedFolder>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
 }
@@ -50,7 +50,7 @@ impl Local {
         match &self.content {
             Content::Made(manifest, ..) => manifest.id(),
             Content::Copy(receipt, _) => receipt.manifest.id(),
-            Content::Sent(mirror, _) => mirror.receipt.manifest.id(),
+            Content::Sent(received, _) => received.receipt.manifest.id(),
             Content::Unknown(package) => *package,
         }
     }
@@ -59,7 +59,7 @@ impl Local {
         match &self.content {
             Content::Made(manifest, ..) => Some(manifest),
             Content::Copy(receipt, _) => Some(&receipt.manifest),
-            Content::Sent(mirror, _) => Some(&mirror.receipt.manifest),
+            Content::Sent(received, _) => Some(&received.receipt.manifest),
             Content::Unknown(_) => None,
         }
     }
@@ -75,7 +75,7 @@ impl Local {
     pub(crate) fn receipt(&self) -> Option<&Receipt> {
         match &self.content {
             Content::Copy(receipt, _) => Some(receipt),
-            Content::Sent(mirror, _) => Some(&mirror.receipt),
+            Content::Sent(received, _) => Some(&received.receipt),
             Content::Made(..) | Content::Unknown(_) => None,
         }
     }

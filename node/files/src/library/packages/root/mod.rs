@@ -6,7 +6,7 @@ mod changes;
 mod copies;
 mod downloads;
 mod local;
-mod mirrors;
+mod received_folders;
 mod removed;
 mod rewritten;
 mod scanning;
@@ -24,7 +24,7 @@ use std::{
 };
 
 use banyan_library::{
-    Mirror,
+    ReceivedFolder,
     manifest::{Manifest, PackageId},
     scan::{self, Index, ScanError},
     store::{Store, path_of, write_new},
@@ -87,7 +87,7 @@ pub(crate) struct Root {
     /// The packages, by folder.
     packages: Mutex<BTreeMap<String, Local>>,
     /// The records of what was sent, by the path of its top. Those that are there are also in `packages`.
-    mirrors: Mutex<BTreeMap<String, Arc<Mirror>>>,
+    received_folders: Mutex<BTreeMap<String, Arc<ReceivedFolder>>>,
     /// The problems and notes, by folder; folders without any are omitted.
     remarks: Mutex<BTreeMap<String, Remarks>>,
     /// The root's current faults that concern no single folder, each with its message.
@@ -151,7 +151,7 @@ impl Root {
             path,
             library,
             packages: Mutex::default(),
-            mirrors: Mutex::default(),
+            received_folders: Mutex::default(),
             remarks: Mutex::default(),
             faults: Mutex::default(),
             hashes: Mutex::new(Hashes::new(index)),
@@ -168,7 +168,7 @@ impl Root {
             operation_lock: tokio::sync::Mutex::default(),
             closed_token: CancellationToken::new(),
         };
-        root.load_mirrors();
+        root.load_received();
         Ok((Arc::new(root), recovered))
     }
 
@@ -235,7 +235,7 @@ impl Root {
         if folder.starts_with('.') || !self.is_folder(folder) {
             return Err(refused());
         }
-        if self.mirror(folder).is_some() {
+        if self.received(folder).is_some() {
             return Err(LibraryError::NotFound(format!("{folder} was sent; to share it as your own, first rename it")));
         }
         if self.library.fetched(folder)?.is_some() {
@@ -337,7 +337,7 @@ impl Root {
 
     /// Forgets `folder` if it no longer exists, or holds only what a removal has kept. Returns whether it is gone.
     pub(crate) fn forget_if_gone(&self, folder: &str) -> bool {
-        let is_gone = (!self.is_folder(folder) || self.has_kept_files(folder)) && self.mirror(folder).is_none();
+        let is_gone = (!self.is_folder(folder) || self.has_kept_files(folder)) && self.received(folder).is_none();
         if is_gone {
             self.packages().remove(folder);
             lock(&self.remarks).remove(folder);

@@ -91,9 +91,9 @@ impl Root {
             self.scanning.store(false, Ordering::Relaxed);
             return Ok(());
         };
-        let mirrors: BTreeSet<String> = lock(&self.mirrors).keys().cloned().collect();
+        let received_folders: BTreeSet<String> = lock(&self.received_folders).keys().cloned().collect();
         let is_there = |folder: &str| {
-            mirrors.contains(folder) || entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok()
+            received_folders.contains(folder) || entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok()
         };
         self.packages().retain(|folder, _| is_there(folder));
         lock(&self.remarks).retain(|folder, _| is_there(folder));
@@ -106,7 +106,7 @@ impl Root {
             hashes.saved_at = None;
         }
         let names = entries.into_iter().map(|entry| entry.name).filter(|name| !name.starts_with('.'));
-        let names = names.filter(|name| !mirrors.contains(name)).chain(mirrors.iter().cloned());
+        let names = names.filter(|name| !received_folders.contains(name)).chain(received_folders.iter().cloned());
         let mut due: Vec<(String, ScanReason)> = names.map(|name| (name, ScanReason::Quiet)).collect();
         due.retain(|(folder, _)| !lock(&self.changes).is_pending(folder));
         self.read_folders(&due, stop).map_err(|_| Interrupted)
@@ -223,11 +223,11 @@ impl Root {
         index: &mut Index,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<Reading, ReadError> {
-        if let Some(mirror) = self.mirror(folder) {
-            return Ok(Reading::Package(self.read_mirror(mirror)?));
+        if let Some(received) = self.received(folder) {
+            return Ok(Reading::Package(self.read_received(received)?));
         }
         let store = self.library.store();
-        // Only mirrors lie under hidden names or deeper down.
+        // Only received folders lie under hidden names or deeper down.
         if folder.starts_with('.') || folder.contains('/') {
             return Ok(Reading::Nothing);
         }
@@ -411,7 +411,7 @@ impl Root {
         let parts: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
         let [folder, inside @ ..] = &parts[..] else { return };
         if *folder != OWN_DIR {
-            self.on_change_in_mirrors(&parts);
+            self.on_change_in_received(&parts);
         }
         let change = match inside {
             _ if folder.starts_with('.') => return,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use banyan_library::{
-    Mirror,
+    ReceivedFolder,
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
     unpack::{Archives, Limits},
@@ -44,7 +44,7 @@ impl Receiver {
             && !install
             && let Some((root, folder, Local { content: Content::Sent(_, audit), .. })) = &here
             && !audit.is_damaged()
-            && root.has_mirrors_within(folder)
+            && root.has_received_within(folder)
         {
             job.note([format!("{} is here already, with parts that were sent later", job.name)]);
             return Ok(());
@@ -158,7 +158,7 @@ pub(crate) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     };
     let in_package = match &local.content {
         Content::Made(manifest, ..) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
-        Content::Sent(mirror, _) => verify_with_parts(root, mirror, &mut progress),
+        Content::Sent(received, _) => verify_with_parts(root, received, &mut progress),
         _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
     };
     if job.cancel.is_cancelled() {
@@ -186,13 +186,13 @@ pub(crate) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
 /// Rereads the files of `whole` and of its parts, and describes those that differ. Blocks.
 fn verify_with_parts(
     root: &Root,
-    whole: &Mirror,
+    whole: &ReceivedFolder,
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<String>, LibraryError> {
-    let mut clauses: Vec<String> = verify_mirror(root, whole, progress)?.into_iter().collect();
-    for (top, part) in root.mirrors_within(&whole.site.top) {
+    let mut clauses: Vec<String> = verify_received(root, whole, progress)?.into_iter().collect();
+    for (top, part) in root.received_within(&whole.site.top) {
         if part.is_part_of((&whole.site, Some(whole)), &top)
-            && let Some(damage) = verify_mirror(root, &part, progress)?
+            && let Some(damage) = verify_received(root, &part, progress)?
         {
             clauses.push(format!("in its part {top}: {damage}"));
         }
@@ -201,14 +201,14 @@ fn verify_with_parts(
 }
 
 /// Rereads the files of `mirror`, and describes those that differ. Blocks.
-fn verify_mirror(
+fn verify_received(
     root: &Root,
-    mirror: &Mirror,
+    received: &ReceivedFolder,
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<String>, LibraryError> {
-    let verified = Arc::new(root.library.verify_mirror(mirror, progress)?);
-    let unread = || LibraryError::Io(format!("{} cannot be read", mirror.site.top));
-    Ok(root.set_mirror(verified, false).ok_or_else(unread)?.damage())
+    let verified = Arc::new(root.library.verify_received(received, progress)?);
+    let unread = || LibraryError::Io(format!("{} cannot be read", received.site.top));
+    Ok(root.set_received(verified, false).ok_or_else(unread)?.damage())
 }
 
 /// Lists the files in which `found` differs from `known`; `None` if none differs.

@@ -1,0 +1,307 @@
+//! The end of receiving a sending: commits the update, serves the inbox and the program for arrivals, and notes the outcome.
+
+use std::{path::PathBuf, sync::Arc};
+
+use banyan_library::{
+    Applied, Changes, Effects, Made, Outcome, Sequel, Survey, TransferOptions, Unfetched, Update,
+    transaction::TransactionError,
+};
+use banyan_system::{lock, logging};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{
+    Coming, Fetched, SharedProgress,
+    answers::author_of,
+    preparing::Progress,
+    site::{Destination, superseded},
+};
+use crate::fs_store::text_of;
+use crate::library::{
+    error::LibraryError,
+    jobs::{Job, Phase},
+    packages::{Root, hop_on_disk},
+    receiver::{
+        Receiver,
+        arrival::Debt,
+        inbox::{has_other_names, note_link_in_inbox},
+    },
+};
+
+/// The beginning of the remark on old copies.
+pub(super) const WHAT_MAKES_WAY: &str = "what was changed there, or in the way,";
+
+/// The end of a commit.
+enum Committed {
+    All(Destination),
+    /// A part, or nothing if the received folder has changed during the download.
+    Less(Sequel),
+}
+
+/// Plans the update of the received folder at `to`. `None` if a file that the download has left out has changed. Blocks.
+pub(super) fn plan(
+    coming: &Coming,
+    to: &Destination,
+    made: Made,
+    known: (&mut Survey, Option<&Unfetched>),
+    keep_going: &dyn Fn() -> bool,
+) -> Result<Option<Update>, LibraryError> {
+    match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
+        Ok(mut update) => {
+            update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
+            // A revision that no node can hold must not take the place of the one in effect.
+            if !coming.options().record.is_empty()
+                && let Some(text) =
+                    update.dead_links().after("these links would lead nowhere; send it with --copy-unsafe-links:")
+            {
+                return Err(LibraryError::BadPackage(text));
+            }
+            to.check_parts(coming, update.overlaps())?;
+            match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| coming.is_older_than(part)) {
+                Some(newer) => Err(superseded(&to.root, newer)),
+                None => Ok(Some(update)),
+            }
+        }
+        Err(TransactionError::Incomplete(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Passes the remarks of `update` on to the sender.
+pub(super) fn remark_on(job: &Job, update: &Update) {
+    for remark in update.remarks() {
+        job.add_remark(remark.clone());
+    }
+}
+
+impl Coming {
+    /// The absolute path of the file or folder at `to`.
+    fn path_at(&self, to: &Destination) -> PathBuf {
+        let source = self.attributes().source_in_package(self.name());
+        to.root.path.join(to.site.place(to.site.path(&source).unwrap_or_default()))
+    }
+
+    /// Gives the job the outcome that the sender asks for.
+    pub(super) fn note_outcome(&self, job: &Job, to: &Destination, outcome: Outcome) {
+        let serial = self.attributes().terms().map_or(0, |terms| terms.serial);
+        let path = self.path_at(to).display().to_string();
+        let top = to.root.path.join(&to.site.top).display().to_string();
+        let earlier_sender = job.earlier_sender.get().copied().flatten();
+        job.set_outcome(Outcome { serial, path, top, earlier_sender, ..outcome });
+    }
+}
+
+impl Receiver {
+    /// Ends the job if the received folder holds the sending, and lacks at most its modes and dates. Returns whether it does.
+    pub(super) async fn commit_shallow(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        coming: &Coming,
+        to: &Destination,
+    ) -> Result<bool, LibraryError> {
+        if !to.has_had(coming) {
+            return Ok(false);
+        }
+        let Some(made) = coming.known_made(to) else { return Ok(false) };
+        let turn = self.turn_for(job, (&to.root, &to.site.top)).await?;
+        let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let touch_up = move |root: &Root| {
+            let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+            // Another sending may have had its turn meanwhile.
+            let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
+            let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
+            let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
+            let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
+            let is_change = update.changes().is_any();
+            if is_change {
+                receiver.owe_for(&running, &known, &at)?;
+            }
+            root.forget_received_in(update.record(), update.overlaps())?;
+            remark_on(&running, &update);
+            let mut effects = record(root, root.library.touch_up(update)?, true);
+            // The sender may not have heard the outcome of its command, as after a restart.
+            if !is_change
+                && let Some(before) = at.earlier.as_ref().and_then(|it| it.receipt.attributes.as_ref())
+                && let Some(told) = before.changes_of(known.attributes())
+            {
+                effects.changes = told;
+            }
+            Ok::<_, LibraryError>(Some(effects))
+        };
+        let Some(committed) = to.root.operate(&self.cx, touch_up).await? else { return Ok(false) };
+        let bytes = coming.receipt.manifest.bytes();
+        job.set_bytes(bytes, bytes);
+        job.note([format!("{} {} is here already", job.name, job.version)]);
+        self.conclude(job, (coming, to), committed, turn).await.map(|()| true)
+    }
+
+    /// Carries out the removals of the sending ahead of its download, which leaves out the `unfetched` files.
+    pub(super) async fn clear_away(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (coming, planned): (Coming, Destination),
+        unfetched: Unfetched,
+        progress: &SharedProgress,
+    ) -> Result<Sequel, LibraryError> {
+        let _turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
+        let (receiver, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
+        let root = Arc::clone(&planned.root);
+        let clear = move |root: &Root| {
+            let mut progress = lock(&progress);
+            let keep_going = || !job.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+            if let Some(to) = planned.chosen_again(&receiver.packages.writable_roots()?, &coming)?
+                && let Some(made) = coming.known_made(&to)
+                && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &keep_going)?
+            {
+                let changes = root.library.clear_away(update, &unfetched)?;
+                return Ok(progress.reception.handle_cleared(changes));
+            }
+            Ok(progress.reception.handle_overtaken())
+        };
+        root.operate(&self.cx, clear).await
+    }
+
+    /// Commits the complete download `fetched`, which was made for the received folder at `planned`.
+    pub(super) async fn commit(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (coming, planned): (Coming, Destination),
+        fetched: Fetched,
+        progress: &SharedProgress,
+    ) -> Result<Sequel, LibraryError> {
+        let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
+        job.set_running(Phase::Committing);
+        let (receiver, running, known, so_far) =
+            (Arc::clone(self), Arc::clone(job), coming.clone(), Arc::clone(progress));
+        let root = Arc::clone(&planned.root);
+        let commit = move |_: &Root| receiver.commit_download(&running, (known, &planned), fetched, &mut lock(&so_far));
+        let to = match root.operate(&self.cx, commit).await? {
+            Committed::All(to) => to,
+            Committed::Less(sequel) => return Ok(sequel),
+        };
+        self.packages.remove_partial(job.package);
+        let effects = lock(progress).reception.take_effects();
+        let Changes { added, changed, removed, .. } = effects.changes;
+        job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
+        self.conclude(job, (&coming, &to), effects, turn).await.map(|()| Sequel::Done)
+    }
+
+    /// The part of [`Self::commit`] during which nothing else changes the root. Blocks.
+    fn commit_download(
+        &self,
+        job: &Job,
+        (coming, planned): (Coming, &Destination),
+        Fetched { mut download, work, unfetched }: Fetched,
+        progress: &mut Progress,
+    ) -> Result<Committed, LibraryError> {
+        if job.first_offer.get().is_some() {
+            download.set_attributes(coming.attributes())?;
+        }
+        let Some(to) = planned.chosen_again(&self.packages.writable_roots()?, &coming)? else {
+            return Ok(Committed::Less(progress.reception.handle_overtaken()));
+        };
+        to.check_users_folder(&coming, &unfetched)?;
+        let made = download.seal()?;
+        let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();
+        let coming = self.without_hidden_copies(coming, &to);
+        let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), &keep_going)? else {
+            return Ok(Committed::Less(progress.reception.handle_overtaken()));
+        };
+        if !keep_going() {
+            return Err(LibraryError::Cancelled);
+        }
+        let is_last = progress.reception.is_last(&unfetched);
+        if is_last {
+            if update.changes().is_any() || progress.reception.has_begun() || !to.has_had(&coming) {
+                self.owe_for(job, &coming, &to)?;
+            }
+            remark_on(job, &update);
+        }
+        to.root.forget_received_in(update.record(), update.overlaps())?;
+        let applied = match download.commit_update(update) {
+            Err(TransactionError::Incomplete(_)) => return Ok(Committed::Less(progress.reception.handle_overtaken())),
+            applied => applied?,
+        };
+        let effects = record(&to.root, applied, unfetched.deferred.is_empty());
+        if let Err(error) = to.root.save_purpose(&work, None) {
+            logging::warn!(name = job.name, %error, "cannot record that a download has ended");
+        }
+        let files = (0..coming.receipt.manifest.files().len()).filter(|file| coming.is_from_source(*file));
+        Ok(match progress.reception.handle_committed(&unfetched, files, effects) {
+            Sequel::Done => Committed::All(to),
+            sequel => Committed::Less(sequel),
+        })
+    }
+
+    /// Lets a single file be replaced without an old copy if the inbox shares it. The user's changes stay there.
+    pub(super) fn without_hidden_copies(&self, mut coming: Coming, to: &Destination) -> Coming {
+        if self.inbox.is_some() && to.earlier.as_ref().is_some_and(|earlier| has_other_names(&to.root, earlier)) {
+            let options = TransferOptions { overwrite: true, ..coming.options().clone() };
+            coming.receipt.attributes = Some(coming.attributes().clone().with_options(options));
+        }
+        coming
+    }
+
+    /// Records that the program for arrivals is owed for `coming`, if that was pushed or is caught up with. Blocks.
+    fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
+        // A job that has resumed after a restart has only the options that were saved.
+        let is_missed = job.options.get().is_some() || (!coming.options().name.is_empty() && !to.has_had(coming));
+        let missed = if is_missed { author_of(&coming.receipt) } else { None };
+        match coming.pushed_by.or(missed) {
+            Some(sender) => self.owe(&to.root, Debt::new(job, &to.site.top, sender)),
+            None => Ok(()),
+        }
+    }
+
+    /// Tells of the update, puts a single file into the inbox, and runs the program for arrivals if that is owed.
+    async fn conclude(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (coming, to): (&Coming, &Destination),
+        effects: Effects,
+        turn: OwnedMutexGuard<()>,
+    ) -> Result<(), LibraryError> {
+        let (shortfall, stayed) = (effects.shortfall("has arrived"), effects.remark_on_stayed());
+        let Effects { changes, set_aside, postpones_removals, .. } = effects;
+        self.packages.refresh();
+        coming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
+        for remark in [set_aside.after(&format!("{WHAT_MAKES_WAY} is now")), stayed].into_iter().flatten() {
+            job.note(job.view().note.into_iter().chain([remark.clone()]));
+            job.add_remark(remark);
+        }
+        let (receiver, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let deliver = move || {
+            if let Some(text) = shortfall {
+                // The program must not run on a part. The sending that completes the folder owes it anew.
+                at.root.strike_debt(&at.site.top, running.package)?;
+                return Err(failure(&running, text, postpones_removals));
+            }
+            let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
+            let owe = || receiver.owe_for(&running, &coming, &at);
+            let delivered =
+                receiver.deliver((&at.root, &at.site.top), coming.options().overwrite, (&owe, &keep_going))?;
+            let Some(delivered) = delivered else { return Ok(false) };
+            delivered.tell(&running, "is now");
+            running.delivered.get_or_init(|| delivered.place);
+            Ok(delivered.is_new)
+        };
+        if self.cx.blocking(deliver).await? {
+            let top = to.site.top.clone();
+            to.root.operate(&self.cx, move |root| note_link_in_inbox(root, &top)).await;
+        }
+        self.pay_for(job, (&to.root, &to.site.top), turn).await
+    }
+}
+
+/// Lets `root` list the received folder that an update has left, which `has_all` files unless some were deferred. Blocks.
+fn record(root: &Root, Applied { received, effects }: Applied, has_all: bool) -> Effects {
+    root.set_received(Arc::new(received), has_all && effects.is_whole());
+    effects
+}
+
+/// The error with `text` on the paths that fail.
+pub(crate) fn failure(job: &Job, mut text: String, postpones_removals: bool) -> LibraryError {
+    if postpones_removals {
+        text += "; until then, files that were removed from the source are kept";
+    }
+    LibraryError::Io(job.with_remarks(text))
+}

@@ -1,0 +1,345 @@
+//! Chooses the place of a sending at this node: the path that its name and its options give, or none.
+//!
+//! A sender can name only places within a library, and outside of its packages.
+
+use std::{path::Path, sync::Arc};
+
+use banyan_gossip::PeerId;
+use banyan_library::{
+    Inner, ReceivedFolder, SUPERSEDED, Sender, Site, Unfetched, fold,
+    path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
+    store::{Kind, Store, parts, path_of},
+    version_file::{VERSION_FILE, is_called},
+};
+use banyan_system::platform::files::canonical;
+
+use super::{Coming, answers::author_of};
+use crate::library::{
+    error::LibraryError,
+    packages::{Root, folder_for},
+};
+
+/// Deepest nesting of the folder that a sender names. The store walks 256 levels, and a source has up to 240.
+const INTO_DEPTH_MAX: usize = 12;
+
+/// The place of a sending, and the records of what was sent there before.
+#[derive(Debug, Clone)]
+pub(crate) struct Destination {
+    pub(super) root: Arc<Root>,
+    pub(super) site: Site,
+    pub(super) earlier: Option<Arc<ReceivedFolder>>,
+    pub(super) inner: Inner,
+    /// Whether anything but an empty folder is there.
+    is_occupied: bool,
+}
+
+impl Destination {
+    /// The site and the records, as the library's operations take them.
+    pub(super) fn at(&self) -> (&Site, Option<&ReceivedFolder>, &Inner) {
+        (&self.site, self.earlier.as_deref(), &self.inner)
+    }
+
+    /// Whether there is nothing to compare the sending with.
+    pub(super) const fn is_new(&self) -> bool {
+        self.earlier.is_none() && !self.is_occupied
+    }
+
+    /// Whether the last sending to this place had the same content as `coming`.
+    pub(super) fn has_had(&self, coming: &Coming) -> bool {
+        self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
+    }
+
+    /// Who else than the sender of `coming` has last sent something that is here: the whole, or a part that it affects.
+    pub(super) fn colleague(&self, coming: &Coming) -> Option<PeerId> {
+        let mut received_folders: Vec<&Arc<ReceivedFolder>> = self.earlier.iter().chain(self.parts(coming)).collect();
+        received_folders.retain(|received| sender_of(received).as_ref() != Some(&coming.sender));
+        author_of(&received_folders.into_iter().max_by_key(|received| received.begun_ms)?.receipt)
+    }
+
+    fn parts(&self, coming: &Coming) -> impl Iterator<Item = &Arc<ReceivedFolder>> {
+        let whole = (&self.site, self.earlier.as_deref());
+        let parts = self.inner.iter().filter(move |(top, inner)| inner.is_part_of(whole, top));
+        parts.filter(|(top, part)| part.is_affected_by((&self.site, &coming.receipt), top)).map(|(_, part)| part)
+    }
+
+    /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
+    pub(super) fn choose(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
+        let to = match &coming.options().into {
+            _ if !coming.attributes().was_pushed() => Self::of_fetched(roots, coming)?,
+            Some(into) => Self::within(roots, into, coming)?,
+            None => Self::by_name(roots, coming)?,
+        };
+        match &to.earlier {
+            Some(earlier) if coming.is_older_than(earlier) => Err(superseded(&to.root, earlier)),
+            _ => Ok(to),
+        }
+    }
+
+    /// This place as it is now: another sending or a user may have changed it. `None` if `coming` now goes elsewhere. Blocks.
+    pub(super) fn chosen_again(&self, roots: &[Arc<Root>], coming: &Coming) -> Result<Option<Self>, LibraryError> {
+        let to = Self::choose(roots, coming)?;
+        Ok((to.site == self.site && Arc::ptr_eq(&to.root, &self.root)).then_some(to))
+    }
+
+    /// Fails if the place holds what was never sent, unless that is mostly the `unfetched` files of `coming`.
+    pub(super) fn check_users_folder(&self, coming: &Coming, unfetched: &Unfetched) -> Result<(), LibraryError> {
+        let is_users = self.earlier.is_none() && self.is_occupied;
+        if is_users && !coming.options().adopt && !unfetched.is_most_of(&coming.receipt.manifest) {
+            return Err(self.stranger(coming));
+        }
+        Ok(())
+    }
+
+    /// Fails if one of the inner received folders at `tops` is something else from another sender.
+    pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
+        for top in tops {
+            let part = &self.inner[top];
+            if coming.options().adopt
+                || coming.options().exact
+                || part.is_part_of((&self.site, self.earlier.as_deref()), top)
+            {
+                continue;
+            }
+            let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
+            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_akin(&site, &coming.receipt.manifest) {
+                return Err(Self { site, ..self.clone() }.stranger(coming));
+            }
+        }
+        Ok(())
+    }
+
+    /// The place of a sending that this node's user has asked for: the received folder that holds it, or an older sending of it, or
+    /// else its name. A peer that passes it on can name a new folder only within a received folder.
+    fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
+        let into = coming.options().into.as_deref();
+        let in_place = held_for(roots, coming.name(), into);
+        // The same content may lie in another place too.
+        if !coming.options().name.is_empty() {
+            match (&in_place, into) {
+                (Some((root, held)), _) if held.receipt.manifest != coming.receipt.manifest => {
+                    return Self::at_path(root, held.site.top.clone(), coming);
+                }
+                (None, Some(into)) if received_around(roots, into).is_some() => {
+                    return Self::within(roots, into, coming);
+                }
+                _ => {}
+            }
+        }
+        for root in roots {
+            if let Some(held) =
+                root.all_received().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
+            {
+                return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), coming)? });
+            }
+        }
+        match (in_place, into) {
+            (Some((root, held)), _) => Self::at_path(&root, held.site.top.clone(), coming),
+            (None, Some(into)) if received_around(roots, into).is_some() => Self::within(roots, into, coming),
+            (None, _) => Self::by_name(roots, coming),
+        }
+    }
+
+    /// The place of a sending into the folder `into`.
+    fn within(roots: &[Arc<Root>], into: &str, coming: &Coming) -> Result<Self, LibraryError> {
+        let (roots, above) = resolve(roots, into)?;
+        let top = path_of(&above, coming.name());
+        if !is_name(coming.name()) || !is_open_to_senders(&top) {
+            return Err(LibraryError::NotOwned(format!(
+                "it reserves the name {top}, or its disk cannot store that name"
+            )));
+        }
+        let root = roots.iter().find(|root| root.path.join(&top).symlink_metadata().is_ok()).or(roots.first());
+        let root = root.ok_or(LibraryError::Unavailable)?;
+        let first = top.split('/').next().unwrap_or_default();
+        if first != top && root.received(first).is_none() && root.is_package(first) {
+            return Err(LibraryError::NotOwned(format!(
+                "{} would be inside a package",
+                root.path.join(&top).display()
+            )));
+        }
+        Self::at_path(root, top, coming)
+    }
+
+    /// The place of a sending that names no folder.
+    fn by_name(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
+        let name = coming.name();
+        let name = if is_name(name) && is_open_to_senders(name) { name.to_owned() } else { folder_for(name) };
+        let mut root = roots.iter().find(|root| root.sent_to(&name).is_some());
+        if root.is_none() && coming.options().adopt {
+            root = roots.iter().find(|root| root.path.join(&name).symlink_metadata().is_ok());
+        }
+        let chosen = Self::at_path(root.or(roots.first()).ok_or(LibraryError::Unavailable)?, name.clone(), coming);
+        if root.is_some() && chosen.is_ok() {
+            return chosen;
+        }
+        // An earlier sending may lie under another name: see `legacy`.
+        for root in roots {
+            let mut tops: Vec<String> = root.all_received().iter().map(|received| received.site.top.clone()).collect();
+            tops.push(root.folder_for_title(&coming.title().name, Some(&coming.sender)));
+            tops.retain(|top| !top.contains('/') && *top != name);
+            if let Some(top) = tops.into_iter().find(|top| root.sent_to(top).is_some_and(|it| is_own(&it, coming))) {
+                return Self::at_path(root, top, coming);
+            }
+        }
+        chosen
+    }
+
+    /// The place `top` in `root`. Fails if a package is there, or something else of that name from another sender.
+    fn at_path(root: &Arc<Root>, top: String, coming: &Coming) -> Result<Self, LibraryError> {
+        let store = root.library.store();
+        let earlier = root.sent_to(&top);
+        let is_occupied = match store.metadata(&top)? {
+            Some(found) => found.kind != Kind::Dir || !store.list(&top).is_ok_and(|names| names.is_empty()),
+            None => false,
+        };
+        if earlier.is_none() && (root.is_package(&top) || root.is_reserved_for_package(&top)) {
+            let way_out = if coming.attributes().was_pushed() { "; use --as to choose another name" } else { "" };
+            return Err(LibraryError::NotOwned(format!("{} is a package{way_out}", root.path.join(top).display())));
+        }
+        let mut inner = coming.attributes().source_in_package(coming.name());
+        // A single file has a folder of its own unless its sender names one. A nested folder stays so: see `legacy`.
+        let is_put_into = coming.options().into.is_some()
+            && (coming.attributes().was_pushed()
+                || top.contains('/')
+                || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
+        let has_own_folder = coming.attributes().is_single_file() && !is_put_into;
+        if has_own_folder || earlier.as_ref().is_some_and(|earlier| earlier.is_nested_at(&inner)) {
+            inner.clear();
+        }
+        let to = Self {
+            root: Arc::clone(root),
+            inner: root.received_within(&top),
+            site: Site { top, inner },
+            earlier,
+            is_occupied,
+        };
+        if let Some(earlier) = &to.earlier
+            && to.is_occupied
+            && !coming.options().adopt
+            && sender_of(earlier).as_ref() != Some(&coming.sender)
+            && !earlier.is_akin(&to.site, &coming.receipt.manifest)
+        {
+            return Err(to.stranger(coming));
+        }
+        Ok(to)
+    }
+
+    /// The error for a place that holds something else than `coming`.
+    fn stranger(&self, coming: &Coming) -> LibraryError {
+        let mut text =
+            format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
+        if coming.attributes().was_pushed() {
+            text += "; use --as to choose another name, or --adopt to update this folder";
+        }
+        LibraryError::NotOwned(text)
+    }
+}
+
+/// The error for a sending that began before that of `newer`.
+pub(super) fn superseded(root: &Root, newer: &ReceivedFolder) -> LibraryError {
+    let path = root.path.join(&newer.site.top);
+    let whose = sender_of(newer).map(|sender| format!(", {}", sender.version())).unwrap_or_default();
+    LibraryError::Changed(format!("{} {SUPERSEDED}{whose}", path.display()))
+}
+
+/// The innermost received folder that is the folder `into`, or holds it. Blocks.
+pub(super) fn received_around(roots: &[Arc<Root>], into: &str) -> Option<Arc<ReceivedFolder>> {
+    let (roots, folder) = resolve(roots, into).ok()?;
+    let inside = format!("{folder}/");
+    inside.rmatch_indices('/').find_map(|(at, _)| roots.iter().find_map(|root| root.received(&inside[..at])))
+}
+
+/// The received folder for sendings called `name` into the folder `into`: at that path, or where this node has fetched one. Blocks.
+pub(super) fn held_for(
+    roots: &[Arc<Root>],
+    name: &str,
+    into: Option<&str>,
+) -> Option<(Arc<Root>, Arc<ReceivedFolder>)> {
+    let meant = match into {
+        Some(into) => resolve(roots, into).ok().map(|(_, above)| path_of(&above, name)),
+        None => Some(name.to_owned()),
+    };
+    roots.iter().find_map(|root| {
+        let fetched = root.received(name).filter(|received| received.options.into.as_deref() == into);
+        Some((Arc::clone(root), meant.as_ref().and_then(|top| root.sent_to(top)).or(fetched)?))
+    })
+}
+
+/// Whether anything called `name` is in the folder `into`. Blocks.
+pub(super) fn occupies(roots: &[Arc<Root>], into: Option<&str>, name: &str) -> bool {
+    let Ok((roots, above)) = resolve(roots, into.unwrap_or_default()) else { return false };
+    is_name(name)
+        && roots.iter().any(|root| matches!(root.library.store().metadata(&path_of(&above, name)), Ok(Some(_))))
+}
+
+/// The node that has sent what `mirror` holds.
+pub(super) fn sender_of(received: &ReceivedFolder) -> Option<Sender> {
+    Sender::of_package(received.receipt.title.as_ref()?, &received.receipt.manifest, &received.receipt.authors)
+}
+
+/// Whether `mirror` holds an earlier sending of the same name from the same sender as `coming`.
+fn is_own(received: &ReceivedFolder, coming: &Coming) -> bool {
+    received.receipt.title.as_ref().is_some_and(|title| title.name == coming.title().name)
+        && sender_of(received).as_ref() == Some(&coming.sender)
+}
+
+/// The roots that the folder `into` may lie in, and its path within them.
+pub(super) fn resolve(roots: &[Arc<Root>], into: &str) -> Result<(Vec<Arc<Root>>, String), LibraryError> {
+    let outside = || {
+        let open: Vec<String> = roots.iter().map(|root| root.path.display().to_string()).collect();
+        LibraryError::NotOwned(format!("{into} is outside its shared folders: {}", open.join(", ")))
+    };
+    let mut meant = roots.to_vec();
+    let mut rest = Path::new(into);
+    if rest.has_root() {
+        let is_root = |above: &Path| canonical(above).ok().and_then(|path| roots.iter().find(|it| it.path == path));
+        let (above, root) = rest.ancestors().find_map(|above| Some((above, is_root(above)?))).ok_or_else(outside)?;
+        meant = vec![Arc::clone(root)];
+        rest = rest.strip_prefix(above).map_err(|_| outside())?;
+    }
+    let names: Vec<&str> = rest.iter().filter_map(|name| name.to_str()).filter(|name| *name != ".").collect();
+    if !names.iter().all(|name| is_name(name)) {
+        return Err(outside());
+    }
+    if names.len() > INTO_DEPTH_MAX {
+        return Err(LibraryError::NotOwned(format!("{into} has more than {INTO_DEPTH_MAX} levels")));
+    }
+    Ok((meant, names.join("/")))
+}
+
+/// Whether `name` is one name that this system can hold.
+fn is_name(name: &str) -> bool {
+    let suits_windows = PackagePath::new(name).is_ok_and(|path| !path.is_foreign_to_windows());
+    parts(name).is_ok_and(|parts| parts.len() == 1) && name.len() <= PART_BYTES_MAX && (cfg!(unix) || suits_windows)
+}
+
+/// Whether something at `top` can be taken neither for the library's own files nor for the version file of a package.
+fn is_open_to_senders(top: &str) -> bool {
+    let names: Vec<&str> = top.split('/').collect();
+    // Disks of Windows know the library's folder by a short name too.
+    let is_own = |name: &&str| {
+        fold(name).starts_with(OWN_PREFIX)
+            || (name.contains('~') && PackagePath::new(name).is_ok_and(|path| path.is_foreign_to_windows()))
+    };
+    !names.iter().any(is_own) && !matches!(names[..], [_, name] if is_called(name, VERSION_FILE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_leads_out_of_the_library_or_into_its_own_files() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let roots = [Root::open(dir.path()).expect("opens").0];
+        let inside = |into: &str| resolve(&roots, into).ok().map(|(_, path)| path);
+        let library = roots[0].path.display();
+        assert_eq!(inside("./a//b/").as_deref(), Some("a/b"));
+        assert_eq!(inside(&format!("{library}/a")).as_deref(), Some("a"));
+        for into in ["..", "a/../..", "/", &format!("{library}/.."), &format!("{library}x/a"), &"a/".repeat(13)] {
+            assert_eq!(inside(into), None, "{into}");
+        }
+        assert!([".banyan/x", ".BANYAN", "BANYAN~1/x", "a/version.ini"].iter().all(|top| !is_open_to_senders(top)));
+        assert!([".config", "local", "a/b/version.ini"].iter().all(|top| is_open_to_senders(top)));
+    }
+}

@@ -1,0 +1,155 @@
+//! Compares a received folder with its record, and removes it.
+
+use std::{collections::BTreeSet, io};
+
+use super::{
+    Inner, Library, ReceivedFolder, Stamp, Survey, TransactionError, inner_folder_of,
+    survey::{Look, see, see_all},
+};
+use crate::{
+    changes::Item,
+    store::{Kind, Status, Store, StoreError},
+    transaction::{Audit, Listing},
+};
+
+impl ReceivedFolder {
+    /// The first names of the manifest's files, each with its index there.
+    fn files(&self) -> (Vec<usize>, Vec<&str>) {
+        self.names.iter().enumerate().filter_map(|(file, name)| Some((file, name.as_deref()?))).unzip()
+    }
+}
+
+impl Audit {
+    /// Counts what differs within the `inner` received folders as edited, since it is on their records.
+    pub fn excuse_parts(&mut self, inner: &Inner) {
+        let tops: BTreeSet<String> = inner.keys().cloned().collect();
+        let is_in_part = |path: &mut String| inner_folder_of(&tops, path).is_some();
+        self.edited.extend(self.missing.extract_if(.., is_in_part));
+        self.edited.extend(self.changed.extract_if(.., is_in_part));
+    }
+}
+
+impl<S: Store> Library<S> {
+    /// The files of the last sending that are missing in `mirror`, or seem changed by their stamps. Reads none.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn audit_received(&self, received: &ReceivedFolder) -> Result<Audit, TransactionError> {
+        let (files, paths) = received.files();
+        let mut audit = Audit::default();
+        for ((file, path), seen) in files.into_iter().zip(&paths).zip(see_all(&self.store, &received.site, &paths)?) {
+            match seen {
+                None => audit.missing.push(received.site.shown(path)),
+                Some(seen) if !received.is_unchanged(file, &seen.found) => {
+                    audit.changed.push(received.site.shown(path))
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(audit)
+    }
+
+    /// Reads every file of the last sending. Returns the record with what was learned, which is saved.
+    ///
+    /// # Errors
+    /// `progress` has returned `false`, or the disk fails.
+    pub fn verify_received(
+        &self,
+        received: &ReceivedFolder,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<ReceivedFolder, TransactionError> {
+        let (files, paths) = received.files();
+        let seen = see_all(&self.store, &received.site, &paths)?;
+        let survey = &mut Survey::default();
+        let mut look = Look { store: &self.store, site: &received.site, earlier: None, survey, progress };
+        let mut verified = received.clone();
+        for ((file, path), seen) in files.into_iter().zip(paths).zip(seen) {
+            let sent = &received.receipt.manifest.files()[file];
+            let item = Item::File(sent.size, sent.root);
+            let (Some(seen), Some(entry)) = (seen, verified.entries.get_mut(path)) else { continue };
+            if entry.item == item {
+                entry.stamp = look.holds(path, &seen, &item)?.then(|| Stamp::of(&seen));
+            }
+        }
+        if verified.entries != received.entries && self.read_only.is_none() {
+            self.save_received(&verified)?;
+        }
+        Ok(verified)
+    }
+
+    /// Notes that the node has just given the files of `mirror` further names, which changes their ctimes but not their
+    /// content. Returns the new record, which is saved.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn note_linked(&self, received: &ReceivedFolder) -> Result<ReceivedFolder, TransactionError> {
+        let mut noted = received.clone();
+        for (path, entry) in &mut noted.entries {
+            if let Some(stamp) = &mut entry.stamp
+                && let Some(seen) = see(&self.store, &received.site.place(path))?
+                && stamp.fits(&seen.found)
+            {
+                *stamp = Stamp::of(&seen);
+            }
+        }
+        self.save_received(&noted)?;
+        Ok(noted)
+    }
+
+    /// Removes what was sent into `mirror` and is unchanged, and then its record. The `inner`
+    /// received folders stay. Returns the names that are left in its top.
+    ///
+    /// # Errors
+    /// The library is read-only, or the disk fails. The record then stays.
+    pub fn remove_received(&self, received: &ReceivedFolder, inner: &Inner) -> Result<Listing, TransactionError> {
+        if let Some(reason) = &self.read_only {
+            return Err(TransactionError::ReadOnly(reason.clone()));
+        }
+        let (store, site) = (&self.store, &received.site);
+        let inner: BTreeSet<String> = inner.keys().cloned().collect();
+        let own = received.entries.iter().filter(|(path, _)| inner_folder_of(&inner, path).is_none());
+        let mut read_only = Vec::new();
+        for (path, _) in own.clone().filter(|(_, entry)| entry.item == Item::Folder) {
+            if let Some(Status { found, mode: Some(mode), .. }) = see(store, &site.place(path))?
+                && found.kind == Kind::Dir
+                && mode & 0o700 != 0o700
+            {
+                store.set_mode(&site.place(path), mode | 0o700)?;
+                read_only.push((site.place(path), mode));
+            }
+        }
+        let survey = &mut Survey::default();
+        let mut look = Look { store, site, earlier: Some(received), survey, progress: &mut |_| true };
+        for (path, entry) in own.rev() {
+            let place = site.place(path);
+            let Some(seen) = see(store, &place)? else { continue };
+            if !look.surely_holds(path, &seen, &entry.item)? {
+                continue;
+            }
+            if seen.found.kind != Kind::Dir {
+                store.remove_file(&place)?;
+            } else if store.list(&place)?.is_empty() {
+                match store.remove_dir(&place) {
+                    // A mount point is the user's.
+                    Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => {}
+                    removed => removed?,
+                }
+            }
+        }
+        for (place, mode) in read_only.into_iter().rev() {
+            if store.metadata(&place)?.is_some() {
+                store.set_mode(&place, mode)?;
+            }
+        }
+        let mut left = Listing::default();
+        match see(store, &site.top)? {
+            Some(top) if top.found.kind == Kind::Dir => {
+                left.extend(store.list(&site.top)?.into_iter().map(|entry| entry.name));
+            }
+            Some(_) => left.push(site.shown("")),
+            None => {}
+        }
+        self.delete_record(&site.top)?;
+        Ok(left)
+    }
+}

@@ -1,0 +1,172 @@
+//! The *forecast* of a dry run: goes through the steps of a plan as the commit would, and changes nothing.
+
+use std::{collections::BTreeSet, io};
+
+use super::{
+    Effects, Entry, Library, TransactionError, Update,
+    apply::{LINK_FAULT, MODE_FAULT, fault},
+    effects::Tally,
+    old_copies,
+    plan::Replaces,
+    survey::{check_comparable, nearest_folder, see},
+};
+use crate::{
+    changes::{Change, Item},
+    store::{Kind, Store, StoreError, parent, path_of},
+    transaction::legacy,
+    version_file::VERSION_FILE,
+};
+
+/// The mode bit of a folder in which only owners may remove a name.
+const STICKY: u32 = 0o1000;
+
+/// The state of a forecast. All paths begin at the received folder's top.
+struct Forecast<'a, S> {
+    store: &'a S,
+    update: &'a Update,
+    /// The folders that the node would open for itself.
+    opened: BTreeSet<&'a str>,
+    /// The folders that would be new, and so be empty and the node's own.
+    made: BTreeSet<&'a str>,
+    tally: Tally,
+}
+
+impl<S: Store> Library<S> {
+    /// What `update` would do now, and the changes path by path. The path of a folder ends with a slash.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn forecast(&self, update: &Update) -> Result<(Effects, Vec<(Change, String)>), TransactionError> {
+        let (steps, site) = (&update.steps, &update.received.site);
+        let mut forecast = Forecast {
+            store: &self.store,
+            update,
+            opened: BTreeSet::new(),
+            made: BTreeSet::new(),
+            tally: Tally::default(),
+        };
+        for (path, ..) in &steps.opened {
+            if forecast.is_own(path)? {
+                forecast.opened.insert(path);
+            }
+        }
+        if steps.is_version_file_edited && legacy::received_folders::has_version_file(&self.store, &site.top)? {
+            let result = forecast.set_aside(VERSION_FILE);
+            forecast.tally.note("", result);
+        }
+        let mut put = BTreeSet::new();
+        for (path, replaces) in steps.stages(&update.tree).concat() {
+            if !forecast.tally.hold(path, steps) {
+                let result = forecast.put(path, replaces);
+                forecast.tally.note(path, result);
+            }
+            put.insert(path);
+        }
+        if !forecast.tally.postpone(steps) {
+            forecast.remove_all(&steps.removals);
+        }
+        // A change without a put is one of the mode.
+        for planned in steps.planned.iter().filter(|it| it.change == Change::Changed && !put.contains(&it.path)) {
+            if !forecast.is_own(&planned.path)? {
+                forecast.tally.note(&planned.path, Err(fault(&planned.path, MODE_FAULT)));
+            }
+        }
+        let tally = forecast.tally;
+        let listed =
+            steps.planned.iter().filter(|it| tally.happens(it)).map(|it| (it.change, it.shown(site))).collect();
+        let changes = tally.count(&steps.planned, steps.kept);
+        Ok((tally.into_effects(changes, steps), listed))
+    }
+}
+
+impl<'a, S: Store> Forecast<'a, S> {
+    fn place(&self, path: &str) -> String {
+        self.update.received.site.place(path)
+    }
+
+    fn is_own(&self, path: &str) -> Result<bool, StoreError> {
+        Ok(see(self.store, &self.place(path))?.is_none_or(|seen| seen.is_own))
+    }
+
+    /// Whether `path` is a folder that holds more than what has been removed.
+    fn holds_more(&self, path: &str) -> bool {
+        let names = self.store.list(&self.place(path)).unwrap_or_default();
+        names.iter().any(|entry| !self.tally.removed.contains(&path_of(path, &entry.name)))
+    }
+
+    /// Checks that the node may make, replace or remove the name `path`.
+    fn check_rights(&self, path: &str) -> Result<(), StoreError> {
+        let place = self.place(path);
+        let folder = nearest_folder(self.store, parent(&place))?;
+        if let Some(inside) = self.update.received.site.within(folder)
+            && self.opened.contains(inside)
+        {
+            return Ok(());
+        }
+        self.store.check_writable(folder)?;
+        if !folder.is_empty()
+            && see(self.store, folder)?.is_some_and(|it| !it.is_own && it.mode.unwrap_or(0) & STICKY != 0)
+            && !self.is_own(path)?
+        {
+            return Err(StoreError::from_io(path, io::ErrorKind::PermissionDenied.into()));
+        }
+        Ok(())
+    }
+
+    /// Checks that the node can tell whether `entry` is still at `path`, and whether a folder there is empty.
+    fn check_sight(&self, path: &str, entry: &Entry) -> Result<(), StoreError> {
+        let place = self.place(path);
+        match see(self.store, &place)? {
+            Some(seen) if seen.found.kind != Kind::Dir => check_comparable(self.store, &place, &seen, entry),
+            Some(_) if !self.opened.contains(path) => self.store.list(&place).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
+        let aside = old_copies::free_place(self.store, self.update.at(), path)?;
+        self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
+        Ok(())
+    }
+
+    fn remove_all(&mut self, removals: &[(String, Entry)]) {
+        for (path, entry) in removals {
+            if self.tally.note(path, self.check_sight(path, entry))
+                && !self.holds_more(path)
+                && self.tally.note(path, self.check_rights(path))
+            {
+                self.tally.removed.insert(path.clone());
+            } else {
+                self.tally.note_unremoved(path, &entry.item, &self.update.tree);
+            }
+        }
+    }
+
+    fn put(&mut self, path: &'a str, replaces: &Replaces) -> Result<(), StoreError> {
+        let wanted = &self.update.tree.wanted[path];
+        if self.update.tree.first_name(path, wanted).is_some_and(|first| self.tally.failed.contains(first)) {
+            return Err(fault(path, LINK_FAULT));
+        }
+        if !path.is_empty() && self.tally.failed.contains(parent(path)) {
+            return Err(fault(path, "its folder has not arrived"));
+        }
+        if path.is_empty() || !self.made.contains(parent(path)) {
+            if let Replaces::This(entry) = replaces {
+                self.check_sight(path, entry)?;
+            }
+            self.check_rights(path)?;
+            let is_in_the_way = match see(self.store, &self.place(path))? {
+                None => false,
+                Some(seen) if seen.found.kind == Kind::Dir => self.holds_more(path),
+                Some(_) => matches!(replaces, Replaces::Nothing),
+            };
+            if is_in_the_way {
+                self.set_aside(path)?;
+            }
+        }
+        if wanted.item == Item::Folder {
+            self.made.insert(path);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,48 @@
+//! The part of a plan that decides on groups. They do not travel, so the receiver's own stay as they are: a file keeps the
+//! group of the one that it replaces, and anything new gets that of its folder in the received folder.
+
+use super::plan::Planner;
+use crate::{
+    changes::Item,
+    store::{Kind, Store, parent},
+    transaction::Listing,
+};
+
+impl<S: Store> Planner<'_, S> {
+    /// Chooses the group of each put. Returns the paths that only their group may read, and that cannot be given it.
+    pub(super) fn plan_groups(&mut self) -> Listing {
+        let (mut groups, mut closed) = (Vec::new(), Listing::default());
+        for (path, _) in &self.steps.puts {
+            let wanted = &self.tree.wanted[path];
+            let is_link = matches!(wanted.item, Item::Link(_)) || self.tree.first_name(path, wanted).is_some();
+            let folder = self.folder_above(path);
+            // Another user's file has the group that this user's files get, which nobody has chosen for it.
+            let model = match self.seen.get(path.as_str()) {
+                _ if is_link => None,
+                Some(old) if old.found.kind == Kind::File && old.is_own && wanted.file.is_some() => Some(old),
+                _ => folder.and_then(|folder| self.seen.get(folder)),
+            };
+            let group = model.and_then(|model| model.group);
+            if let (Some(group), Some(folder)) = (group, folder)
+                && wanted.rights.applied_to(0o644) & 0o044 == 0o040
+                && !self.look.store.can_give_group(&self.look.site.place(folder), group)
+            {
+                closed.push(path.clone());
+            }
+            groups.push(group);
+        }
+        self.steps.groups = groups;
+        closed
+    }
+
+    /// The nearest folder of the received folder above `path` that is there already.
+    fn folder_above<'p>(&self, mut path: &'p str) -> Option<&'p str> {
+        while !path.is_empty() {
+            path = parent(path);
+            if self.seen.get(path).is_some_and(|seen| seen.found.kind == Kind::Dir) {
+                return Some(path);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,66 @@
+//! Tells a further version of a folder from something else that has its name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ReceivedFolder, Site, Unfetched};
+use crate::{
+    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, version_file::VERSION_FILE,
+};
+
+/// The indices of the files of `manifest` that come from the sender's disk.
+pub(super) fn users_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
+    (0..manifest.files().len()).filter(|file| {
+        ![VERSION_FILE, LINK_LIST].contains(&manifest.files()[*file].path.as_str())
+            && manifest.empty_folder(*file).is_none()
+    })
+}
+
+/// Those of them that tell what the source is: all but its [bookkeeping](crate::repositories).
+fn telling_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
+    users_files(manifest).filter(|file| !is_bookkeeping(manifest.files()[*file].path.as_str()))
+}
+
+impl ReceivedFolder {
+    /// Whether `manifest`, which would lie at `site`, has the path or the content of at least half of the files that were last
+    /// sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
+    #[must_use]
+    pub fn is_akin(&self, site: &Site, manifest: &Manifest) -> bool {
+        let last = self.entries.iter().filter(|(path, entry)| !entry.is_leftover && !is_bookkeeping(path));
+        let last =
+            last.filter(|(_, entry)| entry.item != Item::Folder).map(|(path, entry)| (path.as_str(), &entry.item));
+        has_half_of(&last.collect(), site, manifest)
+            || are_most_found(manifest, |file| {
+                let file = &manifest.files()[file];
+                let entry = site.path(file.path.as_str()).and_then(|path| self.entries.get(path));
+                entry.is_some_and(|entry| entry.item == Item::File(file.size, file.root))
+            })
+    }
+}
+
+/// Whether more than half of the files of `manifest` are `found`, by their indices. Empty files prove nothing, and do not count.
+fn are_most_found(manifest: &Manifest, found: impl Fn(usize) -> bool) -> bool {
+    let files: Vec<usize> = telling_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
+    2 * files.iter().filter(|file| found(**file)).count() > files.len()
+}
+
+/// Whether `manifest` at `site` has the path or the content of at least half of the files among `held`.
+fn has_half_of(held: &BTreeMap<&str, &Item>, site: &Site, manifest: &Manifest) -> bool {
+    let contents: BTreeSet<&Item> = held.values().copied().collect();
+    let mut common = 0;
+    for file in telling_files(manifest).map(|file| &manifest.files()[file]) {
+        if site.path(file.path.as_str()).is_some_and(|path| held.contains_key(path))
+            || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
+        {
+            common += 1;
+        }
+    }
+    2 * common >= held.values().filter(|item| matches!(item, Item::File(..))).count()
+}
+
+impl Unfetched {
+    /// Whether more than half of the files of `manifest` were found.
+    #[must_use]
+    pub fn is_most_of(&self, manifest: &Manifest) -> bool {
+        are_most_found(manifest, |file| self.found.contains_key(&file))
+    }
+}

@@ -1,0 +1,316 @@
+//! *Received folders*: the files and folders that sendings keep up to date at a receiver.
+//!
+//! A sending travels as a package, but lies here as plain files. The received folder is never replaced as a whole, and holds nothing
+//! of the library's. Its record in `.banyan/sent/` names what was sent; everything else in the folder is the user's.
+//! A received folder belongs to its path: any sender updates it, or one of its [`parts`].
+//!
+//! An update has three stages:
+//! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
+//! 2. [`Library::plan`] compares the sending with the record and the disk, and lists the steps. It changes nothing.
+//! 3. The commit writes the plan into the work folder, carries out its steps, and replaces the record. Each step can be
+//!    repeated, so recovery carries out the whole plan again.
+//!
+//! Where room is short, [`Library::clear_away`] comes first, and several such updates follow that each defer some files.
+
+mod apply;
+mod audit;
+mod effects;
+mod exact;
+mod forecast;
+mod groups;
+mod kinship;
+mod moves;
+mod old_copies;
+mod parts;
+mod plan;
+mod removals;
+mod removing;
+mod settle;
+pub(super) mod staging;
+mod survey;
+mod switches;
+pub(super) mod tree;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+pub use self::{
+    apply::Applied,
+    effects::Effects,
+    old_copies::old_name,
+    parts::Inner,
+    plan::{Gains, Update},
+    survey::{Survey, Unfetched},
+    tree::Site,
+};
+use super::{Library, OWN_DIR, Receipt, TransactionError, inventory::modified_ns};
+use crate::{
+    changes::Item,
+    link_list::LINK_LIST,
+    manifest::FileEntry,
+    options::TransferOptions,
+    store::{
+        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree,
+        replace_file,
+    },
+    version_file::VERSION_FILE,
+};
+
+/// The folder of the records, each named by a hash of its received folder's path.
+const RECORDS_DIR: &str = ".banyan/sent";
+/// Where the last damaged record is set aside.
+const RECORD_DAMAGED: &str = ".banyan/sent.damaged";
+/// Size limit of a record and of a plan.
+const RECORD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// The record of a received folder.
+#[derive(Debug, Clone)]
+pub struct ReceivedFolder {
+    /// Where the received folder lies.
+    pub site: Site,
+    /// The last sending.
+    pub receipt: Receipt,
+    /// Its [lasting](TransferOptions::lasting) options. They are empty in some records: see `legacy`.
+    pub options: TransferOptions,
+    /// The Unix time at which it began, by this node's clock. On the disk this is the record's date, so that a repeat which
+    /// changes nothing need not write the record.
+    pub begun_ms: i64,
+    pub(super) made: Made,
+    /// What sendings have put here, by path from the top.
+    pub(super) entries: BTreeMap<String, Entry>,
+    /// For each file of the manifest, the path from the top of its first name.
+    pub(super) names: Vec<Option<String>>,
+    /// Whether the disk stores modes.
+    pub(super) has_modes: bool,
+    /// Whether the folder is still a package, and this record was made from its hidden files.
+    pub(super) is_former: bool,
+}
+
+/// The two files of a sending's manifest that lie in no folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Made {
+    /// The version file's text.
+    #[serde(with = "serde_bytes")]
+    #[serde(rename = "sentinel")]
+    pub version_file: Vec<u8>,
+    /// The encoded link list; empty if there is none.
+    #[serde(with = "serde_bytes")]
+    pub link_list: Vec<u8>,
+}
+
+/// Something that a sending has put into a received folder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredEntry", into = "StoredEntry")]
+pub(super) struct Entry {
+    item: Item,
+    /// A stamp at which a file was known to have the item's content.
+    stamp: Option<Stamp>,
+    /// Whether it has stayed although the last sending lacks it.
+    is_leftover: bool,
+}
+
+/// An [`Entry`] as it is encoded. The last field is unused: see [`legacy`](super::legacy).
+#[derive(Serialize, Deserialize)]
+struct StoredEntry(Item, Option<Stamp>, bool, #[serde(default)] bool);
+
+/// The size, modification time, inode number and ctime by which a change is noticed. An inode or ctime of 0 is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Stamp(pub(super) u64, pub(super) i64, pub(super) u64, #[serde(default)] pub(super) i64);
+
+/// A [`ReceivedFolder`] as it is encoded.
+#[derive(Serialize, Deserialize)]
+struct Stored<Entries> {
+    site: Site,
+    receipt: ByteBuf,
+    made: Made,
+    entries: Entries,
+    has_modes: bool,
+    #[serde(default)]
+    #[serde(rename = "wishes")]
+    options: TransferOptions,
+    #[serde(default)]
+    begun_ms: i64,
+}
+
+impl From<StoredEntry> for Entry {
+    fn from(StoredEntry(item, stamp, is_leftover, _): StoredEntry) -> Self {
+        Self { item, stamp, is_leftover }
+    }
+}
+
+impl From<Entry> for StoredEntry {
+    fn from(Entry { item, stamp, is_leftover }: Entry) -> Self {
+        Self(item, stamp, is_leftover, false)
+    }
+}
+
+impl Entry {
+    /// An entry of the last sending.
+    pub(super) const fn new(item: Item, stamp: Option<Stamp>) -> Self {
+        Self { item, stamp, is_leftover: false }
+    }
+}
+
+impl Stamp {
+    fn of(seen: &Status) -> Self {
+        Self(seen.found.size, modified_ns(&seen.found), seen.found.inode, seen.changed_ns)
+    }
+
+    /// Whether `found` is the file or link that had this stamp, and looks as it did. Its content may differ all the same.
+    fn fits(self, found: &Metadata) -> bool {
+        let Self(size, time, inode, _) = self;
+        found.kind != Kind::Dir && (size, time) == (found.size, modified_ns(found)) && [0, found.inode].contains(&inode)
+    }
+
+    /// Whether nothing has touched the file since it had this stamp. A new mode, owner or name counts as a touch.
+    fn vouches_for(self, seen: &Status) -> bool {
+        self.fits(&seen.found) && (self.3 == 0 || seen.changed_ns == 0 || self.3 == seen.changed_ns)
+    }
+
+    /// This stamp with a ctime that no file has, so that the file is read before it is trusted.
+    pub(super) const fn doubted(self) -> Self {
+        Self(self.0, self.1, self.2, i64::MIN)
+    }
+
+    const fn inode(self) -> u64 {
+        self.2
+    }
+}
+
+impl ReceivedFolder {
+    /// The content of `file`, if that is the version file or the link list.
+    #[must_use]
+    pub fn made(&self, file: &FileEntry) -> Option<&[u8]> {
+        match file.path.as_str() {
+            VERSION_FILE => Some(&self.made.version_file),
+            LINK_LIST => Some(&self.made.link_list),
+            _ => None,
+        }
+    }
+
+    /// The version file and the link list.
+    #[must_use]
+    pub const fn all_made(&self) -> &Made {
+        &self.made
+    }
+
+    /// The path in the store of the manifest's file with the index `file`.
+    #[must_use]
+    pub fn place_of(&self, file: usize) -> Option<String> {
+        Some(self.site.place(self.names.get(file)?.as_ref()?))
+    }
+
+    /// Whether `found` shows the manifest's file with the index `file` with the size and date that it has arrived with.
+    #[must_use]
+    pub fn is_unchanged(&self, file: usize, found: &Metadata) -> bool {
+        let Some(Some(name)) = self.names.get(file) else { return false };
+        let Some(entry) = self.entries.get(name) else { return false };
+        let sent = &self.receipt.manifest.files()[file];
+        entry.item == Item::File(sent.size, sent.root) && entry.stamp.is_some_and(|stamp| stamp.fits(found))
+    }
+
+    /// Whether a sending has put something at `path`, which begins at the received folder's top.
+    #[must_use]
+    pub fn has(&self, path: &str) -> bool {
+        self.entries.contains_key(path)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        crate::cbor::encode(&Stored {
+            site: self.site.clone(),
+            receipt: self.receipt.encode().into(),
+            made: self.made.clone(),
+            entries: &self.entries,
+            has_modes: self.has_modes,
+            options: self.options.clone(),
+            begun_ms: self.begun_ms,
+        })
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let Stored { site, receipt, made, entries, has_modes, options, begun_ms } =
+            ciborium::from_reader(bytes).ok()?;
+        let receipt = Receipt::decode(&receipt)?;
+        let names = tree::build(&site, &receipt, &made)?.names;
+        Some(Self { site, receipt, options, begun_ms, made, entries, names, has_modes, is_former: false })
+    }
+}
+
+/// The one of `inner`, the tops of the received folders within a received folder, that `path` belongs to.
+fn inner_folder_of<'a>(inner: &'a BTreeSet<String>, mut path: &str) -> Option<&'a String> {
+    while !inner.is_empty() && !path.is_empty() {
+        if let Some(top) = inner.get(path) {
+            return Some(top);
+        }
+        path = parent(path);
+    }
+    None
+}
+
+fn record_path(top: &str) -> String {
+    path_of(RECORDS_DIR, &blake3::hash(top.as_bytes()).to_hex()[..32])
+}
+
+impl<S: Store> Library<S> {
+    /// Reads the records of all received folders. Those of received folders that are gone are deleted. A damaged record is set
+    /// aside, and its files count as the user's.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn received_folders(&self) -> Result<Vec<ReceivedFolder>, TransactionError> {
+        let records = match self.store.list(RECORDS_DIR) {
+            Err(error) if error.is_not_found() => return Ok(Vec::new()),
+            records => records?,
+        };
+        let mut received_folders = Vec::new();
+        for record in records {
+            let path = path_of(RECORDS_DIR, &record.name);
+            let bytes = read_all(&self.store, &path, RECORD_BYTES_MAX)?.unwrap_or_default();
+            let Some(mut received) = ReceivedFolder::decode(&bytes).filter(|it| record_path(&it.site.top) == path)
+            else {
+                // A temporary file is no record, and the other records are needed also if this one cannot be moved.
+                if self.read_only.is_none() && !record.name.ends_with(".tmp") {
+                    let _ = self.store.rename(&path, RECORD_DAMAGED);
+                }
+                continue;
+            };
+            if let Some(found) = self.store.metadata(&path)? {
+                received.begun_ms = modified_ns(&found) / 1_000_000;
+            }
+            if !matches!(self.store.metadata(&received.site.top), Ok(None)) {
+                received_folders.push(received);
+            } else if self.read_only.is_none() {
+                remove_tree(&self.store, &path)?;
+            }
+        }
+        Ok(received_folders)
+    }
+
+    /// Deletes the record of the received folder at `top`, durably. Its files are then the user's.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn delete_record(&self, top: &str) -> Result<(), StoreError> {
+        remove_tree(&self.store, &record_path(top))?;
+        self.store.sync_dir(RECORDS_DIR)
+    }
+
+    fn save_received(&self, received: &ReceivedFolder) -> Result<(), StoreError> {
+        create_dirs(&self.store, RECORDS_DIR)?;
+        // The folder names the files of private folders.
+        self.store.restrict(RECORDS_DIR, 0o700)?;
+        self.store.sync_dir(OWN_DIR)?;
+        replace_file(&self.store, &record_path(&received.site.top), &received.encode())?;
+        self.date_record(received);
+        Ok(())
+    }
+
+    /// Gives the record of `mirror` the time of its sending. If that fails, the sending counts from when it was written.
+    fn date_record(&self, received: &ReceivedFolder) {
+        if let Ok(file) = self.store.open(&record_path(&received.site.top), Access::Write) {
+            self.store.set_modified(&file, received.begun_ms.saturating_mul(1_000_000));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Files that have *moved*: the sending has their content under another path, and would remove or replace them.
+//!
+//! Such a file is not downloaded. Just before the commit it gets a further name in `new/`, and from there it goes the way of
+//! a downloaded one. So it keeps its old name until it has the new one, and files can swap their names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Inner, Library, Receipt, ReceivedFolder, Site, Stamp, TransactionError,
+    apply::write_copy,
+    inner_folder_of,
+    kinship::users_files,
+    removals::is_spared,
+    survey::{Look, nearest_folder, see},
+    tree::Rights,
+};
+use crate::{
+    attributes::Attributes,
+    changes::{Item, Removal},
+    manifest::Manifest,
+    options::TransferOptions,
+    path::PackagePath,
+    store::{Store, create_dirs, parent, path_of, remove_tree, sync_dirs},
+    transaction::Work,
+};
+
+/// A planned move.
+#[derive(Debug)]
+pub(super) struct Move {
+    /// The file's index in the manifest.
+    pub(super) file: usize,
+    /// Its present path from the received folder's top.
+    pub(super) from: String,
+    /// The stamp at which it was read.
+    pub(super) stamp: Stamp,
+    pub(super) rights: Rights,
+    /// Whether the update removes or replaces `from`. If not, the file is copied, so that the two stay apart.
+    pub(super) is_leaving: bool,
+}
+
+impl<S: Store> Look<'_, S> {
+    /// Adds to `found` the files of the sending with `receipt` that have moved, each with its present place in the store.
+    pub(super) fn find_moved(
+        &mut self,
+        inner: &Inner,
+        receipt: &Receipt,
+        found: &mut BTreeMap<usize, String>,
+    ) -> Result<(), TransactionError> {
+        let (site, manifest) = (self.site, &receipt.manifest);
+        let (Some(earlier), Some(attributes)) = (self.earlier, &receipt.attributes) else { return Ok(()) };
+        let mut lacking: BTreeMap<Item, Vec<usize>> = BTreeMap::new();
+        for index in users_files(manifest).filter(|file| !found.contains_key(file)) {
+            let file = &manifest.files()[index];
+            if file.size > 0 {
+                lacking.entry(Item::File(file.size, file.root)).or_default().push(index);
+            }
+        }
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        let staying: BTreeSet<String> = found.values().cloned().collect();
+        let inner: BTreeSet<String> = inner.keys().cloned().collect();
+        for (path, entry) in &earlier.entries {
+            let Some(files) = lacking.get_mut(&entry.item) else { continue };
+            let Some(&file) = files.last() else { continue };
+            let place = site.place(path);
+            if staying.contains(&place)
+                || inner_folder_of(&inner, path).is_some()
+                || !seems_to_leave(site, path, manifest, attributes)
+            {
+                continue;
+            }
+            // A disk without inode numbers has no hard links. Another name of the file must not get its new mode and date.
+            // Another user's file could get neither.
+            let Some(seen) = see(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked && it.is_own)
+            else {
+                continue;
+            };
+            let to = site.place(site.path(manifest.files()[file].path.as_str()).unwrap_or_default());
+            // A folder with another group or ACL gives these only to a new file.
+            if self.store.bequeath_alike(parent(&place), nearest_folder(self.store, parent(&to))?)
+                && self.surely_holds(path, &seen, &entry.item)?
+            {
+                found.insert(file, place);
+                files.pop();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the sending will remove or replace the file at `path`, as far as that is known without its link list.
+fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Attributes) -> bool {
+    if PackagePath::new(&site.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
+        return true;
+    }
+    let none = TransferOptions::default();
+    let options = attributes.options().unwrap_or(&none);
+    attributes.removal() == Removal::Allowed
+        && options.unread().next().is_none()
+        && !is_spared(site, (options, &attributes.source_in_package(&options.name)), path, false)
+}
+
+impl<S: Store> Library<S> {
+    /// Gives the files of `moves` their names in the `new/` of `work`, durably.
+    pub(super) fn stage_moved(
+        &self,
+        work: &Work,
+        received: &ReceivedFolder,
+        moves: &[Move],
+    ) -> Result<(), TransactionError> {
+        let store = &self.store;
+        let mut folders = BTreeSet::new();
+        for moved in moves {
+            let from = received.site.place(&moved.from);
+            let staged = path_of(&work.fresh(), received.receipt.manifest.files()[moved.file].path.as_str());
+            create_dirs(store, parent(&staged))?;
+            remove_tree(store, &staged)?;
+            if !moved.is_leaving || store.hard_link(&from, &staged).is_err() {
+                let found = store.metadata(&from)?.ok_or(TransactionError::Incomplete(1))?;
+                write_copy(store, (&from, &found), &staged, moved.rights)?;
+            }
+            folders.insert(parent(&staged).to_owned());
+        }
+        if !folders.is_empty() {
+            sync_dirs(store, &work.dir, folders.iter().map(String::as_str))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a user has changed a file of `moves` since the plan has read it.
+    pub(super) fn check_moved(&self, site: &Site, moves: &[Move]) -> Result<(), TransactionError> {
+        for moved in moves {
+            if !self.store.metadata(&site.place(&moved.from))?.is_some_and(|found| moved.stamp.fits(&found)) {
+                return Err(TransactionError::Incomplete(1));
+            }
+        }
+        Ok(())
+    }
+}

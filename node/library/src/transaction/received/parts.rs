@@ -1,0 +1,131 @@
+//! Received folders within received folders. A path is on the record of the newest sending that has reached it.
+//!
+//! A sending into a *part* of a received folder starts from the outer record's entries there, and leaves a record of its own. The next
+//! sending of the whole takes that back. A part is what the whole has had, or what [came from](TransferOptions::part_of) a folder of its
+//! name. Any other inner received folder stays separate, unless the outer one reaches it. So does a part that the whole has never
+//! had, unless the sending of the whole may remove files.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    Made, Receipt, ReceivedFolder, Site, inner_folder_of,
+    tree::{Tree, below},
+};
+use crate::{
+    changes::{Item, Removal},
+    manifest::Manifest,
+    options::TransferOptions,
+    store::path_of,
+};
+
+/// The received folders within a folder, by the paths of their tops from there.
+pub type Inner = BTreeMap<String, Arc<ReceivedFolder>>;
+
+/// The records at a site, as one sending meets them.
+pub(super) struct Joined<'a> {
+    /// The site's own record, with the entries of the received folders that are `taken`.
+    pub(super) record: Option<Cow<'a, ReceivedFolder>>,
+    /// The tops of the inner received folders that the sending takes back.
+    pub(super) taken: Vec<String>,
+    /// The tops of those that it leaves alone.
+    pub(super) separate: BTreeSet<String>,
+}
+
+impl ReceivedFolder {
+    /// The record of what was sent to `place` in the store, if that is a part of this received folder.
+    #[must_use]
+    pub fn part(&self, place: &str) -> Option<Self> {
+        let top = self.site.within(place).filter(|top| self.has(top))?;
+        let site = Site { top: place.to_owned(), inner: self.site.in_package(top) };
+        let mut part = self.blank_at(site, self.receipt.clone());
+        for (path, entry) in &self.entries {
+            if let Some(within) = below(path, top) {
+                part.entries.insert(within.to_owned(), entry.clone());
+            }
+        }
+        Some(part)
+    }
+
+    /// Whether this received folder, at `top` within the site `whole`, is a part of what was sent there. `record` is that of `whole`.
+    #[must_use]
+    pub fn is_part_of(&self, (whole, record): (&Site, Option<&Self>), top: &str) -> bool {
+        record.is_some_and(|record| record.has(top)) || self.options.part_of.contains(&whole.shown(""))
+    }
+
+    /// A record without entries, of the same time and disk as this one.
+    fn blank_at(&self, site: Site, receipt: Receipt) -> Self {
+        Self {
+            site,
+            receipt,
+            options: TransferOptions { version: self.options.version, ..TransferOptions::default() },
+            begun_ms: self.begun_ms,
+            made: Made::default(),
+            entries: BTreeMap::new(),
+            names: Vec::new(),
+            has_modes: self.has_modes,
+            is_former: false,
+        }
+    }
+
+    /// Whether the sending with `receipt` to `whole` can replace or remove a file of this received folder, which lies at `top` there.
+    #[must_use]
+    pub fn is_affected_by(&self, (whole, receipt): (&Site, &Receipt), top: &str) -> bool {
+        receipt.attributes.as_ref().is_some_and(|attributes| attributes.removal() == Removal::Allowed)
+            || has_file_at(&receipt.manifest, &whole.in_package(top))
+    }
+}
+
+/// Whether `manifest` has a file at `path` or below it.
+fn has_file_at(manifest: &Manifest, path: &str) -> bool {
+    let files = manifest.files();
+    let first_from = |from: &str| files.get(files.partition_point(|file| file.path.as_str() < from));
+    let inside = format!("{path}/");
+    first_from(path).is_some_and(|file| file.path.as_str() == path)
+        || first_from(&inside).is_some_and(|file| file.path.as_str().starts_with(&inside))
+}
+
+/// Joins the record `earlier` of `site` with those `inner` ones that the sending with `tree` speaks of. `is_spared` says
+/// whether the sender has left out a path, which is a folder or not.
+pub(super) fn join<'a>(
+    (site, earlier, inner): (&Site, Option<&'a ReceivedFolder>, &Inner),
+    (tree, removal, is_exact): (&Tree, Removal, bool),
+    is_spared: &dyn Fn(&str, bool) -> bool,
+) -> Joined<'a> {
+    let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
+    // A received folder sorts before those within it.
+    for (top, received) in inner {
+        let is_part = received.is_part_of((site, joined.record.as_deref()), top);
+        let is_folder = received.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
+        let inside = format!("{top}/");
+        // An addition keeps its own record, so that it stays listed, and peers can still catch up with it.
+        let was_in_whole = joined.record.as_ref().is_some_and(|record| record.has(top));
+        let is_lost = (is_exact || was_in_whole || (is_part && removal == Removal::Allowed))
+            && !is_spared(top, is_folder)
+            && inner_folder_of(&joined.separate, top).is_none();
+        if !tree.reaches(top) && !is_lost {
+            joined.separate.insert(top.clone());
+            continue;
+        }
+        let record = joined.record.get_or_insert_with(|| {
+            Cow::Owned(received.blank_at(site.clone(), Receipt { attributes: None, ..received.receipt.clone() }))
+        });
+        let entries = &mut record.to_mut().entries;
+        let outdated = entries.range(inside.clone()..).map(|(path, _)| path).take_while(|it| it.starts_with(&inside));
+        for path in outdated.cloned().collect::<Vec<_>>() {
+            entries.remove(&path);
+        }
+        for (within, entry) in &received.entries {
+            let path = if within.is_empty() { top.clone() } else { path_of(top, within) };
+            // The source cannot have lost what it never had. Such files stay, as the user's.
+            if is_part || tree.wanted.contains_key(&path) {
+                entries.insert(path, entry.clone());
+            }
+        }
+        joined.taken.push(top.clone());
+    }
+    joined
+}

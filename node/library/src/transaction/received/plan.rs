@@ -1,0 +1,555 @@
+//! Plans the update of a received folder: compares a sending with the record and with the disk, and changes nothing.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Entry, Inner, Library, Made, Receipt, ReceivedFolder, Site, Stamp, Survey, TransactionError, Unfetched,
+    effects::{Planned, Tally},
+    moves::Move,
+    parts::{Joined, join},
+    removals::is_spared,
+    survey::{Look, is_denied, see_all},
+    tree::{self, Rights, Tree, Wanted},
+};
+use crate::{
+    attributes::is_private,
+    changes::{Change, Changes, Item},
+    options::TransferOptions,
+    repositories::is_status_cache,
+    store::{Kind, Status, Store, parent},
+    transaction::{Listing, modified_ns},
+    unpack::UnpackError,
+};
+
+/// A planned update of a received folder.
+#[derive(Debug)]
+pub struct Update {
+    /// The record afterwards. The stamps are those that the files have before they get their dates.
+    pub(super) received: ReceivedFolder,
+    pub(super) tree: Tree,
+    pub(super) steps: Steps,
+    /// Whether the record on the disk would be the same, apart from the sending's serial.
+    pub(super) is_recorded: bool,
+    pub(super) moves: Vec<Move>,
+    overlaps: Vec<String>,
+    /// The room that each file frees which is removed or replaced, by path.
+    freed: BTreeMap<String, u64>,
+    /// What the sender should know, although nothing fails.
+    remarks: Vec<String>,
+}
+
+/// The room that an update frees, in bytes.
+#[derive(Debug, Default)]
+pub struct Gains {
+    /// By its removals.
+    pub removed: u64,
+    /// By putting each file in the place of another, by its index in the manifest.
+    pub replaced: BTreeMap<usize, u64>,
+}
+
+/// The work of an update. All paths begin at the received folder's top.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Steps {
+    /// Whether the folder still has the hidden files of a package.
+    pub(super) has_markers: bool,
+    /// Whether the package's version file differs from the one that was sent.
+    #[serde(default)]
+    #[serde(rename = "is_sentinel_edited")]
+    pub(super) is_version_file_edited: bool,
+    /// The folders that need another mode while the steps run, each as (path, that mode, the mode before).
+    pub(super) opened: Vec<(String, u32, u32)>,
+    /// What goes, each folder after its content. A file or link has the stamp with which it may be removed.
+    pub(super) removals: Vec<(String, Entry)>,
+    /// For each put that has removals in its way, the place in the store of the old copy in which they await their turn.
+    #[serde(default)]
+    pub(super) asides: BTreeMap<String, String>,
+    /// What comes, each folder before its content.
+    pub(super) puts: Vec<(String, Replaces)>,
+    /// The [group](super::groups) that each of the puts is to have. Some stored plans have none: see `legacy`.
+    #[serde(default)]
+    pub(super) groups: Vec<Option<u32>>,
+    /// The files that stay, and get another mode or date.
+    pub(super) touched: Vec<String>,
+    /// The rights for the top, which may be fewer than were sent.
+    pub(super) top_rights: Option<Rights>,
+    /// The changes that the sender is told of.
+    pub(super) planned: Vec<Planned>,
+    /// The number of files that stay although the source lacks them.
+    pub(super) kept: u32,
+    /// Whether removals wait for a sending that leaves nothing out.
+    pub(super) postpones: bool,
+    /// The files that a later update brings. What is at their paths stays for now.
+    #[serde(default)]
+    pub(super) deferred: BTreeSet<String>,
+    /// The [switches](super::switches) among the puts and the deferred files.
+    #[serde(default)]
+    pub(super) switches: BTreeSet<String>,
+    /// The removals that wait for the switches.
+    #[serde(default)]
+    pub(super) pinned: BTreeSet<String>,
+    /// Whether files are missing whatever the steps do: they are deferred, or the sender could not read them.
+    #[serde(default)]
+    pub(super) is_partial: bool,
+    /// The links that resolve at the sender, and not here.
+    #[serde(default)]
+    pub(super) dead_links: Vec<String>,
+    /// Whether the removals go ahead whatever their paths hold.
+    #[serde(default)]
+    pub(super) is_exact: bool,
+    /// The removals of what no sending has put there. They never go on record.
+    #[serde(default)]
+    pub(super) unsent: BTreeSet<String>,
+}
+
+/// What a new entry may take the place of. Anything else at its path is kept as an old copy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Replaces {
+    Nothing,
+    /// A file or link with the stamp of this entry.
+    This(Entry),
+    /// Any file or link. The entry stays on record if the put fails.
+    Any(Option<Entry>),
+}
+
+impl Steps {
+    /// The path of the put that takes the place of what is at `path`, if there is one.
+    pub(super) fn displacer<'a>(&self, tree: &Tree, path: &'a str) -> Option<&'a str> {
+        tree.displacer(path).filter(|put| !self.deferred.contains(*put))
+    }
+
+    /// The paths of the puts that leave no old copy of what is there.
+    fn replacing(&self) -> impl Iterator<Item = &String> {
+        self.puts.iter().filter(|(_, replaces)| !matches!(replaces, Replaces::Nothing)).map(|(path, _)| path)
+    }
+
+    /// The puts in the order in which they are made: the folders, the new files, the new links, the changed files, the
+    /// remaining hard links, and the switches. So what a changed file refers to is there before it.
+    pub(super) fn stages(&self, tree: &Tree) -> [Vec<&(String, Replaces)>; 6] {
+        let [mut folders, mut new, mut new_links, mut changed, mut links, mut switches]: [Vec<_>; 6] =
+            Default::default();
+        let replacing: BTreeSet<&str> = self.replacing().map(String::as_str).collect();
+        for put @ (path, _) in &self.puts {
+            let wanted = &tree.wanted[path];
+            let is_new = !replacing.contains(path.as_str());
+            let stage = match (&wanted.item, tree.first_name(path, wanted)) {
+                (Item::Folder, _) => &mut folders,
+                _ if self.switches.contains(path) => &mut switches,
+                (Item::Link(_), _) => &mut new_links,
+                (_, Some(first)) if is_new && !replacing.contains(first) => &mut new_links,
+                (_, Some(_)) => &mut links,
+                (_, None) if is_new => &mut new,
+                (_, None) => &mut changed,
+            };
+            stage.push(put);
+        }
+        // A link near the top may lead to the deeper ones.
+        switches.sort_by_key(|(path, _)| Reverse(path.matches('/').count()));
+        [folders, new, new_links, changed, links, switches]
+    }
+}
+
+impl Update {
+    /// The counts of what the update changes if every step succeeds.
+    #[must_use]
+    pub fn changes(&self) -> Changes {
+        Tally::default().count(&self.steps.planned, self.steps.kept)
+    }
+
+    /// The tops of the inner received folders that the sending takes back, as paths from its own top. Their records must be
+    /// [deleted](Library::delete_record) before the update is carried out, so that no path belongs to two received folders.
+    #[must_use]
+    pub fn overlaps(&self) -> &[String] {
+        &self.overlaps
+    }
+
+    /// What the sender should know of the update, although nothing fails.
+    #[must_use]
+    pub fn remarks(&self) -> &[String] {
+        &self.remarks
+    }
+
+    /// Whether the update removes anything.
+    #[must_use]
+    pub const fn removes(&self) -> bool {
+        !self.steps.removals.is_empty()
+    }
+
+    /// The room that the update frees in advance. Pinned files, and those that have only moved to where they are
+    /// `unfetched`, free none.
+    #[must_use]
+    pub fn gains(&self, unfetched: &Unfetched) -> Gains {
+        let needed = unfetched.places();
+        let mut gains = Gains::default();
+        for (path, bytes) in &self.freed {
+            if needed.contains(self.received.site.place(path).as_str()) || self.steps.pinned.contains(path) {
+                continue;
+            }
+            match self.tree.wanted.get(path).map(|wanted| (&wanted.item, wanted.file)) {
+                None | Some((Item::Folder, _)) => gains.removed += bytes,
+                Some((_, Some(file))) => *gains.replaced.entry(file).or_default() += bytes,
+                Some((_, None)) => {}
+            }
+        }
+        gains
+    }
+
+    /// The record that the update would leave.
+    #[must_use]
+    pub const fn record(&self) -> &ReceivedFolder {
+        &self.received
+    }
+
+    pub(super) const fn at(&self) -> (&Site, &Tree) {
+        (&self.received.site, &self.tree)
+    }
+
+    /// Whether the update sets only modes and dates, and so needs no download.
+    #[must_use]
+    pub const fn is_shallow(&self) -> bool {
+        !self.steps.has_markers && self.steps.removals.is_empty() && self.steps.puts.is_empty()
+    }
+}
+
+/// The state of a planning.
+pub(super) struct Planner<'a, S> {
+    pub(super) look: Look<'a, S>,
+    pub(super) tree: &'a Tree,
+    pub(super) options: &'a TransferOptions,
+    has_modes: bool,
+    /// What is at each path of the sending and of the record.
+    pub(super) seen: BTreeMap<&'a str, Status>,
+    /// What is at the other paths that an exact copy removes.
+    pub(super) unsent_seen: BTreeMap<String, Status>,
+    /// The tops of the received folders within this one that stay separate.
+    pub(super) inner: &'a BTreeSet<String>,
+    pub(super) entries: BTreeMap<String, Entry>,
+    pub(super) steps: Steps,
+    /// The files that were sent, and stay because the sender now excludes them.
+    pub(super) excluded: Listing,
+}
+
+impl<S: Store> Library<S> {
+    /// Plans the update of the received folder at `site`, whose record is `earlier`, to the sending with `receipt`. `unfetched` has
+    /// the files that a download has left out. Without it, every file that is right stays. `inner` has the received folders within
+    /// this one.
+    ///
+    /// # Errors
+    /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the sending is not valid, `progress`
+    /// has returned `false`, or the disk fails.
+    pub fn plan(
+        &self,
+        (site, earlier, inner): (&Site, Option<&ReceivedFolder>, &Inner),
+        (receipt, made): (&Receipt, Made),
+        (survey, unfetched): (&mut Survey, Option<&Unfetched>),
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Update, TransactionError> {
+        let invalid = || UnpackError::Archive { path: site.top.clone(), reason: "its paths are not valid".to_owned() };
+        let tree = tree::build(site, receipt, &made).ok_or_else(invalid)?;
+        let mut attributes = receipt.attributes.clone().unwrap_or_default();
+        let options = attributes.options.take().unwrap_or_default();
+        let source = attributes.source_in_package(&options.name);
+        let transfer = (&tree, attributes.removal(), options.exact);
+        let Joined { record, taken: overlaps, separate } =
+            join((site, earlier, inner), transfer, &|path, is_folder| {
+                is_spared(site, (&options, &source), path, is_folder)
+            });
+        let earlier = record.as_deref();
+        let recorded = earlier.into_iter().flat_map(|received| received.entries.keys());
+        let gone = recorded.filter(|path| !tree.wanted.contains_key(*path));
+        let paths: Vec<&str> = tree.wanted.keys().chain(gone).map(String::as_str).collect();
+        let seen = paths.iter().zip(see_all(&self.store, site, &paths)?);
+        let mut planner = Planner {
+            look: Look { store: &self.store, site, earlier, survey, progress },
+            tree: &tree,
+            options: &options,
+            has_modes: earlier.is_none_or(|received| received.has_modes),
+            seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
+            unsent_seen: BTreeMap::new(),
+            inner: &separate,
+            entries: BTreeMap::new(),
+            excluded: Listing::default(),
+            steps: Steps {
+                has_markers: earlier.is_some_and(|received| received.is_former),
+                is_version_file_edited: earlier
+                    .is_some_and(|received| received.is_former && received.made.version_file.is_empty()),
+                deferred: deferred_paths(&tree, unfetched),
+                ..Steps::default()
+            },
+        };
+        planner.plan_removals(receipt, &attributes)?;
+        planner.plan_exact(&source)?;
+        let top_rights = planner.top_rights();
+        planner.steps.top_rights = Some(top_rights);
+        planner.plan_arrivals(unfetched, top_rights)?;
+        let moves = planner.plan_moves(unfetched)?;
+        planner.plan_switches();
+        planner.plan_openings();
+        let freed = planner.freed();
+        let closed = planner.plan_groups();
+        let Planner { entries, steps, has_modes, excluded, .. } = planner;
+        let mut remarks = Vec::new();
+        if steps.postpones {
+            remarks.push(
+                "files that were removed from the source are kept until the skipped paths arrive or are excluded"
+                    .to_owned(),
+            );
+        }
+        remarks.extend(excluded.after("without --delete-excluded it keeps what it got earlier:"));
+        remarks
+            .extend(closed.after("its node is not in the group of the folder or the old file, which so cannot read"));
+        let lasting = options.lasting();
+        let is_recorded = earlier.is_some_and(|earlier| {
+            overlaps.is_empty()
+                && earlier.options == TransferOptions { sent_ms: earlier.options.sent_ms, ..lasting.clone() }
+                && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
+                && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
+        });
+        let receipt = Receipt { attributes: Some(attributes), ..receipt.clone() };
+        let names = tree.names.clone();
+        let mut begun_ms = options.begun_ms.unwrap_or(0);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.receipt.manifest == receipt.manifest) {
+            begun_ms = begun_ms.max(earlier.begun_ms);
+        }
+        let site = site.clone();
+        let received = ReceivedFolder {
+            site,
+            receipt,
+            options: lasting,
+            begun_ms,
+            made,
+            entries,
+            names,
+            has_modes,
+            is_former: false,
+        };
+        Ok(Update { received, tree, steps, is_recorded, moves, overlaps, freed, remarks })
+    }
+}
+
+/// All names of the files that are deferred.
+fn deferred_paths(tree: &Tree, unfetched: Option<&Unfetched>) -> BTreeSet<String> {
+    let Some(unfetched) = unfetched else { return BTreeSet::new() };
+    let deferred = tree.wanted.iter().filter(|(_, it)| it.file.is_some_and(|file| unfetched.deferred.contains(&file)));
+    deferred.map(|(path, _)| path.clone()).collect()
+}
+
+impl<S: Store> Planner<'_, S> {
+    pub(super) fn count(&mut self, change: Change, path: &str, item: &Item) {
+        self.steps.planned.push(Planned { change, path: path.to_owned(), is_folder: *item == Item::Folder });
+    }
+
+    /// Whether a folder above `path` may not be searched. The record then stands in for a look: the steps open the folder
+    /// or fail, and touch only what still has its recorded stamp.
+    pub(super) fn is_hidden(&self, mut path: &str) -> bool {
+        if is_denied(self.look.store, &self.look.site.place(path)) {
+            return true;
+        }
+        while !path.is_empty() && !self.seen.contains_key(path) {
+            path = parent(path);
+        }
+        self.seen.get(path).and_then(mode_of_folder).is_some_and(|mode| mode & 0o100 == 0)
+    }
+
+    /// The rights of the top. A folder that the receiver's user has closed to others stays closed, except in an exact copy.
+    fn top_rights(&self) -> Rights {
+        let wanted = &self.tree.wanted[""];
+        let (Rights::Exact(mode), Some(now)) = (wanted.rights, self.seen.get("").and_then(mode_of_folder)) else {
+            return wanted.rights;
+        };
+        let sent_before = self.look.earlier.and_then(|received| {
+            let entries = &received.receipt.attributes.as_ref()?.exact_entries;
+            entries.iter().find(|(path, ..)| *path == received.site.inner).map(|(_, mode, _)| *mode)
+        });
+        let is_closed_here = is_private(now) && sent_before.is_none_or(|before| before & !now & 0o044 != 0);
+        if is_closed_here && !self.options.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
+    }
+
+    /// Decides on each entry of the sending.
+    fn plan_arrivals(&mut self, unfetched: Option<&Unfetched>, top_rights: Rights) -> Result<(), TransactionError> {
+        let tree = self.tree;
+        let staying = self.staying_files(unfetched)?;
+        for (path, wanted) in &tree.wanted {
+            if self.steps.deferred.contains(path) {
+                if let Some(before) = self.recorded(path).filter(|before| before.item != Item::Folder) {
+                    self.entries.insert(path.clone(), before);
+                }
+                continue;
+            }
+            let seen = self.seen.get(path.as_str()).copied();
+            let is_right = match seen {
+                Some(seen) => self.look.holds(path, &seen, &wanted.item)?,
+                None => false,
+            };
+            let stays = match (wanted.file, seen) {
+                // A further name stays only if it is the same file as the first.
+                (Some(file), Some(seen)) => is_right && staying.get(&file) == Some(&Stamp::of(&seen)),
+                _ => is_right,
+            };
+            let rights = if path.is_empty() { top_rights } else { wanted.rights };
+            let has_other_mode = match seen {
+                Some(Status { found, mode: Some(mode), .. }) => {
+                    self.has_modes && found.kind != Kind::Other && rights.applied_to(mode) != mode
+                }
+                _ => false,
+            };
+            if !stays {
+                self.put(path, wanted, seen, is_right)?;
+            } else if wanted.file.is_some() && (has_other_mode || has_other_date(wanted, seen)) {
+                self.steps.touched.push(path.clone());
+            }
+            if is_right && has_other_mode {
+                self.count(Change::Changed, path, &wanted.item);
+            }
+            let stamp = wanted.file.and_then(|file| staying.get(&file).copied());
+            self.entries.insert(path.clone(), Entry::new(wanted.item.clone(), stamp));
+        }
+        Ok(())
+    }
+
+    /// The stamps of the files that stay under their first names, by their indices in the manifest.
+    fn staying_files(&mut self, unfetched: Option<&Unfetched>) -> Result<BTreeMap<usize, Stamp>, TransactionError> {
+        let tree = self.tree;
+        let mut staying = BTreeMap::new();
+        let mut inodes = BTreeSet::new();
+        for (file, name) in tree.names.iter().enumerate() {
+            let Some(name) = name else { continue };
+            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.look.site.place(name))) {
+                continue;
+            }
+            if let Some(seen) = self.seen.get(name.as_str()).copied()
+                && self.look.can_have(&seen, tree.wanted[name].rights)
+                && self.look.holds(name, &seen, &tree.wanted[name].item)?
+                && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
+            {
+                staying.insert(file, Stamp::of(&seen));
+            } else if unfetched.is_some() {
+                return Err(TransactionError::Incomplete(1));
+            }
+        }
+        Ok(staying)
+    }
+
+    /// What an earlier sending has put at `path`.
+    fn recorded(&self, path: &str) -> Option<Entry> {
+        self.look.earlier?.entries.get(path).cloned()
+    }
+
+    /// Plans to take the files that were found under other paths from there.
+    fn plan_moves(&mut self, unfetched: Option<&Unfetched>) -> Result<Vec<Move>, TransactionError> {
+        let (site, tree) = (self.look.site, self.tree);
+        let steps = &self.steps;
+        let removed = steps.removals.iter().map(|(path, _)| path);
+        let leaving: BTreeSet<&String> = removed.chain(steps.replacing()).chain(&steps.deferred).collect();
+        let mut moves = Vec::new();
+        for (&file, place) in unfetched.into_iter().flat_map(|it| &it.found) {
+            let (Some(Some(name)), Some(from)) = (tree.names.get(file), site.within(place)) else { continue };
+            if name == from {
+                continue;
+            }
+            let (wanted, from) = (&tree.wanted[name], from.to_owned());
+            match self.seen.get(from.as_str()) {
+                Some(seen) if self.look.surely_holds(&from, seen, &wanted.item)? => {
+                    let is_leaving = leaving.contains(&from);
+                    moves.push(Move { file, from, stamp: Stamp::of(seen), rights: wanted.rights, is_leaving });
+                }
+                _ => return Err(TransactionError::Incomplete(1)),
+            }
+        }
+        Ok(moves)
+    }
+
+    /// The room that each file frees which is removed or replaced. One with further names may free none.
+    fn freed(&self) -> BTreeMap<String, u64> {
+        let mut freed = BTreeMap::new();
+        for path in self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.replacing()) {
+            if let Some(seen) = self.seen.get(path.as_str()).or_else(|| self.unsent_seen.get(path))
+                && seen.found.kind == Kind::File
+                && !seen.is_linked
+            {
+                freed.insert(path.clone(), seen.stored_bytes);
+            }
+        }
+        freed
+    }
+
+    /// Plans to put `wanted` at `path`, where `seen` is now. `is_right` says that the two have the same content.
+    fn put(
+        &mut self,
+        path: &str,
+        wanted: &Wanted,
+        seen: Option<Status>,
+        is_right: bool,
+    ) -> Result<(), TransactionError> {
+        let before = self.recorded(path);
+        let is_folder = wanted.item == Item::Folder;
+        let replacing = |item: &Item, stamp| Replaces::This(Entry::new(item.clone(), stamp));
+        let (change, mut replaces) = match (seen, &before) {
+            (None, Some(before)) if self.is_hidden(path) && is_folder == (before.item == Item::Folder) => {
+                let change = if before.item == wanted.item { None } else { Some(Change::Changed) };
+                (change, replacing(&before.item, before.stamp))
+            }
+            (None, _) => (Some(Change::Added), Replaces::Nothing),
+            (Some(seen), _) if is_right && self.look.surely_holds(path, &seen, &wanted.item)? => {
+                (None, replacing(&wanted.item, Some(Stamp::of(&seen))))
+            }
+            // What is in the way becomes an old copy, from which the removals take what may go.
+            (Some(seen), _) if is_folder || seen.found.kind == Kind::Dir => (Some(Change::Added), Replaces::Nothing),
+            (Some(seen), Some(before)) if self.look.surely_holds(path, &seen, &before.item)? => {
+                (Some(Change::Changed), replacing(&before.item, Some(Stamp::of(&seen))))
+            }
+            (Some(seen), Some(before)) if self.look.is_unreadable(path, &seen, &before.item) => {
+                (Some(Change::Changed), replacing(&before.item, before.stamp))
+            }
+            (Some(_), _) => (Some(Change::Restored), Replaces::Nothing),
+        };
+        if let Some(change) = change {
+            self.count(change, path, &wanted.item);
+        }
+        if (self.options.overwrite || self.options.exact || is_status_cache(path)) && !is_folder && seen.is_some() {
+            replaces = Replaces::Any(before);
+        }
+        self.steps.puts.push((path.to_owned(), replaces));
+        Ok(())
+    }
+
+    /// Lets the node write into the read-only folders that change, and closes folders before new files lie in them.
+    fn plan_openings(&mut self) {
+        let paths =
+            self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.puts.iter().map(|(path, _)| path));
+        let mut changing: BTreeSet<&str> = paths.map(|path| parent(path)).collect();
+        if self.steps.has_markers {
+            changing.insert("");
+        }
+        if changing.is_empty() || !self.has_modes {
+            return;
+        }
+        let unsent = self.unsent_seen.iter().map(|(path, seen)| (path.as_str(), seen));
+        for (path, seen) in self.seen.iter().map(|(path, seen)| (*path, seen)).chain(unsent) {
+            let Some(before) = mode_of_folder(seen) else { continue };
+            let mut mode = match self.tree.wanted.get(path) {
+                Some(wanted) if wanted.item == Item::Folder => before & (wanted.rights.applied_to(before) | !0o077),
+                _ => before,
+            };
+            if changing.contains(path) {
+                mode |= 0o700;
+            }
+            if mode != before {
+                self.steps.opened.push((path.to_owned(), mode, before));
+            }
+        }
+    }
+}
+
+fn has_other_date(wanted: &Wanted, seen: Option<Status>) -> bool {
+    matches!((wanted.modified_ns, seen), (Some(time), Some(seen)) if time != modified_ns(&seen.found))
+}
+
+/// The mode of `seen`, if that is a folder and has one.
+fn mode_of_folder(seen: &Status) -> Option<u32> {
+    if seen.found.kind == Kind::Dir { seen.mode } else { None }
+}

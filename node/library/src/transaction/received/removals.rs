@@ -1,0 +1,148 @@
+//! The part of a plan that decides on what was sent earlier, and is not sent now.
+
+use std::collections::BTreeMap;
+
+use super::{Entry, Receipt, Site, Stamp, TransactionError, inner_folder_of, old_copies, plan::Planner, tree::below};
+use crate::{
+    attributes::{Attributes, folders_of},
+    changes::{Change, Item, Removal},
+    options::TransferOptions,
+    path::fold,
+    store::{Kind, Store, parent},
+};
+
+impl<S: Store> Planner<'_, S> {
+    /// Decides on each entry of the record that the sending with `receipt` lacks.
+    pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
+        let Some(received) = self.look.earlier else { return Ok(()) };
+        let is_repair = !attributes.was_pushed() && received.receipt.manifest == receipt.manifest;
+        let name = &self.options.name;
+        let source = received.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
+        // The sender is told once. A record without a name has no patterns, and skipped paths are named anyway.
+        let is_newly_excluded = !is_repair
+            && !received.options.name.is_empty()
+            && received.options.excludes != self.options.excludes
+            && self.options.skipped.is_empty();
+        let (mut lost, mut spared) = (Vec::new(), Vec::new());
+        for (path, entry) in &received.entries {
+            let is_folder = entry.item == Item::Folder;
+            let coming = self.tree.wanted.get(path);
+            if coming.is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder)
+                || inner_folder_of(self.inner, path).is_some()
+                || !self.is_there(path, entry)
+            {
+                continue;
+            }
+            if coming.is_none() && (is_repair || is_spared(self.look.site, (self.options, &source), path, is_folder)) {
+                self.entries.insert(path.clone(), entry.clone());
+                spared.push(path.as_str());
+                if is_newly_excluded && !is_folder {
+                    self.excluded.push(path.clone());
+                }
+            } else if attributes.removal() == Removal::Never {
+                self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
+                // What has to make way is told as an old copy. Only so do instalments count what one update would.
+                if !is_folder && self.tree.displacer(path).is_none() {
+                    self.steps.kept += 1;
+                }
+            } else {
+                lost.push((path, entry));
+            }
+        }
+        // The folders above an inner received folder or a spared path stay on record, to go once they are empty.
+        let mut occupied = folders_of(spared);
+        occupied.retain(|folder| !self.tree.wanted.contains_key(*folder));
+        occupied.extend(folders_of(self.inner.iter().map(String::as_str)));
+        for (path, entry) in lost.extract_if(.., |(path, _)| occupied.contains(path.as_str())) {
+            self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
+        }
+        self.plan_lost(lost)
+    }
+
+    /// Plans to remove those of the `lost` entries that are as they were sent. They are sorted by path.
+    fn plan_lost(&mut self, lost: Vec<(&String, &Entry)>) -> Result<(), TransactionError> {
+        if lost.is_empty() {
+            return Ok(());
+        }
+        // What seems lost may have moved to a path that the sender could not read, or have its successor there.
+        let must_wait = self.options.unread().next().is_some();
+        let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
+        for (path, entry) in lost.into_iter().rev() {
+            if self.is_edited(path, entry)? || self.is_respelt(path, &folded)? {
+                continue;
+            }
+            if must_wait {
+                self.entries.insert(path.clone(), entry.clone());
+                self.steps.kept += u32::from(entry.item != Item::Folder);
+                self.steps.postpones = true;
+            } else {
+                self.plan_removal(path, entry.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether something of the kind of `entry` is at `path`, or may be.
+    fn is_there(&self, path: &str, entry: &Entry) -> bool {
+        match self.seen.get(path) {
+            Some(seen) => (seen.found.kind == Kind::Dir) == (entry.item == Item::Folder),
+            None => self.is_hidden(path),
+        }
+    }
+
+    /// Whether `entry` was changed at the receiver. It is the user's then, and is never removed.
+    fn is_edited(&mut self, path: &str, entry: &Entry) -> Result<bool, TransactionError> {
+        let Some(seen) = self.seen.get(path).copied() else { return Ok(false) };
+        Ok(!self.look.holds(path, &seen, &entry.item)? && !self.look.is_unreadable(path, &seen, &entry.item))
+    }
+
+    /// Whether the disk takes `path` for another path that the sending has, because it ignores case. `folded` has these paths.
+    fn is_respelt(&self, path: &str, folded: &BTreeMap<String, &str>) -> Result<bool, TransactionError> {
+        let Some(other) = folded.get(&fold(path)).filter(|other| **other != path) else { return Ok(false) };
+        if self.seen.get(other) != self.seen.get(path) {
+            return Ok(false);
+        }
+        // Two hard links look alike too, but the folder then lists both names.
+        let mut sides = [path, other].map(|path| self.look.site.place(path));
+        while fold(&sides[0]) == fold(&sides[1]) && sides[0] != sides[1] {
+            let names = self.look.store.list(parent(&sides[0]))?;
+            let is_listed = |place: &String| names.iter().any(|it| place.rsplit('/').next() == Some(&it.name));
+            if !sides.iter().all(is_listed) {
+                return Ok(true);
+            }
+            sides = sides.map(|place| parent(&place).to_owned());
+        }
+        Ok(false)
+    }
+
+    /// Plans to remove `entry`, unless the user has changed it. What the node cannot look at keeps its recorded stamp.
+    fn plan_removal(&mut self, path: &str, mut entry: Entry) -> Result<(), TransactionError> {
+        let displacer = self.steps.displacer(self.tree, path);
+        match self.seen.get(path).copied() {
+            Some(seen) if self.look.surely_holds(path, &seen, &entry.item)? => entry.stamp = Some(Stamp::of(&seen)),
+            Some(seen) if displacer.is_none() && self.look.is_unreadable(path, &seen, &entry.item) => {}
+            None if self.is_hidden(path) => {}
+            _ => return Ok(()),
+        }
+        self.push_removal(path, entry);
+        Ok(())
+    }
+
+    /// Adds the removal of `entry` to the steps.
+    pub(super) fn push_removal(&mut self, path: &str, entry: Entry) {
+        // Without a free place the put fails, and says why.
+        if let Some(displacer) = self.steps.displacer(self.tree, path)
+            && !self.steps.asides.contains_key(displacer)
+            && let Ok(aside) = old_copies::free_place(self.look.store, (self.look.site, self.tree), displacer)
+        {
+            self.steps.asides.insert(displacer.to_owned(), aside);
+        }
+        self.count(Change::Removed, path, &entry.item);
+        self.steps.removals.push((path.to_owned(), entry));
+    }
+}
+
+/// Whether the sender has left out `path` of the received folder at `site`. `source` is the path of the sender's folder in the manifest.
+pub(super) fn is_spared(site: &Site, (options, source): (&TransferOptions, &str), path: &str, is_folder: bool) -> bool {
+    below(&site.in_package(path), source).is_some_and(|path| !path.is_empty() && options.spares(path, is_folder))
+}

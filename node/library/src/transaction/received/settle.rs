@@ -1,0 +1,154 @@
+//! The last stage of an update: gives files, links and folders their groups, modes and dates, and notes the files' stamps.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Stamp,
+    apply::{MODE_FAULT, Run, fault},
+    plan::Steps,
+    survey::{is_folder_at, see_all},
+    tree::{Rights, Wanted},
+};
+use crate::{
+    attributes::Attributes,
+    changes::Item,
+    store::{Kind, Status, Store, StoreError},
+    transaction::modified_ns,
+};
+
+impl<S: Store> Run<'_, S> {
+    /// Sets the modes and dates of what `steps` have put or touch, and of all folders and links.
+    pub(super) fn settle(&mut self, steps: &Steps) -> Result<(), StoreError> {
+        let tree = self.tree;
+        let mut paths: Vec<&str> =
+            steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).map(|it| &**it).collect();
+        paths.retain(|path| tree.wanted[*path].file.is_some());
+        // A folder comes after what it holds, since its mode may close it to the node.
+        let others = tree.wanted.iter().rev().filter(|(_, wanted)| wanted.file.is_none());
+        paths.extend(others.map(|(path, _)| path.as_str()));
+        paths.retain(|path| !self.tally.failed.contains(*path));
+        for (path, _, before) in steps.opened.iter().rev() {
+            let is_exact = tree.wanted.get(path).is_some_and(|wanted| matches!(wanted.rights, Rights::Exact(_)));
+            let place = self.received.site.place(path);
+            if !is_exact && is_folder_at(self.store, &place)? {
+                let restored = self.store.set_mode(&place, *before);
+                self.tally.note(path, restored);
+            }
+        }
+        let groups: BTreeMap<&str, u32> =
+            steps.puts.iter().zip(&steps.groups).filter_map(|((path, _), group)| Some((&**path, (*group)?))).collect();
+        let mut changed = Vec::new();
+        for (path, seen) in paths.iter().zip(see_all(self.store, &self.received.site, &paths)?) {
+            let wanted = &tree.wanted[*path];
+            let rights = if path.is_empty() { steps.top_rights.unwrap_or(wanted.rights) } else { wanted.rights };
+            match self.check(path, wanted, seen) {
+                Some(seen) => {
+                    if let Some(&group) = groups.get(*path)
+                        && seen.group != Some(group)
+                    {
+                        let place = self.received.site.place(path);
+                        self.store.set_group(&place, group);
+                        self.stirred.insert(seen.found.inode);
+                        changed.push((place, seen.found.kind));
+                    }
+                    let set = self.set(path, (wanted, rights), seen, &mut changed);
+                    self.tally.note(path, set);
+                }
+                // After a crash, users have had time to work with what had arrived.
+                None if self.again => {}
+                None => drop(self.tally.note(path, Err(fault(path, "it has changed while it was put in place")))),
+            }
+        }
+        // The node may no longer be allowed to open some of them. The next sending sets what a crash has undone.
+        let _ = self.store.sync_all(&changed);
+        self.restamp()
+    }
+
+    /// Notes the new ctimes of the files that the steps have touched under any of their names. After a crash, these may
+    /// hide a user's edit, so the next sending reads the files.
+    fn restamp(&mut self) -> Result<(), StoreError> {
+        let (mut paths, mut stamps) = (Vec::new(), Vec::new());
+        for (path, entry) in &mut self.received.entries {
+            if let Some(stamp) = &mut entry.stamp
+                && stamp.inode() != 0
+                && self.stirred.contains(&stamp.inode())
+            {
+                paths.push(path.as_str());
+                stamps.push(stamp);
+            }
+        }
+        for (stamp, seen) in stamps.into_iter().zip(see_all(self.store, &self.received.site, &paths)?) {
+            match seen {
+                _ if self.again => *stamp = stamp.doubted(),
+                Some(seen) if stamp.fits(&seen.found) => *stamp = Stamp::of(&seen),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `seen` if that is still what the update has left at `path`. Otherwise the record vouches for it no longer.
+    fn check(&mut self, path: &str, wanted: &Wanted, seen: Option<Status>) -> Option<Status> {
+        let entry = self.received.entries.get_mut(path)?;
+        let planned = entry.stamp.take();
+        let status = seen?;
+        let found = status.found;
+        let is_it = match (&wanted.item, planned) {
+            (Item::Folder, _) => found.kind == Kind::Dir,
+            (Item::Link(_), _) => found.kind == Kind::Other,
+            (Item::File(..), Some(Stamp(size, time, ..))) => {
+                let now = modified_ns(&found);
+                (found.kind, found.size) == (Kind::File, size) && (now == time || Some(now) == wanted.modified_ns)
+            }
+            (Item::File(..), None) => false,
+        };
+        if is_it && wanted.file.is_some() {
+            entry.stamp = Some(Stamp::of(&status));
+            if self.again || self.tree.first_name(path, wanted).is_some() {
+                self.stirred.insert(found.inode);
+            }
+        }
+        if is_it { seen } else { None }
+    }
+
+    /// Gives the entry at `path` its date and its mode. Adds it to `changed` if its mode was another.
+    fn set(
+        &mut self,
+        path: &str,
+        (wanted, rights): (&Wanted, Rights),
+        Status { found, mode, is_linked, .. }: Status,
+        changed: &mut Vec<(String, Kind)>,
+    ) -> Result<(), StoreError> {
+        let (store, place) = (self.store, self.received.site.place(path));
+        if let Some(time) = wanted.modified_ns
+            && time != modified_ns(&found)
+        {
+            store.set_time(&place, time);
+            self.stirred.insert(found.inode);
+            if let (Some(entry), Some(_)) = (self.received.entries.get_mut(path), wanted.file) {
+                entry.stamp = store.status(&place)?.as_ref().map(Stamp::of);
+            }
+        }
+        let Some(mode) = mode else { return Ok(()) };
+        let right = rights.applied_to(mode);
+        if right == mode || found.kind == Kind::Other || !self.received.has_modes {
+            return Ok(());
+        }
+        // The node has linked a single file into the inbox, from where the user may have taken it and made it private.
+        let is_single = self.received.receipt.attributes.as_ref().is_some_and(Attributes::is_single_file);
+        let mut inode = found.inode;
+        if is_single && is_linked && found.kind == Kind::File && right & !mode & 0o077 != 0 {
+            inode = self.detach(path, wanted)?;
+        }
+        // Another name of the file may have been given the mode just now.
+        if wanted.file.is_none() || store.mode(&place)? != Some(right) {
+            store.set_mode(&place, right)?;
+            self.stirred.insert(inode);
+        }
+        if store.mode(&place)? != Some(right) {
+            return Err(fault(path, MODE_FAULT));
+        }
+        changed.push((place, found.kind));
+        Ok(())
+    }
+}

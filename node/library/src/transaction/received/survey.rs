@@ -1,0 +1,251 @@
+//! Finds out what lies in a received folder. A file that stays is read only if neither its record nor its size tells its content.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use super::{
+    Entry, Inner, Library, Receipt, ReceivedFolder, Site, Stamp, TransactionError,
+    tree::{self, Rights, below},
+};
+use crate::{
+    attributes::Attributes,
+    changes::Item,
+    link_list::{LINKS_DIR, substitute},
+    piece::Hash,
+    store::{Access, Kind, Status, Store, StoreError, glance, parent},
+    transaction::inventory,
+    version_file::VERSION_FILE,
+};
+
+/// Maximum number of files that one survey syncs. Each sync may cost a flush of the disk's cache.
+const SYNCS_MAX: usize = 256;
+
+/// What is known of the files at a received folder's site.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The hashes of the files that were read, by path in the store.
+    hashes: BTreeMap<String, (Stamp, Option<Hash>)>,
+    syncs: usize,
+}
+
+/// The files of a sending that a download leaves out, by their indices in the manifest.
+#[derive(Debug, Clone, Default)]
+pub struct Unfetched {
+    /// Those that the received folder has, each with its path in the store: its own, or one from which it has moved.
+    pub found: BTreeMap<usize, String>,
+    /// Those that a later update brings, for lack of room.
+    pub deferred: BTreeSet<usize>,
+}
+
+impl Unfetched {
+    /// The paths in the store of the files that were found.
+    pub(super) fn places(&self) -> BTreeSet<&str> {
+        self.found.values().map(String::as_str).collect()
+    }
+}
+
+/// A look at one received folder.
+pub(super) struct Look<'a, S> {
+    pub(super) store: &'a S,
+    pub(super) site: &'a Site,
+    pub(super) earlier: Option<&'a ReceivedFolder>,
+    pub(super) survey: &'a mut Survey,
+    /// Is called with the bytes that were read, and cancels by returning `false`.
+    pub(super) progress: &'a mut dyn FnMut(u64) -> bool,
+}
+
+/// What is at `place`. Something in a folder that the node may not enter counts as missing.
+pub(super) fn see<S: Store>(store: &S, place: &str) -> Result<Option<Status>, StoreError> {
+    match store.status(place) {
+        Err(StoreError::WrongKind(..)) => Ok(None),
+        Err(StoreError::Io { source, .. })
+            if matches!(source.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidFilename) =>
+        {
+            Ok(None)
+        }
+        seen => seen,
+    }
+}
+
+/// Whether the node may not look at `place`.
+pub(super) fn is_denied<S: Store>(store: &S, place: &str) -> bool {
+    matches!(store.status(place), Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied)
+}
+
+/// Fails if only its content can tell whether `seen`, which is at `place`, is `item`, and the file cannot be opened.
+fn check_readable<S: Store>(store: &S, place: &str, seen: &Status, item: &Item) -> Result<(), StoreError> {
+    match item {
+        Item::File(size, _) if (seen.found.kind, seen.found.size) == (Kind::File, *size) => {
+            store.open(place, Access::Read).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if neither its ctime nor its content can tell whether `seen`, which is at `place`, is still `entry`.
+pub(super) fn check_comparable<S: Store>(
+    store: &S,
+    place: &str,
+    seen: &Status,
+    entry: &Entry,
+) -> Result<(), StoreError> {
+    if seen.changed_ns != 0 && entry.stamp == Some(Stamp::of(seen)) {
+        return Ok(());
+    }
+    check_readable(store, place, seen, &entry.item)
+}
+
+/// Whether a folder is at `place`.
+pub(super) fn is_folder_at<S: Store>(store: &S, place: &str) -> Result<bool, StoreError> {
+    Ok(place.is_empty() || see(store, place)?.is_some_and(|seen| seen.found.kind == Kind::Dir))
+}
+
+/// `place` if that is a folder, or else the nearest folder above it.
+pub(super) fn nearest_folder<'a, S: Store>(store: &S, mut place: &'a str) -> Result<&'a str, StoreError> {
+    while !is_folder_at(store, place)? {
+        place = parent(place);
+    }
+    Ok(place)
+}
+
+/// What is at each of `paths` of the received folder at `site`.
+pub(super) fn see_all<S: Store>(store: &S, site: &Site, paths: &[&str]) -> Result<Vec<Option<Status>>, StoreError> {
+    let top = see(store, &site.top)?;
+    if top.is_none_or(|top| top.found.kind != Kind::Dir) {
+        return Ok(paths.iter().map(|path| if path.is_empty() { top } else { None }).collect());
+    }
+    let mut all = Vec::with_capacity(paths.len());
+    for (path, glanced) in paths.iter().zip(glance(store, &site.top, paths.iter().copied())) {
+        all.push(match glanced {
+            _ if path.is_empty() => top,
+            Some(_) => glanced,
+            None => see(store, &site.place(path))?,
+        });
+    }
+    Ok(all)
+}
+
+impl<S: Store> Look<'_, S> {
+    /// Whether `seen`, which is at `path`, is `item`. A file that cannot be read is not.
+    pub(super) fn holds(&mut self, path: &str, seen: &Status, item: &Item) -> Result<bool, TransactionError> {
+        let found = &seen.found;
+        match item {
+            Item::Folder => Ok(found.kind == Kind::Dir),
+            Item::Link(_) if found.kind != Kind::Other => Ok(false),
+            Item::Link(text) => Ok(self.store.link_text(&self.site.place(path))?.as_ref() == Some(text)),
+            Item::File(size, _) if found.kind != Kind::File || found.size != *size => Ok(false),
+            Item::File(_, hash) => match self.earlier.and_then(|received| received.entries.get(path)) {
+                Some(Entry { item: sent, stamp: Some(stamp), .. }) if stamp.vouches_for(seen) => Ok(sent == item),
+                _ => {
+                    self.write_back(path);
+                    Ok(self.hash(path, seen)? == Some(*hash))
+                }
+            },
+        }
+    }
+
+    /// Whether the file `seen` has `rights`, or can be given them. Another user's copy is replaced if it lacks them.
+    pub(super) fn can_have(&self, seen: &Status, rights: Rights) -> bool {
+        seen.is_own
+            || self.earlier.is_none_or(|received| !received.has_modes)
+            || seen.mode.is_none_or(|mode| rights.applied_to(mode) == mode)
+    }
+
+    /// Whether `seen`, which is at `path`, may be `item`, but cannot be read. The steps then go by the recorded stamp.
+    pub(super) fn is_unreadable(&self, path: &str, seen: &Status, item: &Item) -> bool {
+        check_readable(self.store, &self.site.place(path), seen, item).is_err()
+    }
+
+    /// Syncs the file at `path` before it is first read. A write through a memory mapping changes the file's times only if
+    /// its page is clean, so a stamp that is taken over a dirty page would vouch for later writes too.
+    fn write_back(&mut self, path: &str) {
+        let place = self.site.place(path);
+        if self.survey.syncs < SYNCS_MAX && !self.survey.hashes.contains_key(&place) {
+            self.survey.syncs += 1;
+            // Not every system syncs a file that is open for reading.
+            let _ = self.store.open(&place, Access::Read).and_then(|file| self.store.sync(&file));
+        }
+    }
+
+    /// As [`Look::holds`], but a file is always read. This decides whether it may be destroyed: not every disk has a
+    /// ctime, and a write through a memory mapping need not change it.
+    pub(super) fn surely_holds(&mut self, path: &str, seen: &Status, item: &Item) -> Result<bool, TransactionError> {
+        let holds = self.holds(path, seen, item)?;
+        match item {
+            Item::File(_, hash) if holds => Ok(self.hash(path, seen)? == Some(*hash)),
+            _ => Ok(holds),
+        }
+    }
+
+    fn hash(&mut self, path: &str, seen: &Status) -> Result<Option<Hash>, TransactionError> {
+        let place = self.site.place(path);
+        if let Some((stamp, hash)) = self.survey.hashes.get(&place)
+            && stamp.vouches_for(seen)
+        {
+            return Ok(*hash);
+        }
+        let hash = inventory::hash(self.store, &place, seen.found.size, self.progress).ok().flatten();
+        if !(self.progress)(0) {
+            return Err(TransactionError::Cancelled);
+        }
+        self.survey.hashes.insert(place, (Stamp::of(seen), hash));
+        Ok(hash)
+    }
+}
+
+impl<S: Store> Library<S> {
+    /// The files of the sending with `receipt` that lie at `site` already. `earlier` is the record of the received folder there, and
+    /// `inner` has those within it.
+    ///
+    /// # Errors
+    /// `progress` has returned `false`, or the disk fails.
+    pub fn files_at_hand(
+        &self,
+        (site, earlier, inner): (&Site, Option<&ReceivedFolder>, &Inner),
+        receipt: &Receipt,
+        survey: &mut Survey,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Unfetched, TransactionError> {
+        let manifest = &receipt.manifest;
+        // The link list has not arrived yet, so only the record can tell the name that a substitute stands for.
+        let mut own_names = BTreeMap::new();
+        if manifest.files().iter().filter(|file| below(file.path.as_str(), LINKS_DIR).is_some()).count() > 1 {
+            let paths = earlier.into_iter().flat_map(|received| received.entries.keys());
+            own_names.extend(paths.map(|path| (substitute(&site.in_package(path)), path.as_str())));
+        }
+        let mut files = Vec::new();
+        for (index, file) in manifest.files().iter().enumerate() {
+            let path = match file.path.as_str() {
+                VERSION_FILE => None,
+                _ if manifest.empty_folder(index).is_some() => None,
+                path if below(path, LINKS_DIR).is_some() => own_names.get(path).copied(),
+                path => site.path(path),
+            };
+            files.extend(path.map(|path| (index, path, Item::File(file.size, file.root))));
+        }
+        let seen = see_all(&self.store, site, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
+        let mut look = Look { store: &self.store, site, earlier, survey, progress };
+        // Only another user's file depends on its rights, and most received folders have none.
+        let wanted = if seen.iter().flatten().all(|seen| seen.is_own) {
+            Vec::new()
+        } else {
+            tree::files(receipt, receipt.attributes.as_ref().unwrap_or(&Attributes::default()))
+        };
+        let mut in_place = BTreeMap::new();
+        let mut inodes = BTreeSet::new();
+        for ((index, path, item), seen) in files.into_iter().zip(seen) {
+            // Two files of the sending must not stay one file here.
+            if let Some(seen) = seen
+                && (seen.is_own || look.can_have(&seen, wanted[index].rights))
+                && look.holds(path, &seen, &item)?
+                && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
+            {
+                in_place.insert(index, site.place(path));
+            }
+        }
+        look.find_moved(inner, receipt, &mut in_place)?;
+        Ok(Unfetched { found: in_place, deferred: BTreeSet::new() })
+    }
+}
