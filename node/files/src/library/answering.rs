@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 
 use super::{
     Library,
-    transfer::{Handler, PushReceiver},
+    exchange::{Handler, PushReceiver},
 };
 
 impl Handler for Library {

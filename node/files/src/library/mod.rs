@@ -20,6 +20,7 @@
 mod answering;
 mod context;
 mod error;
+mod exchange;
 mod jobs;
 mod legacy;
 #[cfg(feature = "liars")]
@@ -30,7 +31,6 @@ mod receiver;
 mod records;
 mod sender;
 mod standing;
-mod transfer;
 
 use std::{
     path::{Path, PathBuf},
@@ -48,13 +48,13 @@ use tokio::sync::{mpsc, watch};
 
 use self::{
     context::Context,
+    exchange::Exchange,
     jobs::{Job, Jobs},
     packages::{Packages, PeerCatalogs},
     port::{Asking, LibraryHandle, Port},
     receiver::{REQUESTS_MAX, Receiver},
     records::Records,
     sender::Sender,
-    transfer::Transfers,
 };
 pub use self::{
     error::LibraryError,
@@ -75,7 +75,7 @@ pub struct Library {
     cx: Arc<Context>,
     jobs: Arc<Jobs>,
     packages: Arc<Packages>,
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     records: Arc<Records>,
     sender: Arc<Sender>,
     receiver: Arc<Receiver>,
@@ -107,15 +107,15 @@ impl Library {
         let (catalogs, peers) = watch::channel(PeerCatalogs::new(me));
         let (opening, opened) = mpsc::channel(1);
         let packages = Arc::new(Packages::new(cx.clone(), allow, peers, opening));
-        let transfers = Arc::new(Transfers::new(cx.clone(), packages.clone()));
-        let records = Arc::new(Records::new(cx.clone(), transfers.clone(), signer));
-        let below = (packages.clone(), transfers.clone(), records.clone());
+        let exchange = Arc::new(Exchange::new(cx.clone(), packages.clone()));
+        let records = Arc::new(Records::new(cx.clone(), exchange.clone(), signer));
+        let below = (packages.clone(), exchange.clone(), records.clone());
         let (report_requests, requested_reports) = mpsc::channel(REQUESTS_MAX);
         let receiver = Arc::new(Receiver::new((cx.clone(), jobs.clone()), below.clone(), arrivals, report_requests));
         let sender = Arc::new(Sender::new((cx.clone(), jobs.clone()), below, receiver.clone()));
         cx.spawn(receiver.clone().resume_in_roots(opened));
         cx.spawn_background(Box::pin(packages.clone().follow_folders()));
-        cx.spawn_background(Box::pin(transfers.clone().follow_catalogs(catalogs)));
+        cx.spawn_background(Box::pin(exchange.clone().follow_catalogs(catalogs)));
         cx.spawn_background(Box::pin(receiver.clone().restore_receipts()));
         cx.spawn_background(Box::pin(receiver.clone().catch_up_after_absences()));
         cx.spawn_background(Box::pin(records.clone().advertise()));
@@ -134,7 +134,7 @@ impl Library {
             cx.activate();
         }
         sender.resume_sendings();
-        let library = Self { cx, jobs, packages, transfers, records, sender, receiver };
+        let library = Self { cx, jobs, packages, exchange, records, sender, receiver };
         library.cx.spawn(library.clone().serve(asked));
         Ok((library, handle))
     }
@@ -145,7 +145,7 @@ impl Library {
         loop {
             tokio::select! {
                 () = self.cx.stop.cancelled() => return self.packages.release(),
-                Some(asking) = asked.recv() => self.transfers.serve_peer(asking, handler.clone()),
+                Some(asking) = asked.recv() => self.exchange.serve_peer(asking, handler.clone()),
             }
         }
     }

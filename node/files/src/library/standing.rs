@@ -166,7 +166,7 @@ impl Library {
         let own = self.receiver.reports().await?.into_iter().map(|(_, report)| report).collect();
         let mut reports = BTreeMap::from([(self.cx.me, by_version(own))]);
         let question = Question::Reports(self.records.state().table.digest());
-        let ask = |peer| async move { (peer, timeout(TIMEOUT.0, self.transfers.ask(peer, question)).await) };
+        let ask = |peer| async move { (peer, timeout(TIMEOUT.0, self.exchange.ask(peer, question)).await) };
         let mut answers = stream::iter(keepers).map(ask).buffer_unordered(ASKED_MAX);
         let deadline = Instant::now() + TIMEOUT.1;
         while let Ok(Some((peer, answer))) = timeout_at(deadline, answers.next()).await {

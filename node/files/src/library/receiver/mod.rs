@@ -2,7 +2,7 @@
 //!
 //! A job begins in `operations`, `pushed` or `received::duties`. It goes on in `package` for something that an author shares, and in `mirror`
 //! for something that was sent. Both fill a download with what is here already (`reuse`, `shifted`), have the rest
-//! [transferred](super::transfer), commit it, and then serve the `inbox` and the program for arrivals (`arrival`).
+//! [transferred](super::exchange), commit it, and then serve the `inbox` and the program for arrivals (`arrival`).
 
 mod arrival;
 mod inbox;
@@ -30,10 +30,10 @@ pub(crate) use self::{pushed::IncomingPush, received::duties::REQUESTS_MAX};
 use super::{
     context::Context,
     error::LibraryError,
+    exchange::Exchange,
     jobs::{Jobs, Kind},
     packages::{Packages, Selector},
     records::Records,
-    transfer::Transfers,
 };
 
 /// The owner of the jobs that change this node's folders, of its inbox, and of its program for arrivals.
@@ -42,7 +42,7 @@ pub(crate) struct Receiver {
     cx: Arc<Context>,
     jobs: Arc<Jobs>,
     packages: Arc<Packages>,
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     records: Arc<Records>,
     /// To the task that carries out the duties.
     report_requests: mpsc::Sender<ReportRequest>,
@@ -57,12 +57,12 @@ pub(crate) struct Receiver {
 impl Receiver {
     pub(crate) fn new(
         (cx, jobs): (Arc<Context>, Arc<Jobs>),
-        (packages, transfers, records): (Arc<Packages>, Arc<Transfers>, Arc<Records>),
+        (packages, exchange, records): (Arc<Packages>, Arc<Exchange>, Arc<Records>),
         (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
         report_requests: mpsc::Sender<ReportRequest>,
     ) -> Self {
         let (turns, recorder, inbox) = (Turns::default(), Recorder::default(), inbox.map(Inbox::new));
-        Self { cx, jobs, packages, transfers, records, report_requests, accept, on_arrival, turns, recorder, inbox }
+        Self { cx, jobs, packages, exchange, records, report_requests, accept, on_arrival, turns, recorder, inbox }
     }
 
     /// Whether `peer` may push to this node.

@@ -79,7 +79,7 @@ impl Receiver {
                 logging::debug!(job = running.id, %error, "a job has failed");
             }
             running.end(result);
-            receiver.transfers.announce();
+            receiver.exchange.announce();
         });
     }
 

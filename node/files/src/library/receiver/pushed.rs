@@ -16,9 +16,9 @@ use banyan_system::logging;
 use super::Receiver;
 use crate::library::{
     error::LibraryError,
+    exchange::PushReceiver,
     jobs::{Job, Kind, Pushed},
     packages::{Held, Selector},
-    transfer::PushReceiver,
 };
 
 /// Maximum length of a reason sent to the pushing peer, in bytes. It may name many files.

@@ -49,7 +49,7 @@ impl Receiver {
         }
         let Swarm { seeders, fetchers } = self.packages.swarm(package);
         let holders = seeders.into_iter().chain(fetchers).collect();
-        let manifest = self.transfers.manifest_of_any(holders, package, &mut BTreeSet::new()).await;
+        let manifest = self.exchange.manifest_of_any(holders, package, &mut BTreeSet::new()).await;
         let (Some(manifest), stop) = (manifest, self.cx.stop.clone()) else { return };
         root.operate(&self.cx, move |root| root.restore_receipt(&folder, manifest, &|| !stop.is_cancelled())).await;
         self.packages.refresh();

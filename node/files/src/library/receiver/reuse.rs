@@ -16,9 +16,9 @@ use crate::{
     fs_store::FsFile,
     library::{
         error::LibraryError,
+        exchange::DiskDownload,
         jobs::Job,
         packages::{Content, Root},
-        transfer::DiskDownload,
     },
 };
 

@@ -20,9 +20,9 @@ use tokio::time::timeout;
 use super::{Receiver, reuse::Places};
 use crate::library::{
     error::LibraryError,
+    exchange::DiskDownload,
     jobs::Job,
     packages::{Opened, Root, anchored},
-    transfer::DiskDownload,
 };
 
 /// Timeout for a source to send the anchors.
@@ -60,7 +60,7 @@ impl Receiver {
         let ask = async {
             for peer in peers.into_iter().take(ATTEMPTS_MAX) {
                 if let Ok(Some(Ok(bytes))) =
-                    timeout(TIMEOUT, self.transfers.question(peer, Question::Anchors(job.package))).await
+                    timeout(TIMEOUT, self.exchange.question(peer, Question::Anchors(job.package))).await
                 {
                     return Some(bytes);
                 }

@@ -89,18 +89,18 @@ impl Records {
             rows.retain(|row| preferred.contains(&row.peer));
         }
         let question = Question::TakeRecords(self.state().table.digest());
-        let asked = rows.iter().take(PEERS_MAX).map(|row| self.transfers.question(row.peer, question));
+        let asked = rows.iter().take(PEERS_MAX).map(|row| self.exchange.question(row.peer, question));
         let _ = timeout(COMMAND_TIMEOUT, join_all(asked)).await;
     }
 
     /// Merges the table of `peer`, which has `digest`, unless that was done before. `None` if that fails.
     pub(crate) async fn pull(self: &Arc<Self>, peer: PeerId, digest: u64) -> Option<()> {
         if digest != self.state().table.digest() && !lock(&self.compared).merged.contains(&digest) {
-            let asked = timeout(DIGESTS_TIMEOUT, self.transfers.question(peer, Question::RecordDigests));
+            let asked = timeout(DIGESTS_TIMEOUT, self.exchange.question(peer, Question::RecordDigests));
             let theirs = asked.await.ok()??.ok()?;
             let buckets = self.state().table.differing(&theirs);
             if !buckets.is_empty() {
-                let records: Vec<ByteBuf> = self.transfers.ask(peer, Question::Records(buckets)).await?;
+                let records: Vec<ByteBuf> = self.exchange.ask(peer, Question::Records(buckets)).await?;
                 // A node whose disk is full has the records all the same.
                 let _ = self.merge(records.into_iter().map(ByteBuf::into_vec).collect()).await;
             }

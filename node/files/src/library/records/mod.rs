@@ -16,13 +16,13 @@ use tokio::sync::watch;
 
 pub use self::file::set_records_aside;
 use self::{exchange::Compared, file::Files};
-use super::{context::Context, error::LibraryError, packages::now_ms, transfer::Transfers};
+use super::{context::Context, error::LibraryError, exchange::Exchange, packages::now_ms};
 
 /// The owner of the table of transfer records.
 #[derive(Debug)]
 pub(crate) struct Records {
     cx: Arc<Context>,
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     signer: Signer,
     files: Files,
     state: watch::Sender<Arc<State>>,
@@ -52,11 +52,11 @@ impl State {
 
 impl Records {
     /// Loads the records from the data directory. Blocks briefly.
-    pub(crate) fn new(cx: Arc<Context>, transfers: Arc<Transfers>, signer: Signer) -> Self {
+    pub(crate) fn new(cx: Arc<Context>, exchange: Arc<Exchange>, signer: Signer) -> Self {
         let files = Files::new(cx.data_dir.as_deref());
         let state = watch::Sender::new(Arc::new(files.load(&signer)));
         let (changing, compared, started) = (Mutex::default(), Mutex::default(), Instant::now());
-        Self { cx, transfers, signer, files, state, changing, compared, started }
+        Self { cx, exchange, signer, files, state, changing, compared, started }
     }
 
     pub(crate) fn state(&self) -> Arc<State> {

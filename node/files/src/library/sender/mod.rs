@@ -1,7 +1,7 @@
 //! Brings a package to other nodes: one of the library (`push`), or a file or folder where it lies, for `banyan send`.
 //!
 //! An [`Order`] is hashed into a snapshot, which the [packages](super::packages) then hold. Its `push` offers that to the
-//! `nodes` that are meant, and they fetch it as any [transfer](super::transfer).
+//! `nodes` that are meant, and they fetch it as any [transfer](super::exchange).
 
 mod nodes;
 mod push;
@@ -37,11 +37,11 @@ use self::saved::{Saved, SavedOrder};
 use super::{
     context::Context,
     error::LibraryError,
+    exchange::Exchange,
     jobs::{Job, Jobs, Kind},
     packages::{Errand, Files, Listing, Manner, Packages, SentHashes, Snapshot, now_ms, now_s},
     receiver::Receiver,
     records::Records,
-    transfer::Transfers,
 };
 
 /// Maximum number of sendings that are pushed at the same time. A receiver runs twice as many jobs.
@@ -140,7 +140,7 @@ pub(crate) struct Sender {
     cx: Arc<Context>,
     jobs: Arc<Jobs>,
     packages: Arc<Packages>,
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     records: Arc<Records>,
     receiver: Arc<Receiver>,
     sendings: Mutex<Sendings>,
@@ -160,7 +160,7 @@ struct Sendings {
 impl Sender {
     pub(crate) fn new(
         (cx, jobs): (Arc<Context>, Arc<Jobs>),
-        (packages, transfers, records): (Arc<Packages>, Arc<Transfers>, Arc<Records>),
+        (packages, exchange, records): (Arc<Packages>, Arc<Exchange>, Arc<Records>),
         receiver: Arc<Receiver>,
     ) -> Self {
         let data_dir = cx.data_dir.as_deref();
@@ -172,7 +172,7 @@ impl Sender {
             cx,
             jobs,
             packages,
-            transfers,
+            exchange,
             records,
             receiver,
         }

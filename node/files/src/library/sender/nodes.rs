@@ -113,7 +113,7 @@ impl Sender {
     /// The platform of `peer`. `None` if it has no library or is gone.
     async fn platform_of(self: &Arc<Self>, peer: PeerId) -> Option<Platform> {
         loop {
-            if let Some(platform) = self.transfers.ask(peer, Question::Platform).await {
+            if let Some(platform) = self.exchange.ask(peer, Question::Platform).await {
                 return Some(platform);
             }
             if !self.cx.port.rows(None).await?.rows.iter().any(|row| row.peer == peer && row.library.is_some()) {

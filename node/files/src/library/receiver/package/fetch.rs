@@ -1,4 +1,4 @@
-//! The steps of a job that fetches a package: gets the manifest, opens the download, runs the [transfer](crate::library::transfer), and
+//! The steps of a job that fetches a package: gets the manifest, opens the download, runs the [transfer](crate::library::exchange), and
 //! puts the package in place.
 
 use std::{
@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use crate::library::{
     error::LibraryError,
+    exchange::{DiskDownload, TICK_INTERVAL},
     jobs::{Job, Kind, Phase},
     packages::{Local, Partial, Paused, Purpose, Root, unpacker},
     receiver::{
@@ -30,7 +31,6 @@ use crate::library::{
         reuse::{self, Places},
         room,
     },
-    transfer::{DiskDownload, TICK_INTERVAL},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
@@ -65,8 +65,8 @@ impl Receiver {
             .or_else(|| damaged.as_ref()?.manifest().cloned())
         {
             Some(manifest) => (manifest, BTreeSet::new()),
-            None if needs_holder && self.transfers.holders(job).is_empty() => return Err(no_source()),
-            None => self.transfers.fetch_manifest(job).await?,
+            None if needs_holder && self.exchange.holders(job).is_empty() => return Err(no_source()),
+            None => self.exchange.fetch_manifest(job).await?,
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
@@ -101,7 +101,7 @@ impl Receiver {
             result?;
             return self.pay_for(job, (&root, &folder), turn).await;
         };
-        if needs_holder && !opened.have().is_full() && self.transfers.holders(job).is_empty() {
+        if needs_holder && !opened.have().is_full() && self.exchange.holders(job).is_empty() {
             drop(opened);
             self.abandon(&root, folder).await?;
             return Err(no_source());
@@ -121,7 +121,7 @@ impl Receiver {
         });
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {
-            let download = self.transfers.fetch_pieces(job, opened, &partial, liars).await?;
+            let download = self.exchange.fetch_pieces(job, opened, &partial, liars).await?;
             self.wait_for_pusher(job).await?;
             let turn = self.turn_for(job, (&root, &folder)).await?;
             if let Some(pusher) = job.pusher().or(pushed_by) {
@@ -140,7 +140,7 @@ impl Receiver {
 
     /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.
     pub(in crate::library::receiver) fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
-        let mut holders: Vec<PeerId> = self.transfers.holders(job).difference(liars).copied().collect();
+        let mut holders: Vec<PeerId> = self.exchange.holders(job).difference(liars).copied().collect();
         fastrand::shuffle(&mut holders);
         job.pusher().map_or(holders, |pusher| vec![pusher])
     }

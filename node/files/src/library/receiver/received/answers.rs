@@ -61,7 +61,7 @@ impl Receiver {
             return Some(attributes);
         }
         let (serial, options): (u32, TransferOptions) =
-            self.transfers.ask(sender, Question::TransferOptions(package)).await?;
+            self.exchange.ask(sender, Question::TransferOptions(package)).await?;
         (attributes.terms()?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
     }
 

@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::site::{held_for, received_around, sender_of};
 use crate::library::{
     error::LibraryError,
+    exchange::TICK_INTERVAL,
     jobs::{Job, Kind},
     packages::{Content, Root, Selector, now_ms},
     receiver::Receiver,
-    transfer::TICK_INTERVAL,
 };
 
 /// Maximum number of peers that are asked for one command, or after one absence. Each needs a link.
@@ -233,11 +233,11 @@ impl Receiver {
                 }
                 if job.id != last.id {
                     job.end(result);
-                    receiver.transfers.announce();
+                    receiver.exchange.announce();
                 }
             }
             last.end(failure.map_or(Ok(()), Err));
-            receiver.transfers.announce();
+            receiver.exchange.announce();
         });
         Ok(view)
     }
@@ -281,7 +281,7 @@ impl Receiver {
         for peer in holders.into_iter().take(HOLDERS_MAX) {
             answers.push(timeout(
                 TIMEOUT,
-                self.transfers.ask::<(u32, TransferOptions)>(peer, Question::TransferOptions(package)),
+                self.exchange.ask::<(u32, TransferOptions)>(peer, Question::TransferOptions(package)),
             ));
         }
         let told = loop {
@@ -303,7 +303,7 @@ impl Receiver {
     /// What `peers` have that was meant for this node, the newest first.
     async fn candidates(self: &Arc<Self>, peers: &[PeerId]) -> Vec<Candidate> {
         let ask = |peer: PeerId| async move {
-            let told = timeout(TIMEOUT, self.transfers.ask::<Vec<Summary>>(peer, Question::Sendings)).await;
+            let told = timeout(TIMEOUT, self.exchange.ask::<Vec<Summary>>(peer, Question::Sendings)).await;
             (peer, now_ms(), told.ok().flatten().unwrap_or_default())
         };
         let mut found: BTreeMap<(PackageId, Option<String>), Candidate> = BTreeMap::new();

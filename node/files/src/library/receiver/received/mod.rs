@@ -38,9 +38,9 @@ use super::{
 };
 use crate::library::{
     error::LibraryError,
+    exchange::DiskDownload,
     jobs::{Job, Phase},
     packages::{Content, Partial, Paused, Purpose, now_ms},
-    transfer::DiskDownload,
 };
 
 /// A sending, as far as it is known before its pieces arrive.
@@ -214,7 +214,7 @@ impl Receiver {
             && coming.pushed_by.is_none()
             && coming.options().record.is_empty()
             && to.earlier.is_some()
-            && self.transfers.holders(job).is_empty()
+            && self.exchange.holders(job).is_empty()
         {
             // A repair does not wait for a source to appear. That of a standing transfer does, and so serves its intact files.
             drop(fetched.download);
@@ -242,7 +242,7 @@ impl Receiver {
         });
         self.packages.add_partial(Arc::clone(&partial));
         let result = async {
-            fetched.download = self.transfers.fetch_pieces(job, fetched.download, &partial, liars).await?;
+            fetched.download = self.exchange.fetch_pieces(job, fetched.download, &partial, liars).await?;
             // An offer that has joined the running job may be a repeat with other terms, options or modes.
             if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
                 && let (_, Some(attributes)) = self.fetch_metadata(job, &coming.receipt.manifest, &[pusher]).await?
@@ -282,7 +282,7 @@ impl Receiver {
         let known = paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest));
         let (manifest, liars) = match known.or(own.as_ref().map(|snapshot| &snapshot.manifest)) {
             Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
-            None => self.transfers.fetch_manifest(job).await?,
+            None => self.exchange.fetch_manifest(job).await?,
         };
         let (authors, attributes) = match (&job.pushed, paused, here) {
             _ if let Some(snapshot) = &own => {

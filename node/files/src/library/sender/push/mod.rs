@@ -33,11 +33,11 @@ use super::{
 };
 use crate::library::{
     error::LibraryError,
+    exchange::{Attachment, Command, EVENT_QUEUE_MAX, PushReceiver, SourceEvent},
     jobs::{Job, Kind},
     packages::{Held, Selector},
     port::Rows,
     receiver::IncomingPush,
-    transfer::{Attachment, Command, EVENT_QUEUE_MAX, PushReceiver, SourceEvent},
 };
 
 /// The interval between progress reports.
@@ -173,7 +173,7 @@ impl Push {
         }
         let offers = Offers::new(self.manifest.piece_sizes(), wave.iter().copied());
         let offers = self.offers.insert(watch::Sender::new(offers));
-        self.sender.transfers.set_offers(self.manifest.id(), Some(offers.subscribe()));
+        self.sender.exchange.set_offers(self.manifest.id(), Some(offers.subscribe()));
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(wave, &events, &mut inbox).await;
         drop(inbox);
@@ -183,7 +183,7 @@ impl Push {
         let answered = self.targets.end_round(result.is_err());
         self.send_signals();
         self.commands.clear();
-        self.sender.transfers.set_offers(self.manifest.id(), None);
+        self.sender.exchange.set_offers(self.manifest.id(), None);
         if let Some(offers) = self.offers.take() {
             let offers = offers.borrow();
             for (peer, target) in self.targets.iter_mut().filter(|(peer, _)| **peer != me) {
@@ -207,7 +207,7 @@ impl Push {
         let ring = others.filter(|(other, target)| target.is_in_wave() && **other != self.sender.cx.me);
         let offer = self.offer(ring.map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect());
         let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
-        let commands = self.sender.transfers.source(peer);
+        let commands = self.sender.exchange.source(peer);
         if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
             self.targets.handle_attached(peer);
             self.commands.insert(peer, commands);
@@ -293,7 +293,7 @@ impl Push {
         let mut count = 0;
         self.change_offers(|offers| count = std::iter::from_fn(|| offers.poll_offer(Instant::now())).count());
         if count > 0 {
-            self.sender.transfers.announce();
+            self.sender.exchange.announce();
         }
     }
 

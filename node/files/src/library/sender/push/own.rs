@@ -3,7 +3,7 @@
 use banyan_library::{Outcome, Place, wire::PushState};
 
 use super::Push;
-use crate::library::{error::LibraryError, transfer::PushReceiver};
+use crate::library::{error::LibraryError, exchange::PushReceiver};
 
 impl Push {
     /// Offers the sending to this node's receiver, unless its source is in place already.

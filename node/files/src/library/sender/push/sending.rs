@@ -220,7 +220,7 @@ impl Push {
     pub(super) async fn collect_reports(&mut self, targets: &[PeerId]) {
         let Some(sending) = &self.sending else { return };
         let question = Question::PushReport(self.manifest.id());
-        let reports = join_all(targets.iter().map(|peer| self.sender.transfers.ask(*peer, question))).await;
+        let reports = join_all(targets.iter().map(|peer| self.sender.exchange.ask(*peer, question))).await;
         for (peer, report) in targets.iter().zip(reports) {
             let (Some(target), Some(PushReport { place, remark, outcome })) = (self.targets.get_mut(peer), report)
             else {

@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 use super::inspection::withdrawn_received;
 use crate::library::{
     error::LibraryError,
+    exchange::TICK_INTERVAL,
     jobs::{Kind, Recorded},
     packages::{Content, now_ms},
     receiver::Receiver,
-    transfer::TICK_INTERVAL,
 };
 
 /// Maximum number of sources that one attempt asks for the description, and how many of them at a time.
@@ -129,7 +129,7 @@ impl Receiver {
             }
         };
         job.end(result.clone());
-        self.transfers.announce();
+        self.exchange.announce();
         result.map_err(|error| given_up.unwrap_or(error))
     }
 
@@ -140,7 +140,7 @@ impl Receiver {
         }
         let mut sources = self.sources_for(record);
         sources.truncate(ASKED_MAX.0);
-        let ask = |peer| timeout(TIMEOUT, self.transfers.ask::<Description>(peer, Question::Description(id)));
+        let ask = |peer| timeout(TIMEOUT, self.exchange.ask::<Description>(peer, Question::Description(id)));
         let mut answers = stream::iter(sources).map(ask).buffer_unordered(ASKED_MAX.1);
         while let Some(answer) = answers.next().await {
             if let Some(description) = answer.ok().flatten().filter(|description| description.id() == id) {

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::Handler;
-use crate::library::transfer::Transfers;
+use crate::library::exchange::Exchange;
 
 /// Maximum number of packages that one peer may follow or push at a time.
 const FOLLOWS_MAX: usize = 256;
@@ -41,7 +41,7 @@ pub(crate) trait PushReceiver: Send {
 
 /// The packages whose changes are reported to one peer, by request id.
 pub(crate) struct Follows {
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     peer: PeerId,
     packages: BTreeMap<u64, Follow>,
     pushes: BTreeMap<u64, Pushing>,
@@ -62,8 +62,8 @@ struct Pushing {
 }
 
 impl Follows {
-    pub(crate) const fn new(transfers: Arc<Transfers>, peer: PeerId) -> Self {
-        Self { transfers, peer, packages: BTreeMap::new(), pushes: BTreeMap::new() }
+    pub(crate) const fn new(exchange: Arc<Exchange>, peer: PeerId) -> Self {
+        Self { exchange, peer, packages: BTreeMap::new(), pushes: BTreeMap::new() }
     }
 
     /// Handles a request that begins, changes or ends a subscription or a push. Returns the frames of the response.
@@ -81,7 +81,7 @@ impl Follows {
             Ask::Push(id, offer) => {
                 let receiver = handler.receive(self.peer, offer);
                 self.pushes.insert(id, Pushing { receiver, state: None, announced: PieceSet::empty(0) });
-                self.transfers.announce();
+                self.exchange.announce();
             }
             Ask::Install(id) => {
                 if let Some(push) = self.pushes.get_mut(&id) {
@@ -99,8 +99,8 @@ impl Follows {
     }
 
     fn follow(&mut self, id: u64, package: PackageId, out: &mut Vec<u8>) {
-        let Some(held) = self.transfers.packages.held(package) else { return Answer::Gone(id).put(out) };
-        let announced = self.transfers.advertised_pieces(&self.peer, &held);
+        let Some(held) = self.exchange.packages.held(package) else { return Answer::Gone(id).put(out) };
+        let announced = self.exchange.advertised_pieces(&self.peer, &held);
         out.extend(blob_frames(id, &announced.to_bytes()).flatten());
         self.packages.insert(id, Follow { package, announced });
     }
@@ -122,7 +122,7 @@ impl Follows {
             }
         }
         self.packages.retain(|id, follow| {
-            let Some(held) = self.transfers.packages.held(follow.package) else {
+            let Some(held) = self.exchange.packages.held(follow.package) else {
                 Answer::Gone(*id).put(&mut out);
                 return false;
             };
@@ -130,7 +130,7 @@ impl Follows {
                 put_new_pieces(
                     *id,
                     &mut follow.announced,
-                    self.transfers.advertised_pieces(&self.peer, &held),
+                    self.exchange.advertised_pieces(&self.peer, &held),
                     &mut out,
                 );
             }

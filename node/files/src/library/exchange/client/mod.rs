@@ -32,7 +32,7 @@ use tokio::{
 };
 
 use self::{reader::Reader, table::Table};
-use super::{Transfers, disk::Received, passing::Passing};
+use super::{Exchange, disk::Received, passing::Passing};
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
@@ -118,7 +118,7 @@ enum StreamError {
     Moved,
 }
 
-impl Transfers {
+impl Exchange {
     /// Returns the command queue for `peer`, starting the peer's task if needed.
     pub(crate) fn source(self: &Arc<Self>, peer: PeerId) -> mpsc::Sender<Command> {
         let mut sources = lock(&self.clients.0);
@@ -127,10 +127,10 @@ impl Transfers {
         }
         let (commands, queue) = mpsc::channel(COMMANDS_MAX);
         sources.insert(peer, commands.clone());
-        let transfers = Arc::clone(self);
+        let exchange = Arc::clone(self);
         let stop = self.cx.stop.clone();
         self.cx.spawn(async move {
-            let mut client = PeerClient { transfers, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
+            let mut client = PeerClient { exchange, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
             tokio::select! {
                 () = client.run() => {}
                 () = stop.cancelled() => {}
@@ -157,7 +157,7 @@ impl Transfers {
 }
 
 struct PeerClient {
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     peer: PeerId,
     queue: mpsc::Receiver<Command>,
     jobs: BTreeMap<u64, Attachment>,
@@ -198,7 +198,7 @@ impl PeerClient {
                 match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
                     Ok(Some(command)) => self.handle_while_disconnected(command),
                     _ => {
-                        let mut sources = lock(&self.transfers.clients.0);
+                        let mut sources = lock(&self.exchange.clients.0);
                         if self.queue.is_empty() {
                             self.queue.close();
                             sources.remove(&self.peer);
@@ -214,7 +214,7 @@ impl PeerClient {
                     asked
                 }
             };
-            self.transfers.cx.port.release_link(self.peer).await;
+            self.exchange.cx.port.release_link(self.peer).await;
             logging::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
             self.questions.clear();
@@ -251,15 +251,15 @@ impl PeerClient {
 
     /// Opens a stream and sends requests until it ends. Returns why it ended, or `Err` if it could not be opened.
     async fn run_stream(&mut self) -> Result<String, String> {
-        let link = self.transfers.cx.port.link(self.peer).await.ok_or("there is no link")?;
+        let link = self.exchange.cx.port.link(self.peer).await.ok_or("there is no link")?;
         let mut stream =
-            self.transfers.cx.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
+            self.exchange.cx.port.open(self.peer, link.addresses).await.map_err(|error| error.to_string())?;
         // Pieces then go from the socket straight into their buffers.
         stream.drive();
         let (from_peer, to_peer) = stream.split();
         let table = Mutex::new(Table::default());
         let error = {
-            let reader = Reader::new(self.peer, from_peer, &table, self.transfers.buffers.clone());
+            let reader = Reader::new(self.peer, from_peer, &table, self.exchange.buffers.clone());
             tokio::select! {
                 Err(error) = reader.run(&link.activity) => error,
                 Err(error) = self.send_requests(to_peer, &table, &link.moved) => error,

@@ -82,7 +82,7 @@ impl Sessions {
     }
 
     /// The bytes of pieces sent to each peer since the last call.
-    pub(in crate::library::transfer) fn take_served(&self) -> BTreeMap<PeerId, u64> {
+    pub(in crate::library::exchange) fn take_served(&self) -> BTreeMap<PeerId, u64> {
         std::mem::take(&mut lock(&self.list).served)
     }
 }

@@ -12,8 +12,8 @@ use banyan_proto::streams::Batch;
 use bytes::Bytes;
 
 use crate::library::{
+    exchange::buffers::Buffers,
     packages::{Held, Opened},
-    transfer::buffers::Buffers,
 };
 
 /// The next thing to send in response to a request for pieces.

@@ -29,11 +29,11 @@ use super::{
     sessions::SessionId,
 };
 use crate::library::{
-    packages::{Held, Snapshot},
-    transfer::{
-        Transfers,
+    exchange::{
+        Exchange,
         passing::{Forward, Prefix},
     },
+    packages::{Held, Snapshot},
 };
 
 /// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes twice this much memory.
@@ -48,7 +48,7 @@ const BATCH_PARTS_MAX: usize = 1024;
 
 /// The writing half of a session.
 pub(crate) struct Upload {
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     session: SessionId,
     /// The queue of the peer's requests.
     serve: Serve,
@@ -75,9 +75,9 @@ struct Blocks {
 }
 
 impl Upload {
-    pub(crate) fn new(transfers: Arc<Transfers>, session: SessionId) -> Self {
+    pub(crate) fn new(exchange: Arc<Exchange>, session: SessionId) -> Self {
         Self {
-            transfers,
+            exchange,
             session,
             serve: Serve::default(),
             waiting: None,
@@ -144,9 +144,9 @@ impl Upload {
     }
 
     fn queue(&mut self, id: RequestId, package: PackageId, pieces: Range<u32>) -> Result<Option<Answer>, SessionError> {
-        let held = self.transfers.packages.held(package).filter(|held| self.transfers.promises(held, pieces.clone()));
+        let held = self.exchange.packages.held(package).filter(|held| self.exchange.promises(held, pieces.clone()));
         let Some(held) = held else { return Ok(Some(Answer::Gone(id.0))) };
-        let admitted = self.transfers.sessions.admit(self.session);
+        let admitted = self.exchange.sessions.admit(self.session);
         match admitted.and_then(|()| self.serve.handle_request(id, held.manifest(), pieces.clone())) {
             Ok(()) => self.subscribe(id, package, pieces),
             Err(Refused::Busy(after)) => return Ok(Some(Answer::Busy(id.0, after.as_millis() as u32))),
@@ -156,12 +156,12 @@ impl Upload {
     }
 
     fn subscribe(&mut self, id: RequestId, package: PackageId, pieces: Range<u32>) {
-        let passing = self.transfers.passing(package).map(|passing| passing.subscribe(pieces)).unwrap_or_default();
+        let passing = self.exchange.passing(package).map(|passing| passing.subscribe(pieces)).unwrap_or_default();
         self.passing.extend(passing.into_iter().map(|(piece, prefix)| ((id, piece), prefix)));
     }
 
     fn note_progress(&self, served_bytes: u64) {
-        self.transfers.sessions.note(self.session, served_bytes, self.serve.queued_bytes());
+        self.exchange.sessions.note(self.session, served_bytes, self.serve.queued_bytes());
     }
 
     /// Waits for the next batch. `None` if there may be one to prepare by now. Cancel-safe.
@@ -194,25 +194,25 @@ impl Upload {
         });
         let Some((package, piece)) = first_read else {
             if !parts.is_empty() {
-                let batch = blocks::encode(parts, &mut self.gone, &self.transfers.buffers);
+                let batch = blocks::encode(parts, &mut self.gone, &self.exchange.buffers);
                 self.ready = Some(Blocks { batch, bytes, snapshot: None });
             }
             return;
         };
-        let (transfers, mut gone) = (Arc::clone(&self.transfers), std::mem::take(&mut self.gone));
+        let (exchange, mut gone) = (Arc::clone(&self.exchange), std::mem::take(&mut self.gone));
         let (done, reading) = oneshot::channel();
         self.reading = Some(reading);
-        self.transfers.cx.spawn(async move {
-            transfers.packages.wait_while_moving(package, piece).await;
-            let (snapshot, buffers) = (transfers.packages.snapshot(package), transfers.buffers.clone());
-            let _turn = transfers.sessions.reads.acquire().await;
+        self.exchange.cx.spawn(async move {
+            exchange.packages.wait_while_moving(package, piece).await;
+            let (snapshot, buffers) = (exchange.packages.snapshot(package), exchange.buffers.clone());
+            let _turn = exchange.sessions.reads.acquire().await;
             let read = move || {
                 let batch = blocks::encode(parts, &mut gone, &buffers);
                 // The session may have ended.
                 let _ = done.send((Blocks { batch, bytes, snapshot }, gone));
             };
             // A panic shows in the log, and the peer gives up the blocks that it lacks.
-            let _ = transfers.cx.spawn_blocking(read).await;
+            let _ = exchange.cx.spawn_blocking(read).await;
         });
     }
 
@@ -231,7 +231,7 @@ impl Upload {
                 }
             };
             if held.as_ref().is_none_or(|held| held.manifest().id() != manifest.id()) {
-                held = self.transfers.packages.held(manifest.id());
+                held = self.exchange.packages.held(manifest.id());
             }
             let part = self.locate(Block { id: request.0, piece: piece.0, offset }, bytes, held.as_ref());
             let taken = match &part {
@@ -287,7 +287,7 @@ impl Upload {
         Blocks { batch, bytes, snapshot }: Blocks,
     ) -> Result<(), SessionError> {
         let (begun, wire_bytes) = (Instant::now(), batch.len() as u64);
-        self.transfers.cx.pace.wait(bytes).await;
+        self.exchange.cx.pace.wait(bytes).await;
         if let Some(snapshot) = snapshot {
             snapshot.wait_for_rate(wire_bytes).await;
         }
@@ -313,7 +313,7 @@ impl Upload {
 
     async fn write(&self, stream: &mut (impl AsyncWrite + Unpin + Send), mut batch: Batch) -> Result<(), SessionError> {
         #[cfg(feature = "liars")]
-        if let Some(tamper) = self.transfers.cx.hooks.tamper.get() {
+        if let Some(tamper) = self.exchange.cx.hooks.tamper.get() {
             let frames = tamper.rewrite(batch.take().concat(), stream).await?;
             batch.push(&frames.into());
         }

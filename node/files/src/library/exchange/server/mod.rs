@@ -24,7 +24,7 @@ use self::{
     follows::{Follows, blob_frames},
     upload::Upload,
 };
-use super::Transfers;
+use super::Exchange;
 use crate::library::port::Asking;
 
 /// Capacity of the queue of responses to a peer, each of at most 256 KiB.
@@ -53,26 +53,26 @@ enum SessionError {
     Stuck,
 }
 
-impl Transfers {
+impl Exchange {
     /// Serves a peer until its stream ends. Any earlier stream of that peer is closed.
     pub(crate) fn serve_peer(self: &Arc<Self>, Asking { peer, stream, activity }: Asking, handler: Arc<dyn Handler>) {
-        let (transfers, (session, ended)) = (Arc::clone(self), self.sessions.open(peer, &self.cx.stop));
+        let (exchange, (session, ended)) = (Arc::clone(self), self.sessions.open(peer, &self.cx.stop));
         self.cx.spawn(async move {
             let (from_peer, to_peer) = stream.split();
             let ((answers, answered), (asks, asked)) = (mpsc::channel(ANSWERS_MAX), mpsc::channel(ASKS_MAX));
-            let follows = Mutex::new(Follows::new(Arc::clone(&transfers), peer));
+            let follows = Mutex::new(Follows::new(Arc::clone(&exchange), peer));
             let requests = Requests { peer, handler: &*handler, follows: &follows, answers: &answers, asks };
-            let upload = Upload::new(Arc::clone(&transfers), session);
+            let upload = Upload::new(Arc::clone(&exchange), session);
             let result = tokio::select! {
                 () = ended.cancelled() => Ok(()),
                 result = requests.read(from_peer, &activity) => result,
                 result = upload.run(to_peer, asked, answered) => result,
-                () = follows::notify(&follows, transfers.news.subscribe(), &answers) => Ok(()),
+                () = follows::notify(&follows, exchange.news.subscribe(), &answers) => Ok(()),
             };
             if let Err(error) = result {
                 logging::debug!(%peer, %error, "no longer serving a peer");
             }
-            transfers.sessions.close(session);
+            exchange.sessions.close(session);
         });
     }
 }

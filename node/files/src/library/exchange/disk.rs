@@ -255,8 +255,8 @@ mod tests {
 
     use super::*;
     use crate::library::{
+        exchange::samples::{self, ONE, VERSION_FILE_TEXT},
         packages::Root,
-        transfer::samples::{self, ONE, VERSION_FILE_TEXT},
     };
 
     fn open(folder: &Path, content: &[u8]) -> Disk {

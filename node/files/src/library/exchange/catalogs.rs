@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
-use super::Transfers;
+use super::Exchange;
 use crate::library::packages::PeerCatalogs;
 
 /// The interval between checks of the catalogs that peers advertise.
@@ -31,7 +31,7 @@ const CATALOG_HEDGE: Duration = Duration::from_millis(500);
 /// Delay before a failed catalog fetch is retried.
 const CATALOG_RETRY: Duration = Duration::from_secs(2);
 
-impl Transfers {
+impl Exchange {
     /// Keeps `catalogs` and this node's row up to date, and tells the node's user of changes.
     pub(crate) async fn follow_catalogs(self: Arc<Self>, catalogs: watch::Sender<PeerCatalogs>) {
         let mut tick = interval(POLL_INTERVAL);
@@ -72,10 +72,10 @@ impl Transfers {
                     continue;
                 }
                 fastrand::shuffle(&mut peers);
-                let (transfers, catalogs, done) = (Arc::clone(&self), catalogs.clone(), done.clone());
+                let (exchange, catalogs, done) = (Arc::clone(&self), catalogs.clone(), done.clone());
                 self.cx.spawn(async move {
-                    let fetch = transfers.fetch_catalog(digest, &peers, &catalogs);
-                    if let Some(is_taken) = transfers.cx.stop.run_until_cancelled(fetch).await {
+                    let fetch = exchange.fetch_catalog(digest, &peers, &catalogs);
+                    if let Some(is_taken) = exchange.cx.stop.run_until_cancelled(fetch).await {
                         let _ = done.send((digest, is_taken)).await;
                     }
                 });

@@ -11,7 +11,7 @@ use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
-use super::Transfers;
+use super::Exchange;
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// an error if the response is invalid.
 type Answer = Result<Option<Arc<Manifest>>, String>;
 
-impl Transfers {
+impl Exchange {
     /// The peers known to have all or part of the job's package, including the peers involved in its push.
     pub(crate) fn holders(&self, job: &Job) -> BTreeSet<PeerId> {
         let Swarm { seeders, fetchers: mut holders } = self.packages.swarm(job.package);

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    Transfers,
+    Exchange,
     client::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     disk::{Disk, DiskDownload, Received},
     passing::Passing,
@@ -38,7 +38,7 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of queued events that are handled before the planner runs again.
 const EVENT_BATCH_MAX: usize = 64;
 
-impl Transfers {
+impl Exchange {
     /// Fetches the pieces that `download` lacks, from any holders but the `liars`.
     pub(crate) async fn fetch_pieces(
         self: &Arc<Self>,
@@ -59,7 +59,7 @@ impl Transfers {
         let passing = Arc::new(Passing::new(Arc::clone(&manifest), self.news.clone()));
         self.set_passing(job.package, Some(Arc::clone(&passing)));
         let mut fetch = Fetch {
-            transfers: Arc::clone(self),
+            exchange: Arc::clone(self),
             job: Arc::clone(job),
             manifest,
             planner,
@@ -91,7 +91,7 @@ impl Transfers {
 
 /// The state of a running download.
 struct Fetch {
-    transfers: Arc<Transfers>,
+    exchange: Arc<Exchange>,
     job: Arc<Job>,
     manifest: Arc<Manifest>,
     planner: Download,
@@ -121,7 +121,7 @@ impl Fetch {
             tokio::select! {
                 biased;
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.transfers.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
+                () = self.exchange.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
                 results = self.disk.results() => {
                     now = Instant::now();
                     for input in results? {
@@ -154,7 +154,7 @@ impl Fetch {
                         self.report_progress();
                     }
                     if self.planner.explain() == Why::NoSource {
-                        self.transfers.check_unchanged(&self.job)?;
+                        self.exchange.check_unchanged(&self.job)?;
                         self.check_sender()?;
                     }
                 }
@@ -174,7 +174,7 @@ impl Fetch {
 
     /// The peers that offer the package, except for those that are left out.
     fn swarm(&self) -> Swarm {
-        let mut swarm = self.transfers.packages.swarm(self.job.package);
+        let mut swarm = self.exchange.packages.swarm(self.job.package);
         swarm.seeders.retain(|peer| !self.left_out.contains(peer));
         swarm.fetchers.retain(|peer| !self.left_out.contains(peer));
         swarm
@@ -182,8 +182,8 @@ impl Fetch {
 
     /// Asks the core where the peers are. `None` if no narrow link is known.
     async fn surroundings(&mut self, swarm: &Swarm) -> Option<Surroundings> {
-        let (me, pusher) = (self.transfers.cx.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
-        let port = &self.transfers.cx.port;
+        let (me, pusher) = (self.exchange.cx.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
+        let port = &self.exchange.cx.port;
         // A pushing peer divides the pieces among its near targets itself.
         if pusher.is_none() {
             self.congested.update(swarm, &port.watch_paths(CongestedSeeders::candidates(swarm)).await);
@@ -210,7 +210,7 @@ impl Fetch {
     }
 
     fn report_progress(&self) {
-        let labels = |peer: &PeerId| self.transfers.packages.label(peer);
+        let labels = |peer: &PeerId| self.exchange.packages.label(peer);
         self.job.set_fetch_progress(self.planner.progress(), self.planner.explain(), labels);
     }
 
@@ -276,7 +276,7 @@ impl Fetch {
                 self.detach(&source, Command::Detach(self.job.id));
             }
             SourceEvent::Block { request, piece, bytes, whole } => {
-                self.transfers.cx.pace.note_moved(bytes.into());
+                self.exchange.cx.pace.note_moved(bytes.into());
                 if let Some(whole) = whole {
                     self.pieces.insert((source, request, piece), whole);
                 }
@@ -294,7 +294,7 @@ impl Fetch {
 
     /// Chooses the peers to fetch from. Current sources are kept, unless the ring or the selection by site prefers others.
     fn choose_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
-        let mut holders: Vec<PeerId> = self.transfers.holders(&self.job).difference(&self.left_out).copied().collect();
+        let mut holders: Vec<PeerId> = self.exchange.holders(&self.job).difference(&self.left_out).copied().collect();
         let followed = self.planner.ring_sources(now);
         self.passing.set_in_ring(followed.is_some());
         if let (Some(followed), Some(pushed)) = (followed, &self.job.pushed) {
@@ -329,7 +329,7 @@ impl Fetch {
         }
         let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
         for peer in new {
-            let commands = self.transfers.source(peer);
+            let commands = self.exchange.source(peer);
             let attachment = Attachment::new(Arc::clone(&self.manifest), self.events.clone());
             let attach = Command::Attach(self.job.id, attachment.passing_on(Arc::clone(&self.passing)));
             if commands.try_send(attach).is_ok() {
@@ -340,7 +340,7 @@ impl Fetch {
 
     /// Excludes from this download the sources that advertise the package with a size that differs from the manifest's.
     fn leave_out_misstated(&mut self, now: Instant) {
-        for source in self.transfers.packages.misstating(&self.manifest) {
+        for source in self.exchange.packages.misstating(&self.manifest) {
             if self.left_out.insert(source) {
                 logging::warn!(job = self.job.id, peer = %source, "a source offers a package with a wrong size");
                 self.planner.handle_input(now, Input::Misbehaved { source });

@@ -40,7 +40,7 @@ use super::{
 
 /// The owner of the streams to and from peers.
 #[derive(Debug)]
-pub(crate) struct Transfers {
+pub(crate) struct Exchange {
     cx: Arc<Context>,
     packages: Arc<Packages>,
     clients: Clients,
@@ -58,7 +58,7 @@ struct Running {
     offers: BTreeMap<PackageId, watch::Receiver<Offers>>,
 }
 
-impl Transfers {
+impl Exchange {
     pub(crate) fn new(cx: Arc<Context>, packages: Arc<Packages>) -> Self {
         Self {
             cx,

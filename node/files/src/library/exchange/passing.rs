@@ -286,7 +286,7 @@ impl Drop for Attempt {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::library::transfer::samples::{self, ONE, OTHER};
+    use crate::library::exchange::samples::{self, ONE, OTHER};
 
     const SIZE: usize = 1 << 20;
 

@@ -14,7 +14,7 @@ use futures::{AsyncRead, AsyncReadExt};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{Attachment, SourceEvent, StreamError, table::Table};
-use crate::library::transfer::{
+use crate::library::exchange::{
     buffers::{Buffer, Buffers, SEGMENT_BYTES},
     disk::Received,
     passing::Attempt,
@@ -244,7 +244,7 @@ mod tests {
     use tokio::{sync::watch, time::timeout};
 
     use super::*;
-    use crate::library::transfer::{
+    use crate::library::exchange::{
         passing::{Forward, Passing},
         samples::{self, ONE},
     };
