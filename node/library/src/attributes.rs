@@ -1,7 +1,7 @@
 //! File attributes that a copy of a package preserves: modification times, and modes that deny other users access.
 //!
 //! Attributes are not part of a manifest, so they do not change a package's id. They are sent separately and are not
-//! verified. Those of a package can only give files a wrong date or make them private. Only the node that pushes a sending
+//! verified. Those of a package can only give files a wrong date or make them private. Only the node that pushes a transfer
 //! can give it exact modes.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use super::{
     transaction::modified_ns,
 };
 
-/// The bits of a mode that a sending gives exactly: the permissions and the sticky bit.
+/// The bits of a mode that a transfer gives exactly: the permissions and the sticky bit.
 pub(crate) const MODE_BITS: u32 = 0o1777;
 /// Stands for the mode 0, since 0 itself says that a file has no mode.
 pub const NO_RIGHTS: u32 = 0o10000;
@@ -38,22 +38,22 @@ pub struct Attributes {
     /// The mode of the package's own folder, if that is not world-readable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) top_mode: Option<u32>,
-    /// Whether a sending was for all nodes, so that those who have it may list it in their catalogs.
+    /// Whether a transfer was for all nodes, so that those who have it may list it in their catalogs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) for_all: bool,
-    /// Whether a sending is a single file, and not a folder with one file in it.
+    /// Whether a transfer is a single file, and not a folder with one file in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) single_file: bool,
-    /// Of a sending with sparse files: the room that all files take on the sender's disk, in bytes.
+    /// Of a transfer with sparse files: the room that all files take on the sender's disk, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stored_bytes: Option<u64>,
-    /// Of a sending from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
+    /// Of a transfer from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
     pub(crate) exact_files: Vec<u8>,
-    /// Of a sending from Unix: its folders and symbolic links, each as (path, mode, modification time).
+    /// Of a transfer from Unix: its folders and symbolic links, each as (path, mode, modification time).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) exact_entries: Vec<(String, u32, i64)>,
-    /// Of a sending. Some stored ones have none: see `transaction::legacy`.
+    /// Of a transfer. Some stored ones have none: see `transaction::legacy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<Terms>,
     /// Whether a sent folder lies one level deep in its package, because it has names that packages keep for themselves.
@@ -62,14 +62,14 @@ pub struct Attributes {
     /// Whether the sender has [`TransferOptions`], without which a receiver must not go on.
     #[serde(default, rename = "w", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_options: bool,
-    /// Set by the receiver of a sending, until that is in place.
+    /// Set by the receiver of a transfer, until that is in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "wishes")]
     pub(crate) options: Option<TransferOptions>,
-    /// Set by the receiver of a sending: whether it has these attributes from the node that pushed it.
+    /// Set by the receiver of a transfer: whether it has these attributes from the node that pushed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) pushed: bool,
-    /// Set by the receiver of a sending, in its receipt: what the sending has changed.
+    /// Set by the receiver of a transfer, in its receipt: what the transfer has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changes: Option<Changes>,
 }
@@ -129,10 +129,10 @@ impl Attributes {
         Ok(attributes)
     }
 
-    /// The attributes of a sending. `files` has the modification time and the mode of each file of its manifest, if it
+    /// The attributes of a transfer. `files` has the modification time and the mode of each file of its manifest, if it
     /// has any. `folders` has the path and the mode of each folder; the empty path is the package's own.
     #[must_use]
-    pub fn of_sending(
+    pub fn of_transfer(
         files: impl Iterator<Item = Option<(i64, u32)>>,
         folders: impl Iterator<Item = (String, u32)>,
         for_all: bool,
@@ -210,7 +210,7 @@ impl Attributes {
         if self.nested || self.single_file { nested_path(name) } else { String::new() }
     }
 
-    /// What the sending with these attributes has changed at this receiver, if `repeat` are those of the same command.
+    /// What the transfer with these attributes has changed at this receiver, if `repeat` are those of the same command.
     #[must_use]
     pub fn changes_of(&self, repeat: &Self) -> Option<Changes> {
         if self.terms.is_some() && self.terms == repeat.terms { self.changes } else { None }
@@ -222,13 +222,13 @@ impl Attributes {
         self.terms
     }
 
-    /// What a receiver of the sending may remove.
+    /// What a receiver of the transfer may remove.
     #[must_use]
     pub fn removal(&self) -> Removal {
         self.terms.map(|terms| terms.removal).unwrap_or_default()
     }
 
-    /// These attributes as a receiver saves them that has them from the node that pushes the sending.
+    /// These attributes as a receiver saves them that has them from the node that pushes the transfer.
     #[must_use]
     pub fn into_pushed(self) -> Self {
         Self { pushed: true, changes: None, options: None, ..self }
@@ -240,37 +240,37 @@ impl Attributes {
         Self { pushed: false, changes: None, has_options: false, options: None, ..self }
     }
 
-    /// Whether this node has the attributes from the node that pushed the sending.
+    /// Whether this node has the attributes from the node that pushed the transfer.
     #[must_use]
     pub const fn was_pushed(&self) -> bool {
         self.pushed
     }
 
-    /// Whether a sending was for all nodes.
+    /// Whether a transfer was for all nodes.
     #[must_use]
     pub const fn is_for_all(&self) -> bool {
         self.for_all
     }
 
-    /// Says whether a sending is a single file.
+    /// Says whether a transfer is a single file.
     #[must_use]
     pub fn with_single_file(self, single_file: bool) -> Self {
         Self { single_file, ..self }
     }
 
-    /// Whether a sending is a single file.
+    /// Whether a transfer is a single file.
     #[must_use]
     pub const fn is_single_file(&self) -> bool {
         self.single_file
     }
 
-    /// Says how much room the files of a sending take on the sender's disk, if that is less than their size.
+    /// Says how much room the files of a transfer take on the sender's disk, if that is less than their size.
     #[must_use]
     pub fn with_stored_bytes(self, stored_bytes: Option<u64>) -> Self {
         Self { stored_bytes, ..self }
     }
 
-    /// The room that the files of a sending take on the sender's disk, if that is less than their size. Only a hint.
+    /// The room that the files of a transfer take on the sender's disk, if that is less than their size. Only a hint.
     #[must_use]
     pub const fn stored_bytes(&self) -> Option<u64> {
         self.stored_bytes
@@ -383,7 +383,7 @@ mod tests {
         let manifest = manifest.expect("valid");
         let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
         let private = folders.iter().chain(&[""]).map(|path| ((*path).to_owned(), 0o700));
-        let plain = Attributes::of_sending([Some((i64::MAX, 0o400))].into_iter(), private.clone(), true)
+        let plain = Attributes::of_transfer([Some((i64::MAX, 0o400))].into_iter(), private.clone(), true)
             .with_single_file(true)
             .with_stored_bytes(Some(u64::MAX));
         let entries = private.map(|(path, mode)| (path, mode, i64::MAX)).collect();
@@ -399,7 +399,7 @@ mod tests {
             // The version file has neither date nor mode.
             let files = (0..=count).map(|number| (number > 0).then_some((i64::MAX, 0o400)));
             let folders = (0..=count).map(|number| number.to_string()).chain([String::new()]);
-            let attributes = Attributes::of_sending(files, folders.map(|path| (path, 0o700)), true)
+            let attributes = Attributes::of_transfer(files, folders.map(|path| (path, 0o700)), true)
                 .with_single_file(true)
                 .with_nested(true)
                 .with_stored_bytes(Some(u64::MAX))

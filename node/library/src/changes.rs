@@ -1,4 +1,4 @@
-//! What a sending may remove at a receiver, and what it has changed there.
+//! What a transfer may remove at a receiver, and what it has changed there.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub enum Removal {
     Never,
 }
 
-/// The sender's terms for one sending. They travel in its attributes, since they are no part of its content.
+/// The sender's terms for one transfer. They travel in its attributes, since they are no part of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(Removal, u64, u32)", into = "(Removal, u64, u32)")]
 pub struct Terms {
@@ -25,11 +25,11 @@ pub struct Terms {
     pub removal: Removal,
     /// A hash of the source's path at the sender.
     pub source: u64,
-    /// A random number that tells this sending from a repeat with the same content.
+    /// A random number that tells this transfer from a repeat with the same content.
     pub serial: u32,
 }
 
-/// What a sending has done to one receiver's folder. A link counts as a file.
+/// What a transfer has done to one receiver's folder. A link counts as a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Changes {
@@ -39,13 +39,13 @@ pub struct Changes {
     pub changed: u32,
     /// Files that were removed.
     pub removed: u32,
-    /// Files of earlier sendings that stay although the source lacks them.
+    /// Files of earlier transfers that stay although the source lacks them.
     pub kept: u32,
     /// Folders that were added, removed or given another mode.
     pub folders: u32,
 }
 
-/// What a sending does at one path.
+/// What a transfer does at one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
@@ -53,7 +53,7 @@ pub enum Change {
     Added,
     /// The path gets another content or mode.
     Changed,
-    /// The path holds something that no sending has put there, and gets what is sent.
+    /// The path holds something that no transfer has put there, and gets what is sent.
     Restored,
     /// The source has lost the path.
     Removed,

@@ -10,7 +10,7 @@ const RULES_MAX: usize = 4096;
 /// Longest rule, in bytes.
 const RULE_BYTES_MAX: usize = 1024;
 
-/// Rules that leave paths out of a sending. The first rule that matches a path decides.
+/// Rules that leave paths out of a transfer. The first rule that matches a path decides.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<String>", into = "Vec<String>")]
 pub struct Excludes {

@@ -33,7 +33,7 @@ pub mod push;
 mod records;
 mod repositories;
 pub mod scan;
-mod sending;
+mod transfer;
 pub mod serve;
 mod shift;
 pub mod store;
@@ -59,7 +59,7 @@ pub use records::{
     duties::{Duty, DutyState, Report, Task},
     table::{Buckets, REMEMBERED_S, TABLE_BYTES_MAX, Table},
 };
-pub use sending::{
+pub use transfer::{
     Heading, Sender, Subject,
     audience::{Audience, Known, Names, Standing},
     reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},

@@ -1,4 +1,4 @@
-//! The *link list* of a sending: what a Unix folder may hold, and a manifest cannot.
+//! The *link list* of a transfer: what a Unix folder may hold, and a manifest cannot.
 //!
 //! A manifest has only plain files, under names that every system can hold. The link list is one of these files, so the
 //! package's id covers it. It names the symbolic links, and the further names of files, which become hard links. A file
@@ -14,9 +14,9 @@ use crate::{
     version_file::VERSION_FILE,
 };
 
-/// The folder at the top of a sending that holds its link list, and the files with substitute names.
+/// The folder at the top of a transfer that holds its link list, and the files with substitute names.
 pub const LINKS_DIR: &str = ".sent-by-banyan";
-/// The path of the link list in a sending.
+/// The path of the link list in a transfer.
 pub const LINK_LIST: &str = ".sent-by-banyan/links";
 /// Largest link list, in bytes.
 pub(crate) const LINK_LIST_BYTES_MAX: usize = MANIFEST_BYTES_MAX;

@@ -1,14 +1,14 @@
-//! A sender's *options*: where a sending goes at its receivers, and what it leaves alone there.
+//! A sender's *options*: where a transfer goes at its receivers, and what it leaves alone there.
 
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
 use crate::{excludes::Excludes, store::parent};
 
-/// A longer link list travels only as a file of the sending, which receivers pass on to each other, unless that is a dry run.
+/// A longer link list travels only as a file of the transfer, which receivers pass on to each other, unless that is a dry run.
 pub const LINK_LIST_TOLD_BYTES_MAX: usize = 1024 * 1024;
 
-/// The options for one sending. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
+/// The options for one transfer. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TransferOptions {
@@ -16,9 +16,9 @@ pub struct TransferOptions {
     pub name: String,
     /// The folder to put it into: a path from a library, or an absolute one within a library.
     pub into: Option<String>,
-    /// The names in `into` that a folder above the source has too. The sending is a part of a received folder with such a name.
+    /// The names in `into` that a folder above the source has too. The transfer is a part of a received folder with such a name.
     pub part_of: Vec<String>,
-    /// The nodes that are meant, unless all are. A receiver passes the sending on to these alone.
+    /// The nodes that are meant, unless all are. A receiver passes the transfer on to these alone.
     pub meant: Vec<PeerId>,
     /// Whether a folder is updated although it has little in common with the source.
     pub adopt: bool,
@@ -41,11 +41,11 @@ pub struct TransferOptions {
     /// The encoded link list, so that a receiver can plan before it fetches a piece. Empty if it is too long.
     #[serde(with = "serde_bytes")]
     pub link_list: Vec<u8>,
-    /// The Unix time at which the sending began, by the clock of the node that holds these options.
+    /// The Unix time at which the transfer began, by the clock of the node that holds these options.
     pub begun_ms: Option<i64>,
     /// Stands for `begun_ms` on the way to another node, so that no two clocks are compared.
     pub age_ms: Option<u64>,
-    /// The Unix time at which the sending began, by its sender's clock. A holder whose clock has stood still tells a wrong age.
+    /// The Unix time at which the transfer began, by its sender's clock. A holder whose clock has stood still tells a wrong age.
     pub sent_ms: Option<i64>,
     /// The signed record, if this is a standing transfer.
     #[serde(with = "serde_bytes")]
@@ -82,12 +82,12 @@ impl TransferOptions {
         }
     }
 
-    /// The skipped paths whose content the sending lacks.
+    /// The skipped paths whose content the transfer lacks.
     pub(crate) fn unread(&self) -> impl Iterator<Item = &String> {
         self.skipped.iter().filter(|path| self.special.binary_search(path).is_err())
     }
 
-    /// Whether the sending says nothing of the source's `path`, so that the receiver's copy has to stay.
+    /// Whether the transfer says nothing of the source's `path`, so that the receiver's copy has to stay.
     pub(crate) fn spares(&self, path: &str, is_folder: bool) -> bool {
         let mut above = path;
         while !above.is_empty() {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_of_sendings_does_not_depend_on_their_senders_clocks() {
+    fn order_of_transfers_does_not_depend_on_their_senders_clocks() {
         let arrived = |begun_ms, senders_now_ms| {
             TransferOptions { begun_ms: Some(begun_ms), ..TransferOptions::default() }
                 .told(senders_now_ms)

@@ -1,4 +1,4 @@
-//! A choice of nodes by label, tag or id, for sendings and for questions.
+//! A choice of nodes by label, tag or id, for transfers and for questions.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 

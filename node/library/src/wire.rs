@@ -115,12 +115,12 @@ pub enum Question {
     Anchors(PackageId),
     /// The dates and modes of a package.
     Attributes(PackageId),
-    /// The options for a sending.
+    /// The options for a transfer.
     TransferOptions(PackageId),
     /// The [`PushReport`] on a package that was pushed to the peer.
     PushReport(PackageId),
-    /// The summaries of the sendings that the peer holds, and that were meant for the asking node too.
-    Sendings,
+    /// The summaries of the transfers that the peer holds, and that were meant for the asking node too.
+    Transfers,
     /// The digests of the buckets of the peer's transfer records.
     RecordDigests,
     /// The peer's transfer records in these buckets.
@@ -291,7 +291,7 @@ impl Question {
             | Self::Platform
             | Self::Authors(_)
             | Self::Anchors(_)
-            | Self::Sendings
+            | Self::Transfers
             | Self::RecordDigests
             | Self::TakeRecords(_)
             | Self::Reports(_) => CATALOG_BYTES_MAX,

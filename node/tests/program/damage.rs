@@ -51,7 +51,7 @@ fn receiver(folder: &Path, name: &str, sender: &Process) -> Process {
     node
 }
 
-/// The exit code of a sending, and its standard error.
+/// The exit code of a transfer, and its standard error.
 fn send(node: &Process, folder: &Path) -> (Option<i32>, String) {
     let source = folder.join("notes");
     fs::create_dir_all(&source).expect("it is made");

@@ -1,4 +1,4 @@
-//! A dry run says what the sending will do, and the counts say what it has done: also where the node lacks rights.
+//! A dry run says what the transfer will do, and the counts say what it has done: also where the node lacks rights.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use crate::sending::Lab;
 
 /// The user and the group `nobody`.
 pub(crate) const NOBODY: u32 = 65534;
-/// The words of a dry run, and those of the sending in their place.
+/// The words of a dry run, and those of the transfer in their place.
 const TENSES: [(&str, &str); 5] = [
     ("would have it", "has it"),
     ("nodes would have", "nodes have"),
@@ -24,7 +24,7 @@ const TENSES: [(&str, &str); 5] = [
     ("would arrive", "has arrived"),
 ];
 
-/// What the sending must print whose dry run has printed `text`.
+/// What the transfer must print whose dry run has printed `text`.
 pub(crate) fn come_true(text: &str) -> String {
     TENSES.iter().fold(summary(text), |text, (would, has)| text.replace(would, has))
 }
@@ -160,7 +160,7 @@ fn files_in_a_folder_that_cannot_be_searched_stay_on_record() {
     lab.foretell(&["course", "--delete"], 0, "0 added, 1 changed, 1 removed");
     assert_eq!(lab.names("home/lib/course/week"), ["changed", "same"]);
 
-    // The record also outlasts a sending that leaves the closed folder out.
+    // The record also outlasts a transfer that leaves the closed folder out.
     lab.set_mode("home/lib/course/week", 0o600);
     lab.expect(&["course", "--delete", "--exclude", "week"], 0, "0 removed");
     lab.set_mode("home/lib/course/week", 0o755);

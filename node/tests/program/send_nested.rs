@@ -1,4 +1,4 @@
-//! Sendings that lie within each other: each path belongs to the newest one that has reached it.
+//! Transfers that lie within each other: each path belongs to the newest one that has reached it.
 
 use std::fs;
 

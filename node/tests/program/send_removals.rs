@@ -1,4 +1,4 @@
-//! What a sending removes at its receivers, what it says of that, and modes after a crash.
+//! What a transfer removes at its receivers, what it says of that, and modes after a crash.
 
 #![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
 

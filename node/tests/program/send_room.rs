@@ -1,4 +1,4 @@
-//! Sendings to a disk with little room, and into a folder that gives its files a group and an ACL.
+//! Transfers to a disk with little room, and into a folder that gives its files a group and an ACL.
 
 use std::{
     fs,

@@ -179,7 +179,7 @@ fn rsync(flags: &[&str], from: &Path, to: &Path) -> bool {
     command.output().expect("rsync is installed").status.success()
 }
 
-/// One folder over several sendings.
+/// One folder over several transfers.
 struct Case<'a> {
     lab: &'a Lab,
     pc: &'a mut Option<Process>,
@@ -305,7 +305,7 @@ impl Case<'_> {
     }
 
     /// Sends until that succeeds. The receiver may be killed meanwhile: at a drawn time, or once it has committed. A dry
-    /// run may come first, and must say what the sending says.
+    /// run may come first, and must say what the transfer says.
     fn send(&mut self, flags: &[&str], case: &str) {
         let mut words = [&[self.name.as_str()], flags].concat();
         let sender = if self.rng.bool() { &self.lab.desk } else { self.colleague };

@@ -1,4 +1,4 @@
-//! A folder belongs to its path: several senders, the order of their sendings, and machines that catch up.
+//! A folder belongs to its path: several senders, the order of their transfers, and machines that catch up.
 
 use std::{fs, os::unix::fs::symlink};
 

@@ -1,4 +1,4 @@
-//! A sending over time: machines that are off, repeats, interruptions, and what stays private.
+//! A transfer over time: machines that are off, repeats, interruptions, and what stays private.
 
 use std::{
     collections::BTreeMap,

@@ -166,7 +166,7 @@ fn check_choices(choices: &[String]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Begins the sending, and passes the node's reads on to the command. Ends when the command or the sending does.
+/// Begins the transfer, and passes the node's reads on to the command. Ends when the command or the transfer does.
 async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say: mpsc::Sender<Said>) -> Option<()> {
     let (command, mut errands) = mpsc::channel(1);
     let (mut beginning, mut has_begun) = (pin!(library.send(order, Some(command))), false);

@@ -24,7 +24,7 @@ impl Handler for Library {
                 Question::Anchors(package) => packages.anchors_blob(package).await,
                 Question::Attributes(package) => packages.attributes_blob(package).await,
                 Question::TransferOptions(package) => receiver.options_blob(&peer, package),
-                Question::Sendings => Some(receiver.summaries_blob(&peer)),
+                Question::Transfers => Some(receiver.summaries_blob(&peer)),
                 Question::PushReport(package) if receiver.accepts(&peer) => {
                     Some(cbor::encode(&receiver.push_report(package)))
                 }

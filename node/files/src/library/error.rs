@@ -60,25 +60,25 @@ pub enum LibraryError {
     /// Something that was pushed or sent is in place, and the program for arrivals has failed.
     #[error("{0}")]
     ProgramFailed(String),
-    /// The source of a sending cannot be read, or cannot be a package.
+    /// The source of a transfer cannot be read, or cannot be a package.
     #[error("{0}")]
     BadSource(String),
-    /// No node is meant by a sending.
+    /// No node is meant by a transfer.
     #[error("{0}")]
     NoTarget(String),
-    /// A node that is meant by a sending cannot hold its links.
+    /// A node that is meant by a transfer cannot hold its links.
     #[error("a receiver cannot hold links or such names: it runs on Windows")]
     NoLinks,
-    /// A sending has not ended within its time.
+    /// A transfer has not ended within its time.
     #[error("{0}")]
     TimedOut(String),
-    /// A sending is to delete files, and its source has none.
+    /// A transfer is to delete files, and its source has none.
     #[error("{0} has no files, and an empty source may delete nothing")]
     EmptySource(String),
-    /// A sending has left out paths that could not be read.
+    /// A transfer has left out paths that could not be read.
     #[error("{0}")]
     LeftOut(String),
-    /// A sending may have missed machines, because the list of earlier receivers is lost.
+    /// A transfer may have missed machines, because the list of earlier receivers is lost.
     #[error("{0}")]
     ReceiversForgotten(String),
     /// No standing transfer has this name.

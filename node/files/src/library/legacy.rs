@@ -3,8 +3,8 @@
 //! - Up to 0.4.0, the known receivers were in a file of their own, instead of among the transfer records.
 //! - A saved order of 0.3.0 has its start only in seconds, and does not say how links were treated, so its source is not
 //!   listed again.
-//! - Up to 0.2.0, a sending was put beside what had its name, as `NAME (2)`, or one level deep in its folder, and some names
-//!   were changed. It lay there as a package. Its next sendings go to the same place.
+//! - Up to 0.2.0, a transfer was put beside what had its name, as `NAME (2)`, or one level deep in its folder, and some names
+//!   were changed. It lay there as a package. Its next transfers go to the same place.
 
 use std::collections::BTreeMap;
 

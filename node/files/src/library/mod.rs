@@ -133,7 +133,7 @@ impl Library {
             // This node may be the only one that has a record.
             cx.activate();
         }
-        sender.resume_sendings();
+        sender.resume_transfers();
         let library = Self { cx, jobs, packages, exchange, records, sender, receiver };
         library.cx.spawn(library.clone().serve(asked));
         Ok((library, handle))
@@ -199,7 +199,7 @@ impl Library {
     }
 
     /// Fetches a package or repairs its local copy, and installs it if `install` is set. The name of something that was
-    /// sent means its newest sending. Returns once the job has started.
+    /// sent means its newest transfer. Returns once the job has started.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Ambiguous`], [`LibraryError::Busy`],
@@ -310,7 +310,7 @@ impl Library {
         Ok(JobsView::new(self.jobs.views()))
     }
 
-    /// One job, with what it has changed at each receiver if it is a sending.
+    /// One job, with what it has changed at each receiver if it is a transfer.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Unavailable`].

@@ -9,7 +9,7 @@ use super::{
     Body, SignedRecord,
     table::{Table, in_effect},
 };
-use crate::sending::audience::{Audience, Names};
+use crate::transfer::audience::{Audience, Names};
 
 /// What one record asks of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use banyan_gossip::{Keys, MeshName, PeerId, Signed};
 use serde::{Deserialize, Serialize};
 
 use self::description::{DescriptionId, Permits};
-use crate::{cbor, manifest::PackageId, sending::audience::Names};
+use crate::{cbor, manifest::PackageId, transfer::audience::Names};
 
 /// Size limit of a signed record. It has room for a list of several thousand host names.
 const RECORD_BYTES_MAX: usize = 128 * 1024;
@@ -63,7 +63,7 @@ pub(crate) type LocationId = u64;
 pub struct StandingTransfer {
     /// Where the content belongs.
     pub location: Location,
-    /// The choices of its [`Audience`](crate::sending::audience::Audience), sorted.
+    /// The choices of its [`Audience`](crate::transfer::audience::Audience), sorted.
     pub to: Vec<String>,
     /// The content.
     pub package: PackageId,

@@ -127,7 +127,7 @@ pub(super) fn is_record(path: &str) -> bool {
     name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
 }
 
-/// Removes from `old` the links of its sending that are as the library made them. The others are the user's.
+/// Removes from `old` the links of its transfer that are as the library made them. The others are the user's.
 pub(super) fn remove_links<S: Store>(store: &S, old: &str) -> Result<(), StoreError> {
     let LinkList(list) = links::read(store, old)?.unwrap_or_default();
     if list.is_empty() {

@@ -136,7 +136,7 @@ impl<S: Store> Library<S> {
     }
 
     /// Calls `each` with the moves that bring users' files from `old` to `new`. If both folders hold the same package, the
-    /// operation is a repair, which resets more modified files than an update. A sending arrives as it is, like a repair.
+    /// operation is a repair, which resets more modified files than an update. A transfer arrives as it is, like a repair.
     pub(super) fn for_users_files(
         &self,
         (old, new): (&str, &str),

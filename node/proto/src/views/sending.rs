@@ -1,4 +1,4 @@
-//! The request for a sending, and views of what it has done at its receivers.
+//! The request for a transfer, and views of what it has done at its receivers.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! `banyan send`: sends files or folders to other nodes.
 //!
-//! The command lists what is to be sent, and the node reads it where it lies. The sending is a job of the node.
+//! The command lists what is to be sent, and the node reads it where it lies. The transfer is a job of the node.
 
 use std::{
     io::{self, Write},

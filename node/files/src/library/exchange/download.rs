@@ -162,11 +162,11 @@ impl Fetch {
         }
     }
 
-    /// Fails if the package is a sending whose sender was quarantined. Its file has changed without a new date, and no
+    /// Fails if the package is a transfer whose sender was quarantined. Its file has changed without a new date, and no
     /// other source will turn up.
     fn check_sender(&self) -> Result<(), LibraryError> {
         let is_left_out = self.job.pushed.as_ref().is_some_and(|pushed| self.left_out.contains(&pushed.by));
-        if is_left_out && self.job.is_sending() {
+        if is_left_out && self.job.is_transfer() {
             return Err(LibraryError::Changed(format!("{} has changed while it was being sent", self.job.name)));
         }
         Ok(())

@@ -63,7 +63,7 @@ impl Pushed {
     }
 }
 
-/// What a transfer record and a peer's description say of a sending, in place of its sender.
+/// What a transfer record and a peer's description say of a transfer, in place of its sender.
 #[derive(Debug)]
 pub(crate) struct Recorded {
     pub(crate) sender: PeerId,
@@ -92,9 +92,9 @@ pub(crate) struct Job {
     pub(crate) first_offer: OnceLock<PeerId>,
     /// The place in the inbox at which the job has put a file that was sent.
     pub(crate) delivered: OnceLock<std::path::PathBuf>,
-    /// At a receiver: the node that had made the last sending to the place, before the first instalment of this one.
+    /// At a receiver: the node that had made the last transfer to the place, before the first instalment of this one.
     pub(crate) earlier_sender: OnceLock<Option<PeerId>>,
-    /// At a sender, once the job has ended: whether the sending has succeeded.
+    /// At a sender, once the job has ended: whether the transfer has succeeded.
     pub(crate) verdict: OnceLock<VerdictView>,
     /// At a receiver that catches up: the options that a peer has passed on.
     pub(crate) options: OnceLock<TransferOptions>,
@@ -114,7 +114,7 @@ struct Findings {
     past_holders: BTreeSet<PeerId>,
     /// The peers of every offer that the job has answered: those who pushed, and their other targets.
     offered_by: BTreeSet<PeerId>,
-    /// At a receiver: what the sending has done here.
+    /// At a receiver: what the transfer has done here.
     outcome: Option<Outcome>,
     /// At a sender: the nodes that are meant, and what has changed at each.
     receivers: Vec<ReceiverView>,
@@ -197,7 +197,7 @@ impl Job {
         }
     }
 
-    /// The job, with what it has changed at each receiver if it is a sending.
+    /// The job, with what it has changed at each receiver if it is a transfer.
     pub(crate) fn report(&self) -> JobView {
         // The job is read first: once it has ended, its receivers are final.
         let view = self.view();
@@ -329,40 +329,40 @@ impl Job {
         self.cancelled.cancel();
     }
 
-    /// Asks the job to stop because its pusher no longer wants it. The pieces of a sending stay for a repeat.
+    /// Asks the job to stop because its pusher no longer wants it. The pieces of a transfer stay for a repeat.
     pub(crate) fn withdraw(&self) {
-        self.is_withdrawn.store(self.is_sending(), Ordering::Relaxed);
+        self.is_withdrawn.store(self.is_transfer(), Ordering::Relaxed);
         self.cancel();
     }
 
-    /// Whether the job's package is a sending that its sender has withdrawn.
+    /// Whether the job's package is a transfer that its sender has withdrawn.
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.is_withdrawn.load(Ordering::Relaxed)
     }
 
-    /// Whether the job's package is a sending, whose id stays the same when it is repeated.
-    pub(crate) fn is_sending(&self) -> bool {
-        self.subject.sending().is_some()
+    /// Whether the job's package is a transfer, whose id stays the same when it is repeated.
+    pub(crate) fn is_transfer(&self) -> bool {
+        self.subject.transfer().is_some()
     }
 
-    /// Whether the job offers a sending to its receivers. It changes no folder here, so other jobs can run beside it.
+    /// Whether the job offers a transfer to its receivers. It changes no folder here, so other jobs can run beside it.
     pub(crate) fn is_outgoing(&self) -> bool {
-        self.kind == Kind::Push && self.is_sending()
+        self.kind == Kind::Push && self.is_transfer()
     }
 
-    /// Whether the job fetches a sending that its sender has not pushed.
+    /// Whether the job fetches a transfer that its sender has not pushed.
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.is_sending() && self.pushed.is_none() && matches!(self.kind, Kind::Get | Kind::Update)
+        self.is_transfer() && self.pushed.is_none() && matches!(self.kind, Kind::Get | Kind::Update)
     }
 
     /// Whether the job's package is a sending of `peer`.
     pub(crate) fn is_sent_by(&self, peer: PeerId) -> bool {
-        self.subject.sending().is_some_and(|heading| heading.sender == Sender::of_peer(peer))
+        self.subject.transfer().is_some_and(|heading| heading.sender == Sender::of_peer(peer))
     }
 
-    /// Whether the job's package is the dry run of a sending.
+    /// Whether the job's package is the dry run of a transfer.
     pub(crate) fn is_dry_run(&self) -> bool {
-        self.subject.sending().is_some_and(|heading| heading.is_dry_run)
+        self.subject.transfer().is_some_and(|heading| heading.is_dry_run)
     }
 
     /// The peer that has pushed the package, before the job began or while it ran.

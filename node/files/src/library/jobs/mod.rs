@@ -19,10 +19,10 @@ pub(crate) use self::{
 };
 use super::{error::LibraryError, port::Port};
 
-/// Maximum number of running or waiting jobs, apart from the sendings of this node.
+/// Maximum number of running or waiting jobs, apart from the transfers of this node.
 const RUNNING_MAX: usize = 64;
-/// Maximum number of those sendings. Most of them only wait for nodes to come on.
-pub(crate) const SENDINGS_MAX: usize = 1024;
+/// Maximum number of those transfers. Most of them only wait for nodes to come on.
+pub(crate) const TRANSFERS_MAX: usize = 1024;
 /// Number of finished jobs that are remembered.
 const ENDED_MAX: usize = 256;
 
@@ -64,14 +64,14 @@ impl Jobs {
         is_obstacle: impl Fn(&Job) -> bool,
     ) -> Result<Arc<Job>, LibraryError> {
         let mut jobs = lock(&self.jobs);
-        let is_sent = kind == Kind::Push && subject.sending().is_some();
+        let is_sent = kind == Kind::Push && subject.transfer().is_some();
         let is_rival = |job: &Job| job.is_outgoing() == is_sent && job.subject.is_like(&subject) && !job.is_over();
         if let Some(job) = jobs.values().find(|job| is_rival(job) && is_obstacle(job)) {
             let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
             return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
         }
         let running = jobs.values().filter(|job| !job.is_over());
-        let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
+        let most = if is_sent { TRANSFERS_MAX } else { RUNNING_MAX };
         if running.filter(|job| job.is_outgoing() == is_sent).count() >= most {
             return Err(LibraryError::Busy(format!("{most} jobs are running")));
         }
@@ -115,7 +115,7 @@ impl Jobs {
         jobs.values().rev().find(|job| job.name == name && job.is_catching_up() && !job.is_over()).cloned()
     }
 
-    /// The running job that offers the sending `subject` to its receivers. The other searches pass such a job by.
+    /// The running job that offers the transfer `subject` to its receivers. The other searches pass such a job by.
     pub(crate) fn offering(&self, subject: &Subject) -> Option<Arc<Job>> {
         lock(&self.jobs).values().find(|job| job.is_outgoing() && works_on(job, subject)).cloned()
     }

@@ -41,7 +41,7 @@ pub(crate) struct Partial {
     pub(crate) attributes: Option<Attributes>,
     /// The files that lie in a received folder already, by index, with their paths in the store.
     pub(crate) in_place: BTreeMap<usize, String>,
-    /// The pieces that a later instalment of the sending brings.
+    /// The pieces that a later instalment of the transfer brings.
     pub(crate) deferred: Vec<Piece>,
     /// Pieces that were checked and written.
     pub(crate) have: Mutex<PieceSet>,

@@ -35,7 +35,7 @@ pub(crate) struct Inventory {
     pub(crate) announced: Arc<Catalog>,
     /// The packages in `own` whose files no longer match what was fetched.
     pub(crate) damaged: BTreeSet<PackageId>,
-    /// The senders of the local packages that are sendings.
+    /// The senders of the local packages that are transfers.
     pub(crate) senders: BTreeMap<PackageId, Sender>,
     /// The locations of the intact packages and of the running downloads.
     pub(crate) held: BTreeMap<PackageId, Held>,
@@ -145,7 +145,7 @@ struct Gathered {
     intact: BTreeMap<PackageId, (Entry, Held)>,
     /// The packages of which every complete copy differs from its manifest.
     withheld: BTreeMap<PackageId, Entry>,
-    /// Those of `withheld` that differ by more than later sendings of their parts.
+    /// Those of `withheld` that differ by more than later transfers of their parts.
     damaged: BTreeSet<PackageId>,
     senders: BTreeMap<PackageId, Sender>,
 }

@@ -113,7 +113,7 @@ impl Packages {
                 versions.iter().map(|found| found.version.version.clone()).max_by(|a, b| compare_versions(a, b));
             let is_newest =
                 |it: &Found| newest.as_ref().is_some_and(|to| compare_versions(&it.version.version, to).is_eq());
-            // The version of a sending says nothing of its age.
+            // The version of a transfer says nothing of its age.
             by_title.extend(versions.into_iter().filter(|found| sender.is_some() || is_newest(found)));
         }
         if by_title.is_empty() {

@@ -37,7 +37,7 @@ impl Packages {
 
     /// The attributes of `package`. `None` if they are unknown.
     pub(crate) async fn attributes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        // The terms of a running sending are newer than those of a copy here.
+        // The terms of a running transfer are newer than those of a copy here.
         let held = self.snapshot(package).map(Held::Sent).or_else(|| self.held(package))?;
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {

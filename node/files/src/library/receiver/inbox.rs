@@ -49,7 +49,7 @@ pub(crate) struct Inbox(Mutex<PathBuf>);
 /// A file that was put into an inbox.
 #[derive(Debug, Serialize, Deserialize)]
 struct Delivery {
-    /// The name and the version of the sending. The version names its sender.
+    /// The name and the version of the transfer. The version names its sender.
     title: (String, String),
     place: PathBuf,
     hash: Hash,
@@ -82,13 +82,13 @@ impl Delivered {
     }
 }
 
-/// The file of a sending in the library.
+/// The file of a transfer in the library.
 struct Sent<'a> {
     root: &'a Arc<Root>,
     /// The path in the root's store.
     path: String,
     entry: &'a FileEntry,
-    /// The name and the version of the sending.
+    /// The name and the version of the transfer.
     title: (String, String),
 }
 
@@ -110,7 +110,7 @@ pub(super) fn has_other_names(root: &Root, received: &ReceivedFolder) -> bool {
     single_file(received).is_some_and(|(_, path)| is_shared(&root.path.join(path)))
 }
 
-/// Spares the next sending from reading the received folder at `top`, whose file has just got a further name in the inbox. Blocks.
+/// Spares the next transfer from reading the received folder at `top`, whose file has just got a further name in the inbox. Blocks.
 pub(super) fn note_link_in_inbox(root: &Root, top: &str) {
     if let Some(received) = root.received(top)
         && has_other_names(root, &received)
@@ -249,7 +249,7 @@ impl<'a> Sent<'a> {
         StoreError::from_io(&inbox.join(&self.title.0).display().to_string(), error).into()
     }
 
-    /// The deliveries that are still in `inbox`: those of other sendings, and the earlier one of this.
+    /// The deliveries that are still in `inbox`: those of other transfers, and the earlier one of this.
     fn deliveries_in(&self, inbox: &Path) -> Result<(Vec<Delivery>, Option<Delivery>), LibraryError> {
         if !is_file_name(&self.title.0) {
             return Err(LibraryError::BadPackage(format!("its inbox cannot hold the name {}", self.title.0)));

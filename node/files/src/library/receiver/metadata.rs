@@ -59,7 +59,7 @@ impl Receiver {
             // Ask authors first, since they have the latest attributes.
             sort::by_key(&mut informed, |peer| !authors.iter().any(|author| author.peer == *peer));
             for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
-                let is_pushed = job.is_sending() && job.pusher() == Some(peer);
+                let is_pushed = job.is_transfer() && job.pusher() == Some(peer);
                 let asked = timeout(TIMEOUT, self.exchange.question(peer, Question::Attributes(job.package)));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) =

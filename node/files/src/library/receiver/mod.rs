@@ -75,16 +75,16 @@ impl Receiver {
         let _ = self.recorder.0.set(remove);
     }
 
-    /// Begins to fetch `package`. The name of something that was sent means its newest sending, unless `install` is set.
+    /// Begins to fetch `package`. The name of something that was sent means its newest transfer, unless `install` is set.
     pub(crate) async fn get_newest(
         self: &Arc<Self>,
         package: &Selector,
         install: bool,
     ) -> Result<JobView, LibraryError> {
         if !install {
-            let mut sendings = self.look_for_newer(package.as_str()).await;
-            let mut newer = sendings.take_updates();
-            newer.extend(sendings.take_lacking(package.as_str()));
+            let mut transfers = self.look_for_newer(package.as_str()).await;
+            let mut newer = transfers.take_updates();
+            newer.extend(transfers.take_lacking(package.as_str()));
             if !newer.is_empty() {
                 return self.catch_up(Kind::Get, newer);
             }

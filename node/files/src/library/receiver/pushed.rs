@@ -71,8 +71,8 @@ impl IncomingPush {
             None => match (job.and_then(|job| job.error()), holding) {
                 (Some(error), _) => PushState::Failed(shortened(error.to_string())),
                 (None, Some(Holding::Installed)) => PushState::Done,
-                // A dry run leaves nothing here, and the folder of a sending is its user's at once.
-                (None, _) if job.is_some_and(|job| job.is_sending()) => PushState::Done,
+                // A dry run leaves nothing here, and the folder of a transfer is its user's at once.
+                (None, _) if job.is_some_and(|job| job.is_transfer()) => PushState::Done,
                 (None, Some(Holding::Complete)) if self.offer.install => PushState::Ready,
                 (None, Some(Holding::Complete)) => PushState::Done,
                 (None, _) => PushState::Failed(LibraryError::NotFound("it is not there any more".into()).to_string()),
@@ -141,7 +141,7 @@ impl Receiver {
         // A job on another sending of that name would replace the copy, and has to make way.
         if let Ok((_, _, local)) = self.packages.find_local(offer.package)
             && local.intact_manifest().is_some()
-            && subject.sending().is_none()
+            && subject.transfer().is_none()
             && (!local.fetched || self.jobs.on_subject(&subject).is_some())
         {
             return Ok(Handling::AlreadyHere);
@@ -153,7 +153,7 @@ impl Receiver {
             job.note_offered_by([peer].into_iter().chain(offer.peers.iter().copied()));
             return Ok(Handling::By(job));
         }
-        // A new sending takes the place of the sender's earlier one of that name.
+        // A new transfer takes the place of the sender's earlier one of that name.
         if let Some(earlier) = self.jobs.on_subject(&subject)
             && matches!(earlier.kind, Kind::Get | Kind::Update)
             && !earlier.cancelled.is_cancelled()
@@ -177,7 +177,7 @@ impl Receiver {
         let place = self.packages.find_local(package).ok().map(|(root, folder, _)| {
             match (job.as_ref().and_then(|job| job.delivered.get()), &outcome) {
                 (Some(file), _) => Place::Inbox(file.display().to_string()),
-                // Several received folders may hold the same sending.
+                // Several received folders may hold the same transfer.
                 (None, Some(outcome)) => Place::Folder(outcome.top.clone()),
                 (None, None) => Place::Folder(root.path.join(folder).display().to_string()),
             }

@@ -1,4 +1,4 @@
-//! Checks that a package fits on the disk before it is fetched. A sending may make room; `mirror` decides on that.
+//! Checks that a package fits on the disk before it is fetched. A transfer may make room; `mirror` decides on that.
 
 use std::sync::LazyLock;
 

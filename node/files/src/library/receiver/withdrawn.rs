@@ -1,4 +1,4 @@
-//! Downloads of sendings that their sender has withdrawn. They wait a while on the disk, so that a repeat resumes them.
+//! Downloads of transfers that their sender has withdrawn. They wait a while on the disk, so that a repeat resumes them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::library::{
     packages::{Purpose, Root, now_s},
 };
 
-/// The pieces of a withdrawn sending are deleted after this time.
+/// The pieces of a withdrawn transfer are deleted after this time.
 const KEPT_S: u64 = 24 * 3600;
 
 impl Receiver {

@@ -44,11 +44,11 @@ use super::{
     records::Records,
 };
 
-/// Maximum number of sendings that are pushed at the same time. A receiver runs twice as many jobs.
+/// Maximum number of transfers that are pushed at the same time. A receiver runs twice as many jobs.
 const ROUNDS_MAX: usize = 32;
-/// The interval between checks while a sending waits to begin.
+/// The interval between checks while a transfer waits to begin.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum number of nodes that can catch up with an ordinary sending that is not for all.
+/// Maximum number of nodes that can catch up with an ordinary transfer that is not for all.
 const MEANT_MAX: usize = 4096;
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -61,7 +61,7 @@ pub struct Order {
     /// The choices of an [`Audience`]. Saved orders have it under any of these names.
     #[serde(rename = "audience", alias = "choices", alias = "to")]
     pub to: Vec<String>,
-    /// The sending fails if it has not ended after this time.
+    /// The transfer fails if it has not ended after this time.
     pub timeout: Option<Duration>,
     /// For this long, nodes that come on later are sent to as well.
     pub keep_offering: Option<Duration>,
@@ -84,7 +84,7 @@ pub struct Order {
     /// Whether the receivers only tell what would change.
     #[serde(default)]
     pub dry_run: bool,
-    /// The sending is complete only if at least this many nodes have it.
+    /// The transfer is complete only if at least this many nodes have it.
     #[serde(default)]
     pub expect: Option<usize>,
     /// Whether the command asks for a standing transfer. The node also sets it for an order that updates one.
@@ -95,7 +95,7 @@ pub struct Order {
     pub declaration: Option<Declaration>,
 }
 
-/// The state of the source when a sending is prepared.
+/// The state of the source when a transfer is prepared.
 #[derive(Debug)]
 enum Reading {
     /// It is as the order lists it. Files that the node cannot open are asked for on the channel, if there is one.
@@ -104,9 +104,9 @@ enum Reading {
     Missing,
 }
 
-/// A running sending.
+/// A running transfer.
 #[derive(Debug, Clone)]
-pub(crate) struct Sending {
+pub(crate) struct Transfer {
     pub(crate) snapshot: Arc<Snapshot>,
     audience: Audience,
     pub(crate) deadline: Option<Instant>,
@@ -114,7 +114,7 @@ pub(crate) struct Sending {
     pub(crate) expect: Option<usize>,
     /// Whether the source is listed again for nodes that come on later.
     is_relisted: bool,
-    /// Set if the sending goes on after a restart.
+    /// Set if the transfer goes on after a restart.
     pub(crate) saved: Option<Arc<Saved>>,
     /// Whether it is a standing transfer, or the dry run of one.
     is_standing: bool,
@@ -122,19 +122,19 @@ pub(crate) struct Sending {
     declaration: Option<Declaration>,
 }
 
-impl Sending {
-    /// Whether the time for the sending is up.
+impl Transfer {
+    /// Whether the time for the transfer is up.
     fn is_late(&self) -> bool {
         self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    /// Whether this sending is for the same nodes and the same place as the `earlier` one of its name.
+    /// Whether this transfer is for the same nodes and the same place as the `earlier` one of its name.
     fn repeats(&self, earlier: &Self) -> bool {
         self.audience == earlier.audience && self.snapshot.options.into == earlier.snapshot.options.into
     }
 }
 
-/// The owner of this node's sendings and pushes.
+/// The owner of this node's transfers and pushes.
 #[derive(Debug)]
 pub(crate) struct Sender {
     cx: Arc<Context>,
@@ -143,17 +143,17 @@ pub(crate) struct Sender {
     exchange: Arc<Exchange>,
     records: Arc<Records>,
     receiver: Arc<Receiver>,
-    sendings: Mutex<Sendings>,
+    transfers: Mutex<Transfers>,
     sent_hashes: SentHashes,
-    /// Limits the sendings that are pushed at the same time.
+    /// Limits the transfers that are pushed at the same time.
     rounds: Semaphore,
     started: Instant,
 }
 
 #[derive(Debug, Default)]
-struct Sendings {
-    running: BTreeMap<PackageId, Arc<Sending>>,
-    /// The files of the saved sendings that have yet to go on.
+struct Transfers {
+    running: BTreeMap<PackageId, Arc<Transfer>>,
+    /// The files of the saved transfers that have yet to go on.
     resumable: BTreeSet<PathBuf>,
 }
 
@@ -165,7 +165,7 @@ impl Sender {
     ) -> Self {
         let data_dir = cx.data_dir.as_deref();
         Self {
-            sendings: Mutex::default(),
+            transfers: Mutex::default(),
             sent_hashes: SentHashes::new(data_dir),
             rounds: Semaphore::new(ROUNDS_MAX),
             started: Instant::now(),
@@ -218,8 +218,8 @@ impl Sender {
         let saved = self.cx.data_dir.as_deref().filter(|_| is_lasting).map(|dir| Saved::new(dir, &order.listing.name));
         let (saved, copy) = (saved.map(Arc::new), is_lasting.then(|| order.clone()));
         let command = command.filter(|_| !order.detach);
-        let sending = Arc::new(self.prepare(order, Reading::Listed(command), saved.clone()).await?);
-        let job = self.begin_sending(&sending, false).await?;
+        let transfer = Arc::new(self.prepare(order, Reading::Listed(command), saved.clone()).await?);
+        let job = self.begin_transfer(&transfer, false).await?;
         // From here on the job has to run, also if the caller goes away.
         let (starting, running) = (Arc::clone(self), Arc::clone(&job));
         let start = move || {
@@ -228,7 +228,7 @@ impl Sender {
             {
                 logging::warn!(%error, "a transfer will not resume after a restart");
             }
-            starting.launch(running, sending);
+            starting.launch(running, transfer);
             Ok(())
         };
         self.cx.blocking(start).await?;
@@ -241,7 +241,7 @@ impl Sender {
         order: Order,
         reading: Reading,
         saved: Option<Arc<Saved>>,
-    ) -> Result<Sending, LibraryError> {
+    ) -> Result<Transfer, LibraryError> {
         let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
         let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
         let terms = Terms { removal: order.removal, source: order.listing.source_id(), serial: order.serial };
@@ -265,7 +265,7 @@ impl Sender {
             && (is_alone || self.cx.blocking(move || Ok(packed.listing().is_visible())).await?);
         let offered_until = order.keep_offering.map(after);
         let Order { expect, declaration, standing: is_standing, .. } = order;
-        Ok(Sending {
+        Ok(Transfer {
             snapshot,
             audience,
             deadline,
@@ -279,14 +279,14 @@ impl Sender {
     }
 
     /// Lets the next sending of the source of `sending` read all its files.
-    fn distrust_hashes(&self, sending: &Sending) {
-        self.sent_hashes.forget(sending.snapshot.listing());
+    fn distrust_hashes(&self, transfer: &Transfer) {
+        self.sent_hashes.forget(transfer.snapshot.listing());
     }
 
-    /// Starts the task of a sending that is registered.
-    fn launch(self: &Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
-        self.packages.add_snapshot(Arc::clone(&sending.snapshot), None);
-        self.cx.spawn(Arc::clone(self).run_sending(job, sending));
+    /// Starts the task of a transfer that is registered.
+    fn launch(self: &Arc<Self>, job: Arc<Job>, transfer: Arc<Transfer>) {
+        self.packages.add_snapshot(Arc::clone(&transfer.snapshot), None);
+        self.cx.spawn(Arc::clone(self).run_transfer(job, transfer));
     }
 
     async fn pack(
@@ -313,10 +313,10 @@ impl Sender {
             .await
     }
 
-    /// Registers a sending and its job. An earlier sending of that name to the same nodes and place makes way. Any other
+    /// Registers a transfer and its job. An earlier sending of that name to the same nodes and place makes way. Any other
     /// goes first, unless it is kept on offer. One that `is_resumed` is refused if a newer one has begun since the restart.
-    async fn begin_sending(&self, sending: &Arc<Sending>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
-        let Snapshot { heading, manifest, .. } = &*sending.snapshot;
+    async fn begin_transfer(&self, transfer: &Arc<Transfer>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
+        let Snapshot { heading, manifest, .. } = &*transfer.snapshot;
         let title = heading.title();
         if !self.packages.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
             return Err(LibraryError::NotFound(format!(
@@ -324,29 +324,29 @@ impl Sender {
                 title.name
             )));
         }
-        let subject = Subject::Sending(heading.clone());
+        let subject = Subject::Transfer(heading.clone());
         let data_dir = if heading.is_dry_run { None } else { self.cx.data_dir.as_deref() };
-        let files = data_dir.map(|dir| Saved::new(dir, &sending.snapshot.listing().name));
+        let files = data_dir.map(|dir| Saved::new(dir, &transfer.snapshot.listing().name));
         let mut ended_offer = None;
         loop {
             {
-                let mut sendings = lock(&self.sendings);
-                let waiting = files.as_ref().filter(|files| sendings.resumable.contains(files.file()));
+                let mut transfers = lock(&self.transfers);
+                let waiting = files.as_ref().filter(|files| transfers.resumable.contains(files.file()));
                 if is_resumed && waiting.is_none() {
                     return Err(LibraryError::Busy(format!("{} was sent again", title.name)));
                 }
                 let running = self.jobs.offering(&subject);
-                let earlier = sendings.running.values().find(|earlier| earlier.snapshot.heading == *heading);
+                let earlier = transfers.running.values().find(|earlier| earlier.snapshot.heading == *heading);
                 match (running, earlier) {
                     (Some(job), None) => job.cancel(),
-                    (Some(job), Some(earlier)) if sending.repeats(earlier) => {
-                        if earlier.offered_until.is_some() && sending.offered_until.is_none() {
+                    (Some(job), Some(earlier)) if transfer.repeats(earlier) => {
+                        if earlier.offered_until.is_some() && transfer.offered_until.is_none() {
                             ended_offer = Some(job.id);
                         }
                         job.cancel();
                     }
                     (Some(_), Some(earlier)) if earlier.offered_until.is_none() => {
-                        if sending.is_late() {
+                        if transfer.is_late() {
                             let text = format!("the timeout expired while {} was being sent to others", title.name);
                             return Err(LibraryError::TimedOut(text));
                         }
@@ -364,9 +364,9 @@ impl Sender {
                                 "this has ended the offer of job {id}: --keep-offering makes a new one"
                             )]);
                         }
-                        sendings.running.insert(manifest.id(), Arc::clone(sending));
+                        transfers.running.insert(manifest.id(), Arc::clone(transfer));
                         if let Some(waiting) = waiting {
-                            sendings.resumable.remove(waiting.file());
+                            transfers.resumable.remove(waiting.file());
                             if !is_resumed {
                                 waiting.remove();
                             }

@@ -1,4 +1,4 @@
-//! The nodes that a sending may be meant for: those that are on, earlier receivers, and what each can hold.
+//! The nodes that a transfer may be meant for: those that are on, earlier receivers, and what each can hold.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -124,7 +124,7 @@ impl Sender {
         }
     }
 
-    /// Fails if the records may lack receivers, so that a sending cannot tell whether all that are meant have it.
+    /// Fails if the records may lack receivers, so that a transfer cannot tell whether all that are meant have it.
     pub(super) async fn check_receivers(self: &Arc<Self>) -> Result<(), LibraryError> {
         let sender = Arc::clone(self);
         self.cx

@@ -1,4 +1,4 @@
-//! Sendings that nobody waits for are *saved* in the data directory, and go on after a restart of the node.
+//! Transfers that nobody waits for are *saved* in the data directory, and go on after a restart of the node.
 //!
 //! Each has two files, named by a hash of its name: the order, and the nodes that have it by now.
 
@@ -16,20 +16,20 @@ use banyan_system::{lock, logging, platform::files::make_private_dir, state_file
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use super::{Order, POLL_INTERVAL, Reading, Sender, Sending};
-use crate::library::{error::LibraryError, jobs::SENDINGS_MAX, packages::now_s};
+use super::{Order, POLL_INTERVAL, Reading, Sender, Transfer};
+use crate::library::{error::LibraryError, jobs::TRANSFERS_MAX, packages::now_s};
 
 const FOLDER: &str = "sendings";
-/// The ending of the file with the nodes that have a sending.
+/// The ending of the file with the nodes that have a transfer.
 const DONE: &str = "done";
 /// Size limit of either file; enough for the largest order.
 const FILE_BYTES_MAX: u64 = 257 * 1024 * 1024;
-/// A sending without `keep_offering` does not go on if it is older than this. Receivers keep its pieces as long.
+/// A transfer without `keep_offering` does not go on if it is older than this. Receivers keep its pieces as long.
 const AGE_MAX: Duration = Duration::from_hours(24);
 /// After a restart, the nodes that were on get this long to turn up.
 const RETURN_TIME: Duration = Duration::from_secs(60);
 
-/// The content of a sending's first file.
+/// The content of a transfer's first file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SavedOrder {
     pub(crate) order: Order,
@@ -39,7 +39,7 @@ pub(crate) struct SavedOrder {
     pub(super) awaited: Vec<PeerId>,
 }
 
-/// The files of one sending.
+/// The files of one transfer.
 #[derive(Debug)]
 pub(crate) struct Saved {
     file: PathBuf,
@@ -72,7 +72,7 @@ fn write(file: &Path, record: &impl Serialize) -> io::Result<()> {
 }
 
 impl Saved {
-    /// The files for a sending called `name`, which need not exist.
+    /// The files for a transfer called `name`, which need not exist.
     pub(crate) fn new(data_dir: &Path, name: &str) -> Self {
         Self { file: data_dir.join(FOLDER).join(&*blake3::hash(name.as_bytes()).to_hex()), done: Mutex::default() }
     }
@@ -102,8 +102,8 @@ impl Saved {
     }
 }
 
-impl Sending {
-    /// The nodes that are saved as having the sending. They are not asked again, which would undo their users' changes.
+impl Transfer {
+    /// The nodes that are saved as having the transfer. They are not asked again, which would undo their users' changes.
     pub(crate) fn done(&self) -> BTreeSet<PeerId> {
         self.saved.as_ref().map(|saved| lock(&saved.done).clone()).unwrap_or_default()
     }
@@ -111,8 +111,8 @@ impl Sending {
 
 impl Sender {
     /// Saves which nodes have `sending`, if it is saved and that is news.
-    pub(super) async fn save_done(&self, sending: &Sending, done: BTreeSet<PeerId>) {
-        let Some(saved) = sending.saved.as_ref().filter(|saved| *lock(&saved.done) != done) else { return };
+    pub(super) async fn save_done(&self, transfer: &Transfer, done: BTreeSet<PeerId>) {
+        let Some(saved) = transfer.saved.as_ref().filter(|saved| *lock(&saved.done) != done) else { return };
         lock(&saved.done).clone_from(&done);
         let file = saved.file.with_extension(DONE);
         if let Ok(Err(error)) = self.cx.spawn_blocking(move || write(&file, &done)).await {
@@ -120,7 +120,7 @@ impl Sender {
         }
     }
 
-    /// Removes the files of a sending that has ended.
+    /// Removes the files of a transfer that has ended.
     pub(super) async fn forget(&self, saved: Option<Arc<Saved>>) {
         if let Some(saved) = saved {
             // A panic shows in the log.
@@ -128,34 +128,34 @@ impl Sender {
         }
     }
 
-    /// Lets the saved sendings go on. Blocks briefly.
-    pub(crate) fn resume_sendings(self: &Arc<Self>) {
+    /// Lets the saved transfers go on. Blocks briefly.
+    pub(crate) fn resume_transfers(self: &Arc<Self>) {
         let entries = self.cx.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
         let files = entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_none());
-        for file in files.take(SENDINGS_MAX) {
-            lock(&self.sendings).resumable.insert(file.clone());
+        for file in files.take(TRANSFERS_MAX) {
+            lock(&self.transfers).resumable.insert(file.clone());
             let sender = Arc::clone(self);
             self.cx.spawn(async move {
                 let saved = Arc::new(Saved { file, done: Mutex::default() });
-                let resumed = sender.cx.stop.run_until_cancelled(sender.resume_sending(Arc::clone(&saved))).await;
+                let resumed = sender.cx.stop.run_until_cancelled(sender.resume_transfer(Arc::clone(&saved))).await;
                 if let Some(Err(error)) = resumed.filter(|_| !sender.cx.stop.is_cancelled()) {
                     logging::warn!(%error, "cannot resume a transfer");
                     if saved.is_unreadable() {
-                        // It waits for the next start, unless a newer sending replaces it.
+                        // It waits for the next start, unless a newer transfer replaces it.
                         return;
                     }
                     // A newer sending of that name may have taken over the files.
-                    let is_ours = lock(&sender.sendings).resumable.remove(&saved.file);
+                    let is_ours = lock(&sender.transfers).resumable.remove(&saved.file);
                     sender.forget(is_ours.then_some(saved)).await;
                 }
             });
         }
     }
 
-    async fn resume_sending(self: &Arc<Self>, saved: Arc<Saved>) -> Result<(), LibraryError> {
+    async fn resume_transfer(self: &Arc<Self>, saved: Arc<Saved>) -> Result<(), LibraryError> {
         let loading = Arc::clone(&saved);
         let load = move || {
-            // Without the second file the sending does not go on: it would undo changes at the nodes that have it.
+            // Without the second file the transfer does not go on: it would undo changes at the nodes that have it.
             *lock(&loading.done) = read(&loading.file.with_extension(DONE))?.unwrap_or_default();
             read(&loading.file)?.ok_or_else(|| LibraryError::NotFound(format!("{} is gone", loading.file.display())))
         };
@@ -173,7 +173,7 @@ impl Sender {
         order.order.options.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
         let mut order = order.remainder(now_s()).ok_or(late)?;
         let relist = move || {
-            // Only a kept offer follows its source. Any other sending is what the user has seen listed.
+            // Only a kept offer follows its source. Any other transfer is what the user has seen listed.
             if order.keep_offering.is_some() {
                 match order.listing.again(&order.options.excludes) {
                     Ok(listing) => order.listing = listing,
@@ -187,10 +187,10 @@ impl Sender {
             Ok((order, Reading::Listed(None)))
         };
         let (order, reading) = self.cx.blocking(relist).await?;
-        let sending = Arc::new(self.prepare(order, reading, Some(saved)).await?);
-        let job = self.begin_sending(&sending, true).await?;
+        let transfer = Arc::new(self.prepare(order, reading, Some(saved)).await?);
+        let job = self.begin_transfer(&transfer, true).await?;
         logging::info!(job = job.id, name = job.name, "resuming a transfer");
-        self.launch(job, sending);
+        self.launch(job, transfer);
         Ok(())
     }
 }

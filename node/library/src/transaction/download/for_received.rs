@@ -19,7 +19,7 @@ use crate::{
 const SAVED_BYTES_MAX: u64 = 3 * MANIFEST_BYTES_MAX as u64;
 
 impl<S: Store> Library<S> {
-    /// Starts or resumes the download of a sending for `site` in the work folder `name`, without the `unfetched` files.
+    /// Starts or resumes the download of a transfer for `site` in the work folder `name`, without the `unfetched` files.
     ///
     /// # Errors
     /// As [`Library::download`], but no folder of the library is looked at.

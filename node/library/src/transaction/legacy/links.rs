@@ -1,4 +1,4 @@
-//! The [links](crate::link_list) in sendings that version 0.2.0 has put in place as packages, or has begun to.
+//! The [links](crate::link_list) in transfers that version 0.2.0 has put in place as packages, or has begun to.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::{
     version_file::{VERSION_FILE, VERSION_FILE_BYTES_MAX},
 };
 
-/// The link list of the package in `dir`; empty if that is no sending or has none. `None` if it is damaged.
+/// The link list of the package in `dir`; empty if that is no transfer or has none. `None` if it is damaged.
 pub(in crate::transaction) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<LinkList>, StoreError> {
     let file = |path, bytes_max: usize| match read_all(store, &path_of(dir, path), bytes_max as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(Some(Vec::new())),

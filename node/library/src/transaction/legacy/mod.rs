@@ -4,10 +4,10 @@
 //!   installation. It unpacked as [`Archives::ALL`](crate::unpack::Archives::ALL) does. Its [`Index`](crate::scan::Index) has
 //!   no row that marks the format, and its ids ignore empty folders.
 //! - Early versions recorded no [home](super::home) of a fetched folder.
-//! - Up to 0.2.0, a sending was put in place as a package: see [`senders`], [`links`] and [`received_folders`]. It had no terms.
+//! - Up to 0.2.0, a transfer was put in place as a package: see [`senders`], [`links`] and [`received_folders`]. It had no terms.
 //! - The record of a received folder from 0.3.0 has empty options, and a plan from then has no groups. Only that version uses the fourth
 //!   field of a record's entry.
-//! - Up to 0.5.0, the word `guarded` in the terms of a sending without `--delete` allowed some removals. It now allows none.
+//! - Up to 0.5.0, the word `guarded` in the terms of a transfer without `--delete` allowed some removals. It now allows none.
 
 pub(super) mod links;
 pub(super) mod received_folders;

@@ -1,6 +1,6 @@
-//! *Former* received folders: sendings that version 0.2.0 or older has put in place as packages.
+//! *Former* received folders: transfers that version 0.2.0 or older has put in place as packages.
 //!
-//! Such a folder stays a package until the next sending. That one reads the hidden files as the received folder's record, and
+//! Such a folder stays a package until the next transfer. That one reads the hidden files as the received folder's record, and
 //! removes them in its commit.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::{
 pub(in crate::transaction) const MARKERS: [&str; 5] = [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY, KEPT_MANIFEST];
 
 impl<S: Store> Library<S> {
-    /// The record for the folder `name`, if this library has put a sending there as a package.
+    /// The record for the folder `name`, if this library has put a transfer there as a package.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -88,7 +88,7 @@ impl ReceivedFolder {
     }
 }
 
-/// Whether `dir` holds the version file of a sending.
+/// Whether `dir` holds the version file of a transfer.
 pub(in crate::transaction) fn has_version_file<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
     match read_all(store, &path_of(dir, VERSION_FILE), VERSION_FILE_BYTES_MAX as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(false),

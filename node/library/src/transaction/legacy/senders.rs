@@ -1,10 +1,10 @@
-//! Recognises the packages that are sendings. Version 0.1.1 wrote the Unix time as their version. Such a sending is
+//! Recognises the packages that are transfers. Version 0.1.1 wrote the Unix time as their version. Such a transfer is
 //! recognised by its version file, and its sender is its author.
 
 use crate::{
     author::Author,
     manifest::Manifest,
-    sending::{Sender, title::version_file_of},
+    transfer::{Sender, title::version_file_of},
     version_file::{Title, VERSION_FILE},
 };
 
@@ -12,7 +12,7 @@ use crate::{
 const TIME_DIGITS: usize = 10;
 
 impl Sender {
-    /// The sender of a package, also of one that version 0.1.1 has sent. `None` if the package is no sending.
+    /// The sender of a package, also of one that version 0.1.1 has sent. `None` if the package is no transfer.
     #[must_use]
     pub fn of_package(title: &Title, manifest: &Manifest, authors: &[Author]) -> Option<Self> {
         if !is_time(&title.version) {
@@ -26,7 +26,7 @@ impl Sender {
     }
 }
 
-/// Whether `text` is the version file of a sending.
+/// Whether `text` is the version file of a transfer.
 pub(crate) fn is_version_file(text: &[u8]) -> bool {
     let Ok(title) = Title::read(text, VERSION_FILE) else { return false };
     Sender::of_version(&title.version).is_some()
@@ -45,12 +45,12 @@ mod tests {
     use crate::{
         manifest::{FileEntry, MODE_FILE},
         piece::FileHasher,
-        sending::Heading,
         transaction::LibraryId,
+        transfer::Heading,
     };
 
     #[test]
-    fn sendings_of_both_forms_name_their_sender_and_packages_have_none() {
+    fn transfers_of_both_forms_name_their_sender_and_packages_have_none() {
         let (peer, other) = (PeerId::from_key_bytes([1; 32]), PeerId::from_key_bytes([2; 32]));
         for (text, sender) in [
             (

@@ -30,7 +30,7 @@ impl Audit {
 }
 
 impl<S: Store> Library<S> {
-    /// The files of the last sending that are missing in `mirror`, or seem changed by their stamps. Reads none.
+    /// The files of the last transfer that are missing in `mirror`, or seem changed by their stamps. Reads none.
     ///
     /// # Errors
     /// The disk fails.
@@ -49,7 +49,7 @@ impl<S: Store> Library<S> {
         Ok(audit)
     }
 
-    /// Reads every file of the last sending. Returns the record with what was learned, which is saved.
+    /// Reads every file of the last transfer. Returns the record with what was learned, which is saved.
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.

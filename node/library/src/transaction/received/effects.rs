@@ -57,7 +57,7 @@ impl Effects {
             .after("folders that left the source stay for its own files (--exact removes those, unless excluded):")
     }
 
-    /// Adds what a `later` update of the same sending has done.
+    /// Adds what a `later` update of the same transfer has done.
     pub fn add(&mut self, later: Self) {
         self.changes.added += later.changes.added;
         self.changes.changed += later.changes.changed;

@@ -1,4 +1,4 @@
-//! The part of a plan that makes an [exact](crate::options::TransferOptions::exact) copy: it also removes what no sending has put
+//! The part of a plan that makes an [exact](crate::options::TransferOptions::exact) copy: it also removes what no transfer has put
 //! into the received folder, and what users have changed there.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ struct Search<'a> {
     source: &'a str,
     /// The paths whose removal is planned already.
     planned: BTreeSet<String>,
-    /// The paths of the sending, by their folded forms.
+    /// The paths of the transfer, by their folded forms.
     folded: BTreeMap<String, &'a str>,
 }
 

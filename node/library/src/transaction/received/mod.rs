@@ -1,12 +1,12 @@
-//! *Received folders*: the files and folders that sendings keep up to date at a receiver.
+//! *Received folders*: the files and folders that transfers keep up to date at a receiver.
 //!
-//! A sending travels as a package, but lies here as plain files. The received folder is never replaced as a whole, and holds nothing
+//! A transfer travels as a package, but lies here as plain files. The received folder is never replaced as a whole, and holds nothing
 //! of the library's. Its record in `.banyan/sent/` names what was sent; everything else in the folder is the user's.
 //! A received folder belongs to its path: any sender updates it, or one of its [`parts`].
 //!
 //! An update has three stages:
 //! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
-//! 2. [`Library::plan`] compares the sending with the record and the disk, and lists the steps. It changes nothing.
+//! 2. [`Library::plan`] compares the transfer with the record and the disk, and lists the steps. It changes nothing.
 //! 3. The commit writes the plan into the work folder, carries out its steps, and replaces the record. Each step can be
 //!    repeated, so recovery carries out the whole plan again.
 //!
@@ -70,7 +70,7 @@ const RECORD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 pub struct ReceivedFolder {
     /// Where the received folder lies.
     pub site: Site,
-    /// The last sending.
+    /// The last transfer.
     pub receipt: Receipt,
     /// Its [lasting](TransferOptions::lasting) options. They are empty in some records: see `legacy`.
     pub options: TransferOptions,
@@ -78,7 +78,7 @@ pub struct ReceivedFolder {
     /// changes nothing need not write the record.
     pub begun_ms: i64,
     pub(super) made: Made,
-    /// What sendings have put here, by path from the top.
+    /// What transfers have put here, by path from the top.
     pub(super) entries: BTreeMap<String, Entry>,
     /// For each file of the manifest, the path from the top of its first name.
     pub(super) names: Vec<Option<String>>,
@@ -88,7 +88,7 @@ pub struct ReceivedFolder {
     pub(super) is_former: bool,
 }
 
-/// The two files of a sending's manifest that lie in no folder.
+/// The two files of a transfer's manifest that lie in no folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     /// The version file's text.
@@ -100,14 +100,14 @@ pub struct Made {
     pub link_list: Vec<u8>,
 }
 
-/// Something that a sending has put into a received folder.
+/// Something that a transfer has put into a received folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredEntry", into = "StoredEntry")]
 pub(super) struct Entry {
     item: Item,
     /// A stamp at which a file was known to have the item's content.
     stamp: Option<Stamp>,
-    /// Whether it has stayed although the last sending lacks it.
+    /// Whether it has stayed although the last transfer lacks it.
     is_leftover: bool,
 }
 
@@ -147,7 +147,7 @@ impl From<Entry> for StoredEntry {
 }
 
 impl Entry {
-    /// An entry of the last sending.
+    /// An entry of the last transfer.
     pub(super) const fn new(item: Item, stamp: Option<Stamp>) -> Self {
         Self { item, stamp, is_leftover: false }
     }
@@ -211,7 +211,7 @@ impl ReceivedFolder {
         entry.item == Item::File(sent.size, sent.root) && entry.stamp.is_some_and(|stamp| stamp.fits(found))
     }
 
-    /// Whether a sending has put something at `path`, which begins at the received folder's top.
+    /// Whether a transfer has put something at `path`, which begins at the received folder's top.
     #[must_use]
     pub fn has(&self, path: &str) -> bool {
         self.entries.contains_key(path)
@@ -307,7 +307,7 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
-    /// Gives the record of `mirror` the time of its sending. If that fails, the sending counts from when it was written.
+    /// Gives the record of `mirror` the time of its transfer. If that fails, the transfer counts from when it was written.
     fn date_record(&self, received: &ReceivedFolder) {
         if let Ok(file) = self.store.open(&record_path(&received.site.top), Access::Write) {
             self.store.set_modified(&file, received.begun_ms.saturating_mul(1_000_000));

@@ -1,4 +1,4 @@
-//! Files that have *moved*: the sending has their content under another path, and would remove or replace them.
+//! Files that have *moved*: the transfer has their content under another path, and would remove or replace them.
 //!
 //! Such a file is not downloaded. Just before the commit it gets a further name in `new/`, and from there it goes the way of
 //! a downloaded one. So it keeps its old name until it has the new one, and files can swap their names.
@@ -39,7 +39,7 @@ pub(super) struct Move {
 }
 
 impl<S: Store> Look<'_, S> {
-    /// Adds to `found` the files of the sending with `receipt` that have moved, each with its present place in the store.
+    /// Adds to `found` the files of the transfer with `receipt` that have moved, each with its present place in the store.
     pub(super) fn find_moved(
         &mut self,
         inner: &Inner,
@@ -89,7 +89,7 @@ impl<S: Store> Look<'_, S> {
     }
 }
 
-/// Whether the sending will remove or replace the file at `path`, as far as that is known without its link list.
+/// Whether the transfer will remove or replace the file at `path`, as far as that is known without its link list.
 fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Attributes) -> bool {
     if PackagePath::new(&site.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
         return true;

@@ -1,4 +1,4 @@
-//! *Old copies*: what users have changed or put where a sending needs the place. None is ever deleted or replaced.
+//! *Old copies*: what users have changed or put where a transfer needs the place. None is ever deleted or replaced.
 //!
 //! A file has at most one beside it, as `NAME.old`. Further ones go to the *attic*, under their paths in the library.
 
@@ -65,7 +65,7 @@ fn prepare_attic<S: Store>(store: &S, aside: &str) -> Result<(), StoreError> {
     sync_dirs(store, OWN_DIR, [parent(aside)])
 }
 
-/// The first place for an old copy of `place`, with a number from `first`, that neither the disk nor the sending has.
+/// The first place for an old copy of `place`, with a number from `first`, that neither the disk nor the transfer has.
 fn first_free<S: Store>(
     store: &S,
     (site, tree): (&Site, &Tree),

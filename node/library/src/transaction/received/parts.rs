@@ -1,6 +1,6 @@
-//! Received folders within received folders. A path is on the record of the newest sending that has reached it.
+//! Received folders within received folders. A path is on the record of the newest transfer that has reached it.
 //!
-//! A sending into a *part* of a received folder starts from the outer record's entries there, and leaves a record of its own. The next
+//! A transfer into a *part* of a received folder starts from the outer record's entries there, and leaves a record of its own. The next
 //! sending of the whole takes that back. A part is what the whole has had, or what [came from](TransferOptions::part_of) a folder of its
 //! name. Any other inner received folder stays separate, unless the outer one reaches it. So does a part that the whole has never
 //! had, unless the sending of the whole may remove files.
@@ -25,11 +25,11 @@ use crate::{
 /// The received folders within a folder, by the paths of their tops from there.
 pub type Inner = BTreeMap<String, Arc<ReceivedFolder>>;
 
-/// The records at a site, as one sending meets them.
+/// The records at a site, as one transfer meets them.
 pub(super) struct Joined<'a> {
     /// The site's own record, with the entries of the received folders that are `taken`.
     pub(super) record: Option<Cow<'a, ReceivedFolder>>,
-    /// The tops of the inner received folders that the sending takes back.
+    /// The tops of the inner received folders that the transfer takes back.
     pub(super) taken: Vec<String>,
     /// The tops of those that it leaves alone.
     pub(super) separate: BTreeSet<String>,
@@ -71,7 +71,7 @@ impl ReceivedFolder {
         }
     }
 
-    /// Whether the sending with `receipt` to `whole` can replace or remove a file of this received folder, which lies at `top` there.
+    /// Whether the transfer with `receipt` to `whole` can replace or remove a file of this received folder, which lies at `top` there.
     #[must_use]
     pub fn is_affected_by(&self, (whole, receipt): (&Site, &Receipt), top: &str) -> bool {
         receipt.attributes.as_ref().is_some_and(|attributes| attributes.removal() == Removal::Allowed)
@@ -88,7 +88,7 @@ fn has_file_at(manifest: &Manifest, path: &str) -> bool {
         || first_from(&inside).is_some_and(|file| file.path.as_str().starts_with(&inside))
 }
 
-/// Joins the record `earlier` of `site` with those `inner` ones that the sending with `tree` speaks of. `is_spared` says
+/// Joins the record `earlier` of `site` with those `inner` ones that the transfer with `tree` speaks of. `is_spared` says
 /// whether the sender has left out a path, which is a folder or not.
 pub(super) fn join<'a>(
     (site, earlier, inner): (&Site, Option<&'a ReceivedFolder>, &Inner),

@@ -1,4 +1,4 @@
-//! Plans the update of a received folder: compares a sending with the record and with the disk, and changes nothing.
+//! Plans the update of a received folder: compares a transfer with the record and with the disk, and changes nothing.
 
 use std::{
     cmp::Reverse,
@@ -33,7 +33,7 @@ pub struct Update {
     pub(super) received: ReceivedFolder,
     pub(super) tree: Tree,
     pub(super) steps: Steps,
-    /// Whether the record on the disk would be the same, apart from the sending's serial.
+    /// Whether the record on the disk would be the same, apart from the transfer's serial.
     pub(super) is_recorded: bool,
     pub(super) moves: Vec<Move>,
     overlaps: Vec<String>,
@@ -81,7 +81,7 @@ pub(super) struct Steps {
     pub(super) planned: Vec<Planned>,
     /// The number of files that stay although the source lacks them.
     pub(super) kept: u32,
-    /// Whether removals wait for a sending that leaves nothing out.
+    /// Whether removals wait for a transfer that leaves nothing out.
     pub(super) postpones: bool,
     /// The files that a later update brings. What is at their paths stays for now.
     #[serde(default)]
@@ -101,7 +101,7 @@ pub(super) struct Steps {
     /// Whether the removals go ahead whatever their paths hold.
     #[serde(default)]
     pub(super) is_exact: bool,
-    /// The removals of what no sending has put there. They never go on record.
+    /// The removals of what no transfer has put there. They never go on record.
     #[serde(default)]
     pub(super) unsent: BTreeSet<String>,
 }
@@ -160,7 +160,7 @@ impl Update {
         Tally::default().count(&self.steps.planned, self.steps.kept)
     }
 
-    /// The tops of the inner received folders that the sending takes back, as paths from its own top. Their records must be
+    /// The tops of the inner received folders that the transfer takes back, as paths from its own top. Their records must be
     /// [deleted](Library::delete_record) before the update is carried out, so that no path belongs to two received folders.
     #[must_use]
     pub fn overlaps(&self) -> &[String] {
@@ -221,7 +221,7 @@ pub(super) struct Planner<'a, S> {
     pub(super) tree: &'a Tree,
     pub(super) options: &'a TransferOptions,
     has_modes: bool,
-    /// What is at each path of the sending and of the record.
+    /// What is at each path of the transfer and of the record.
     pub(super) seen: BTreeMap<&'a str, Status>,
     /// What is at the other paths that an exact copy removes.
     pub(super) unsent_seen: BTreeMap<String, Status>,
@@ -234,12 +234,12 @@ pub(super) struct Planner<'a, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// Plans the update of the received folder at `site`, whose record is `earlier`, to the sending with `receipt`. `unfetched` has
+    /// Plans the update of the received folder at `site`, whose record is `earlier`, to the transfer with `receipt`. `unfetched` has
     /// the files that a download has left out. Without it, every file that is right stays. `inner` has the received folders within
     /// this one.
     ///
     /// # Errors
-    /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the sending is not valid, `progress`
+    /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the transfer is not valid, `progress`
     /// has returned `false`, or the disk fails.
     pub fn plan(
         &self,
@@ -369,7 +369,7 @@ impl<S: Store> Planner<'_, S> {
         if is_closed_here && !self.options.exact { Rights::Exact(mode & (now | !0o077)) } else { wanted.rights }
     }
 
-    /// Decides on each entry of the sending.
+    /// Decides on each entry of the transfer.
     fn plan_arrivals(&mut self, unfetched: Option<&Unfetched>, top_rights: Rights) -> Result<(), TransactionError> {
         let tree = self.tree;
         let staying = self.staying_files(unfetched)?;
@@ -434,7 +434,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(staying)
     }
 
-    /// What an earlier sending has put at `path`.
+    /// What an earlier transfer has put at `path`.
     fn recorded(&self, path: &str) -> Option<Entry> {
         self.look.earlier?.entries.get(path).cloned()
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl<S: Store> Planner<'_, S> {
-    /// Decides on each entry of the record that the sending with `receipt` lacks.
+    /// Decides on each entry of the record that the transfer with `receipt` lacks.
     pub(super) fn plan_removals(&mut self, receipt: &Receipt, attributes: &Attributes) -> Result<(), TransactionError> {
         let Some(received) = self.look.earlier else { return Ok(()) };
         let is_repair = !attributes.was_pushed() && received.receipt.manifest == receipt.manifest;
@@ -96,7 +96,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(!self.look.holds(path, &seen, &entry.item)? && !self.look.is_unreadable(path, &seen, &entry.item))
     }
 
-    /// Whether the disk takes `path` for another path that the sending has, because it ignores case. `folded` has these paths.
+    /// Whether the disk takes `path` for another path that the transfer has, because it ignores case. `folded` has these paths.
     fn is_respelt(&self, path: &str, folded: &BTreeMap<String, &str>) -> Result<bool, TransactionError> {
         let Some(other) = folded.get(&fold(path)).filter(|other| **other != path) else { return Ok(false) };
         if self.seen.get(other) != self.seen.get(path) {

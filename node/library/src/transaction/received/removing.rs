@@ -1,7 +1,7 @@
 //! The stage of an update that removes what the source has lost. It follows the puts, and waits unless all have succeeded.
 //!
 //! A file in the place of a new folder, or a folder in the place of a new file, has become an old copy by then, and is
-//! removed there. A removal that waits or fails stays on record for the next sending.
+//! removed there. A removal that waits or fails stays on record for the next transfer.
 //!
 //! Only where room is short do the removals come first, except those that a [switch](super::switches) pins.
 
@@ -81,7 +81,7 @@ impl<S: Store> Run<'_, S> {
         }
     }
 
-    /// Leaves the removal of `entry` to the next update, if a sending has put it there.
+    /// Leaves the removal of `entry` to the next update, if a transfer has put it there.
     fn keep_on_record(&mut self, path: &str, entry: &Entry, steps: &Steps) {
         if !steps.unsent.contains(path) {
             self.received.entries.insert(path.to_owned(), entry.clone());

@@ -59,13 +59,13 @@ impl<S: Store> Run<'_, S> {
                 None => drop(self.tally.note(path, Err(fault(path, "it has changed while it was put in place")))),
             }
         }
-        // The node may no longer be allowed to open some of them. The next sending sets what a crash has undone.
+        // The node may no longer be allowed to open some of them. The next transfer sets what a crash has undone.
         let _ = self.store.sync_all(&changed);
         self.restamp()
     }
 
     /// Notes the new ctimes of the files that the steps have touched under any of their names. After a crash, these may
-    /// hide a user's edit, so the next sending reads the files.
+    /// hide a user's edit, so the next transfer reads the files.
     fn restamp(&mut self) -> Result<(), StoreError> {
         let (mut paths, mut stamps) = (Vec::new(), Vec::new());
         for (path, entry) in &mut self.received.entries {

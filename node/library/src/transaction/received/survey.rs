@@ -30,7 +30,7 @@ pub struct Survey {
     syncs: usize,
 }
 
-/// The files of a sending that a download leaves out, by their indices in the manifest.
+/// The files of a transfer that a download leaves out, by their indices in the manifest.
 #[derive(Debug, Clone, Default)]
 pub struct Unfetched {
     /// Those that the received folder has, each with its path in the store: its own, or one from which it has moved.
@@ -196,7 +196,7 @@ impl<S: Store> Look<'_, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// The files of the sending with `receipt` that lie at `site` already. `earlier` is the record of the received folder there, and
+    /// The files of the transfer with `receipt` that lie at `site` already. `earlier` is the record of the received folder there, and
     /// `inner` has those within it.
     ///
     /// # Errors
@@ -236,7 +236,7 @@ impl<S: Store> Library<S> {
         let mut in_place = BTreeMap::new();
         let mut inodes = BTreeSet::new();
         for ((index, path, item), seen) in files.into_iter().zip(seen) {
-            // Two files of the sending must not stay one file here.
+            // Two files of the transfer must not stay one file here.
             if let Some(seen) = seen
                 && (seen.is_own || look.can_have(&seen, wanted[index].rights))
                 && look.holds(path, &seen, &item)?

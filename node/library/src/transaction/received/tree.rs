@@ -1,4 +1,4 @@
-//! The tree of a sending as its user sees it, made from its manifest, its link list and its attributes.
+//! The tree of a transfer as its user sees it, made from its manifest, its link list and its attributes.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +19,11 @@ use crate::{
 pub struct Site {
     /// The path of the received folder's *top*: a folder, or a single file.
     pub top: String,
-    /// The path in the sending's manifest that the top stands for. Empty for the package's own folder.
+    /// The path in the transfer's manifest that the top stands for. Empty for the package's own folder.
     pub inner: String,
 }
 
-/// The entries of a sending, by path from the top. The empty path is the top.
+/// The entries of a transfer, by path from the top. The empty path is the top.
 #[derive(Debug, Default)]
 pub(in crate::transaction) struct Tree {
     pub(in crate::transaction) wanted: BTreeMap<String, Wanted>,
@@ -31,7 +31,7 @@ pub(in crate::transaction) struct Tree {
     pub(in crate::transaction) names: Vec<Option<String>>,
 }
 
-/// One entry of a sending.
+/// One entry of a transfer.
 #[derive(Debug, Clone)]
 pub(in crate::transaction) struct Wanted {
     pub(in crate::transaction) item: Item,
@@ -41,10 +41,10 @@ pub(in crate::transaction) struct Wanted {
     pub(super) modified_ns: Option<i64>,
 }
 
-/// What a sending says of a mode.
+/// What a transfer says of a mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Rights {
-    /// The whole mode, from the node that pushed the sending.
+    /// The whole mode, from the node that pushed the transfer.
     Exact(u32),
     /// Only what a package says.
     Rough {
@@ -190,7 +190,7 @@ impl Tree {
     }
 }
 
-/// The tree of the sending with `receipt` at `site`. `None` if its link list is not valid, or its paths contradict each other.
+/// The tree of the transfer with `receipt` at `site`. `None` if its link list is not valid, or its paths contradict each other.
 pub(in crate::transaction) fn build(site: &Site, receipt: &Receipt, made: &Made) -> Option<Tree> {
     let manifest = &receipt.manifest;
     let none = Attributes::default();

@@ -13,13 +13,13 @@ use crate::{
     version_file::Title,
 };
 
-/// A sending from words: `path=content`, or a path that is its own content.
-fn sending(words: &[&str]) -> Origin {
-    sending_by("abcdefgh", words)
+/// A transfer from words: `path=content`, or a path that is its own content.
+fn transfer(words: &[&str]) -> Origin {
+    transfer_by("abcdefgh", words)
 }
 
 /// The same from the node whose id ends in `sender`.
-fn sending_by(sender: &str, words: &[&str]) -> Origin {
+fn transfer_by(sender: &str, words: &[&str]) -> Origin {
     let version_file = format!("name=p\nversion=sent-by-{sender}\n").into_bytes();
     let files = words.iter().map(|word| word.split_once('=').unwrap_or((word, word)));
     let files = files.map(|(path, content)| (path.to_owned(), content.as_bytes().to_vec()));
@@ -55,7 +55,7 @@ fn send_part(
     deferred: Option<&[&str]>,
 ) -> Result<Effects, TransactionError> {
     let manifest = Arc::clone(&origin.manifest);
-    let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
+    let attributes = Attributes::of_transfer(manifest.files().iter().map(|_| None), std::iter::empty(), true);
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_options(options);
     let site = Site { top: "p".to_owned(), inner: String::new() };
     let earlier = library.received_folders()?.pop().map_or_else(|| library.former_received("p"), |it| Ok(Some(it)))?;
@@ -107,7 +107,7 @@ fn files(disk: &SimStore, dir: &str) -> String {
 fn leftovers_stay_until_they_are_deleted_and_users_files_stay_for_good() {
     let disk = SimStore::new();
     let library = open(&disk);
-    let send = |paths: &[&str], removal, source| send(&library, &sending(paths), removal, source).expect("works");
+    let send = |paths: &[&str], removal, source| send(&library, &transfer(paths), removal, source).expect("works");
     send(&["a", "d/b", "d/c", "e/f"], Removal::Never, 1);
     write(&disk, "p/d/mine", b"mine");
     assert_eq!(send(&[], Removal::Never, 1), Changes { kept: 4, ..Changes::default() });
@@ -145,43 +145,43 @@ fn crash_everywhere(base: &SimStore, (next, removal): (&Origin, Removal), after:
 fn crash_at_any_step_removes_exactly_what_the_commit_would() {
     let base = SimStore::new();
     for (paths, removal) in [(&["left/over=1", "a=2"][..], Removal::Allowed), (&["a=2", "d/b=3"], Removal::Never)] {
-        send(&open(&base), &sending(paths), removal, 1).expect("works");
+        send(&open(&base), &transfer(paths), removal, 1).expect("works");
     }
     write(&base, "p/mine", b"4");
     for (removal, after) in
         [(Removal::Never, "a=2 d/b=3 left/over=1 mine=4 new=5"), (Removal::Allowed, "a=2 mine=4 new=5")]
     {
-        crash_everywhere(&base, (&sending(&["a=2", "new=5"]), removal), after);
+        crash_everywhere(&base, (&transfer(&["a=2", "new=5"]), removal), after);
     }
 }
 
 #[test]
 fn crash_at_any_step_of_changes_of_kind_loses_no_edit() {
     let base = SimStore::new();
-    let first = sending(&["edited=1", "file=2", "dir/a=3", "used/a=4", "same=5", "newer=6"]);
+    let first = transfer(&["edited=1", "file=2", "dir/a=3", "used/a=4", "same=5", "newer=6"]);
     send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     write(&base, "p/edited", b"mine");
     write(&base, "p/used/mine", b"mine");
-    let next = sending(&["edited=1", "file/deep/a=7", "dir=8", "used=9", "same=5", "newer=0"]);
+    let next = transfer(&["edited=1", "file/deep/a=7", "dir=8", "used=9", "same=5", "newer=0"]);
     let after = "dir=8 edited=1 edited.old=mine file/deep/a=7 newer=0 same=5 used=9 used.old/mine=mine";
     crash_everywhere(&base, (&next, Removal::Allowed), after);
 }
 
 #[test]
 fn crash_at_any_step_leaves_a_former_received_a_package_or_plain_files() {
-    let base = with_package(&sending(&["a=1", "b=2", "c=3"]), false);
+    let base = with_package(&transfer(&["a=1", "b=2", "c=3"]), false);
     write(&base, "p/mine", b"4");
-    crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Allowed), "a=1 b=5 mine=4");
+    crash_everywhere(&base, (&transfer(&["a=1", "b=5"]), Removal::Allowed), "a=1 b=5 mine=4");
 }
 
 #[test]
 fn edits_in_a_former_received_are_seen_and_kept_as_old_copies() {
-    let base = with_package(&sending(&["a=1", "b=2"]), false);
+    let base = with_package(&transfer(&["a=1", "b=2"]), false);
     base.write_keeping_time("p/a", b"x");
     let version_file = "name=p\nversion=sent-by-abcdefgh\n; mine";
     write(&base, "p/version.ini", version_file.as_bytes());
     let after = format!("a=1 a.old=x b=5 version.ini.old={version_file}");
-    let next = sending(&["a=1", "b=5"]);
+    let next = transfer(&["a=1", "b=5"]);
     crash_everywhere(&base, (&next, Removal::Allowed), &after);
     let sent = send_with(&open(&base), &next, (Removal::Allowed, 1), TransferOptions::default()).expect("works");
     let mut named = Listing::default();
@@ -191,9 +191,9 @@ fn edits_in_a_former_received_are_seen_and_kept_as_old_copies() {
 
 #[test]
 fn files_leave_the_subfolder_of_a_former_received_only_if_asked_and_excluded_ones_stay() {
-    let disk = with_package(&sending(&["p/a=1", "p/b=2", "p/local/db=3"]), false);
+    let disk = with_package(&transfer(&["p/a=1", "p/b=2", "p/local/db=3"]), false);
     let library = open(&disk);
-    let next = sending(&["a=1", "b=2"]);
+    let next = transfer(&["a=1", "b=2"]);
     let options = TransferOptions {
         name: "p".to_owned(),
         excludes: vec!["/local".to_owned()].try_into().expect("valid"),
@@ -215,19 +215,19 @@ fn a_folder_that_an_excluded_file_has_kept_goes_with_that_file() {
         excludes: excludes.try_into().expect("valid"),
         ..TransferOptions::default()
     };
-    send_with(&library, &sending(&["a=1", "src/a.c=2", "src/a.o=3"]), (Removal::Allowed, 1), options(vec![]))
+    send_with(&library, &transfer(&["a=1", "src/a.c=2", "src/a.o=3"]), (Removal::Allowed, 1), options(vec![]))
         .expect("works");
-    send_with(&library, &sending(&["a=2"]), (Removal::Allowed, 1), options(vec!["*.o".to_owned()])).expect("works");
+    send_with(&library, &transfer(&["a=2"]), (Removal::Allowed, 1), options(vec!["*.o".to_owned()])).expect("works");
     assert_eq!(files(&disk, "p"), "a=2 src/a.o=3");
-    send_with(&library, &sending(&["a=3"]), (Removal::Allowed, 1), options(vec![])).expect("works");
+    send_with(&library, &transfer(&["a=3"]), (Removal::Allowed, 1), options(vec![])).expect("works");
     assert_eq!(holds(&disk, &["a", "src"]), [true, false]);
 }
 
 #[test]
 fn work_between_a_crash_and_the_restart_is_kept() {
     let base = SimStore::new();
-    send(&open(&base), &sending(&["a=1", "b=2", "c=3"]), Removal::Allowed, 1).expect("works");
-    let next = sending(&["a=4", "b=2"]);
+    send(&open(&base), &transfer(&["a=1", "b=2", "c=3"]), Removal::Allowed, 1).expect("works");
+    let next = transfer(&["a=4", "b=2"]);
     for at in 0.. {
         let disk = base.fork();
         let library = open(&disk);
@@ -249,20 +249,20 @@ fn changes_that_leave_size_and_date_as_they_were_are_neither_replaced_nor_remove
     // Without ctimes, only the content tells of them.
     disk.forget_modes();
     let library = open(&disk);
-    send(&library, &sending(&["a=1", "b=2"]), Removal::Allowed, 1).expect("works");
+    send(&library, &transfer(&["a=1", "b=2"]), Removal::Allowed, 1).expect("works");
     for path in ["p/a", "p/b"] {
         disk.write_keeping_time(path, b"x");
     }
-    send(&library, &sending(&["a=3"]), Removal::Allowed, 1).expect("works");
+    send(&library, &transfer(&["a=3"]), Removal::Allowed, 1).expect("works");
     assert_eq!(files(&disk, "p"), "a=3 a.old=x b=x");
 }
 
 #[test]
 fn change_that_keeps_size_and_date_is_restored_also_if_it_follows_a_crash() {
     let base = SimStore::new();
-    let first = sending(&["changed=1", "lost=2", "same=3"]);
+    let first = transfer(&["changed=1", "lost=2", "same=3"]);
     send(&open(&base), &first, Removal::Allowed, 1).expect("works");
-    let next = sending(&["changed=4", "same=3"]);
+    let next = transfer(&["changed=4", "same=3"]);
     for at in 0.. {
         let disk = base.fork();
         let library = open(&disk);
@@ -287,7 +287,7 @@ fn change_that_keeps_size_and_date_is_restored_also_if_it_follows_a_crash() {
 #[test]
 fn file_has_one_old_copy_beside_it_and_no_crash_loses_the_others() {
     let base = SimStore::new();
-    let origin = sending(&["d/a=sent"]);
+    let origin = transfer(&["d/a=sent"]);
     for number in 1..=12 {
         send(&open(&base), &origin, Removal::Allowed, 1).expect("works");
         write(&base, "p/d/a", number.to_string().as_bytes());
@@ -324,10 +324,10 @@ fn after_every_crash(base: &SimStore, act: &dyn Fn(&Arc<Library<SimStore>>) -> b
 #[test]
 fn files_that_move_or_swap_names_are_renamed_through_any_crash() {
     let base = SimStore::new();
-    let first = sending(&["a=1", "b=2", "c=3", "d=4", "edited=5"]);
+    let first = transfer(&["a=1", "b=2", "c=3", "d=4", "edited=5"]);
     send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     write(&base, "p/edited", b"mine");
-    let next = sending(&["a=2", "b=1", "deep/c=3", "d/d=4", "e=5"]);
+    let next = transfer(&["a=2", "b=1", "deep/c=3", "d/d=4", "e=5"]);
     crash_everywhere(&base, (&next, Removal::Allowed), "a=2 b=1 d/d=4 deep/c=3 e=5 edited=mine");
 
     let inodes =
@@ -345,11 +345,11 @@ fn files_that_move_or_swap_names_are_renamed_through_any_crash() {
 #[test]
 fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
     let base = SimStore::new();
-    let first = sending(&["a=1", "b=2", "lost=3", "edited=4", "kind/x=5", "kind/moves=6", "same=7"]);
+    let first = transfer(&["a=1", "b=2", "lost=3", "edited=4", "kind/x=5", "kind/moves=6", "same=7"]);
     send(&open(&base), &first, Removal::Allowed, 1).expect("works");
     write(&base, "p/edited", b"mine");
     write(&base, "p/b", b"mine too");
-    let next = sending(&["a=8", "b=9", "kind=0", "moved=6", "same=7"]);
+    let next = transfer(&["a=8", "b=9", "kind=0", "moved=6", "same=7"]);
     let part = |library: &Arc<Library<SimStore>>| {
         send_part(library, &next, (Removal::Allowed, 1), TransferOptions::default(), Some(&["b", "kind"])).is_ok()
     };
@@ -364,7 +364,7 @@ fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
 #[test]
 fn damaged_record_and_id_are_set_aside() {
     let disk = SimStore::new();
-    send(&open(&disk), &sending(&["a=1"]), Removal::Allowed, 1).expect("works");
+    send(&open(&disk), &transfer(&["a=1"]), Removal::Allowed, 1).expect("works");
     let record = format!(".banyan/sent/{}", disk.list(".banyan/sent").expect("lists")[0].name);
     for path in [&record, ".banyan/owner", ".banyan/lock"] {
         write(&disk, path, b"x");
@@ -375,10 +375,10 @@ fn damaged_record_and_id_are_set_aside() {
 }
 
 #[test]
-fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
+fn links_of_a_transfer_outlive_every_crash_and_never_pass_for_the_users() {
     let with_links = |links: Vec<(&str, Link)>| {
         let list = LinkList(links.into_iter().map(|(path, link)| (path.to_owned(), link)).collect());
-        let mut files = sending(&["data"]).files;
+        let mut files = transfer(&["data"]).files;
         files.insert(LINK_LIST.to_owned(), list.encode());
         Origin::of(files)
     };
@@ -405,7 +405,7 @@ fn transfer_removes_what_anybody_has_sent_and_its_source_lacks_only_if_it_may() 
             let removal = if rng.u8(..3) == 0 { Removal::Allowed } else { Removal::Never };
             let source: Vec<&str> = PATHS.into_iter().filter(|_| rng.bool()).collect();
             // Each round opens the library anew, as a restart does.
-            send(&open(&disk), &sending_by(sender, &source), removal, 1).expect("works");
+            send(&open(&disk), &transfer_by(sender, &source), removal, 1).expect("works");
             if removal == Removal::Allowed {
                 model.clear();
             }
@@ -418,21 +418,21 @@ fn transfer_removes_what_anybody_has_sent_and_its_source_lacks_only_if_it_may() 
 #[test]
 fn leftover_is_neither_moved_nor_removed_through_any_crash() {
     let base = SimStore::new();
-    for origin in [sending_by("bob", &["d/model=1", "way=2"]), sending(&["a=3", "d/lost=6"])] {
+    for origin in [transfer_by("bob", &["d/model=1", "way=2"]), transfer(&["a=3", "d/lost=6"])] {
         send(&open(&base), &origin, Removal::Never, 1).expect("works");
     }
-    let next = sending(&["a=3", "copy=1", "way/x=7"]);
+    let next = transfer(&["a=3", "copy=1", "way/x=7"]);
     crash_everywhere(&base, (&next, Removal::Never), "a=3 copy=1 d/lost=6 d/model=1 way/x=7 way.old=2");
 }
 
 #[test]
 fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
     let base = SimStore::new();
-    send(&open(&base), &sending(&["a=1", "lost/b=2", "edited=3"]), Removal::Allowed, 1).expect("works");
+    send(&open(&base), &transfer(&["a=1", "lost/b=2", "edited=3"]), Removal::Allowed, 1).expect("works");
     for path in ["a", "lost/cache/b", "edited", "file/x", "folder", "own/keep.log", "own/x"] {
         write(&base, &format!("p/{path}"), b"mine");
     }
-    let next = sending(&["a=1", "file=4", "folder/x=5"]);
+    let next = transfer(&["a=1", "file=4", "folder/x=5"]);
     let options = TransferOptions {
         exact: true,
         excludes: vec!["*.log".to_owned()].try_into().expect("valid"),
@@ -450,9 +450,9 @@ fn exact_copy_leaves_only_the_source_and_the_excluded_through_any_crash() {
 #[test]
 fn pointer_file_changes_last_and_what_it_named_stays_until_then() {
     let base = SimStore::new();
-    let first = sending(&["a=r1", "b=1", "r1/x=2", "r1/y=3", "r1/z=4"]);
+    let first = transfer(&["a=r1", "b=1", "r1/x=2", "r1/y=3", "r1/z=4"]);
     send(&open(&base), &first, Removal::Allowed, 1).expect("works");
-    let next = sending(&["a=r2", "b=5", "r2/x=6", "r2/y=7"]);
+    let next = transfer(&["a=r2", "b=5", "r2/x=6", "r2/y=7"]);
     let is_usable = |disk: &SimStore| match &read(disk, "p/a").expect("is there")[..] {
         b"r1" => assert_eq!(holds(disk, &["r1/x", "r1/y", "r1/z"]), [true; 3]),
         _ => assert!(files(disk, "p").contains("b=5") && files(disk, "p").ends_with("r2/x=6 r2/y=7")),
@@ -467,9 +467,9 @@ fn pointer_file_changes_last_and_what_it_named_stays_until_then() {
 fn postponed_removals_wait_for_the_next_transfer_that_may_remove() {
     let disk = SimStore::new();
     let library = open(&disk);
-    send(&library, &sending(&["a", "b", "c"]), Removal::Allowed, 1).expect("works");
+    send(&library, &transfer(&["a", "b", "c"]), Removal::Allowed, 1).expect("works");
     let (next, unread) =
-        (sending(&["x", "y"]), TransferOptions { skipped: vec!["z".to_owned()], ..TransferOptions::default() });
+        (transfer(&["x", "y"]), TransferOptions { skipped: vec!["z".to_owned()], ..TransferOptions::default() });
     send_with(&library, &next, (Removal::Allowed, 1), unread).expect("works");
     for (removal, removed) in [(Removal::Never, 0), (Removal::Allowed, 3)] {
         assert_eq!(send(&library, &next, removal, 1).expect("works").removed, removed);

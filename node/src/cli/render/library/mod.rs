@@ -165,7 +165,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
                 source.label.clone().unwrap_or_else(|| short(&source.peer_id).to_owned()),
                 amount(source.bytes),
                 rate(source.rate),
-                if is_sending(job) { delivery(source, None, is_dry_run(job)) } else { source.state.clone() },
+                if is_transfer(job) { delivery(source, None, is_dry_run(job)) } else { source.state.clone() },
             ]
         };
         let rows: Vec<_> = job.sources.iter().map(row).collect();
@@ -176,7 +176,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     text
 }
 
-/// The outcome of a sending at each target, its changes, and the job's note.
+/// The outcome of a transfer at each target, its changes, and the job's note.
 pub(crate) fn deliveries(style: Style, job: &JobView) -> String {
     let row = |(target, receiver): (&SourceView, &ReceiverView)| {
         vec![receiver_name(receiver).to_owned(), delivery(target, receiver.path.as_deref(), job.dry_run)]
@@ -191,7 +191,7 @@ fn receiver_name(receiver: &ReceiverView) -> &str {
     receiver.label.as_deref().unwrap_or(short(&receiver.peer_id))
 }
 
-/// What a sending has changed and left out. Receivers with the same changes share their lines.
+/// What a transfer has changed and left out. Receivers with the same changes share their lines.
 pub(crate) fn changes(job: &JobView) -> String {
     let mut groups: BTreeMap<(FileCounts, &[ChangeView]), Vec<&str>> = BTreeMap::new();
     for receiver in &job.receivers {
@@ -214,7 +214,7 @@ pub(crate) fn changes(job: &JobView) -> String {
     lines.concat()
 }
 
-/// How far a sending has come at `target`, where it lies at `path`.
+/// How far a transfer has come at `target`, where it lies at `path`.
 fn delivery(target: &SourceView, path: Option<&str>, is_dry_run: bool) -> String {
     match target.state.split_once(": ").unwrap_or((&target.state, "")) {
         ("done" | "done, in its inbox", folder) => {
@@ -234,12 +234,12 @@ fn delivery(target: &SourceView, path: Option<&str>, is_dry_run: bool) -> String
 }
 
 /// Whether `job` is that of a `banyan send` at this node.
-fn is_sending(job: &JobView) -> bool {
-    job.kind == "push" && subject(job).sending().is_some()
+fn is_transfer(job: &JobView) -> bool {
+    job.kind == "push" && subject(job).transfer().is_some()
 }
 
 fn is_dry_run(job: &JobView) -> bool {
-    subject(job).sending().is_some_and(|heading| heading.is_dry_run)
+    subject(job).transfer().is_some_and(|heading| heading.is_dry_run)
 }
 
 fn subject(job: &JobView) -> Subject {
@@ -256,7 +256,7 @@ pub(crate) fn explanation(style: Style, explanation: &ExplainView) -> String {
 
 /// A job's kind, package name and version, on one line.
 pub(crate) fn task(job: &JobView) -> String {
-    one_line(&if is_sending(job) { format!("send {}", job.name) } else { format!("{} {}", job.kind, title(job)) })
+    one_line(&if is_transfer(job) { format!("send {}", job.name) } else { format!("{} {}", job.kind, title(job)) })
 }
 
 /// A job's progress on one line, shortened if `columns` is small.
@@ -265,7 +265,7 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     let mut parts = Vec::new();
     parts.extend(percent(job).map(|percent| format!("{percent} %")));
     let is_fetching = job.state == "running" && job.phase == "fetching";
-    if is_sending(job) {
+    if is_transfer(job) {
         let done = job.sources.iter().filter(|target| target.state.starts_with("done")).count();
         parts.push(format!("{done} of {} nodes have it", job.sources.len()));
         parts.extend((job.state == "waiting").then(|| "waiting for more nodes to come online".to_owned()));
@@ -275,19 +275,19 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     } else if !is_fetching || parts.is_empty() {
         parts.push(state(job));
     }
-    // The bytes of a sending are those of all its targets together, and would not match the file's size.
-    if columns >= 100 && job.bytes_total > 0 && !is_sending(job) {
+    // The bytes of a transfer are those of all its targets together, and would not match the file's size.
+    if columns >= 100 && job.bytes_total > 0 && !is_transfer(job) {
         parts.push(format!("{} of {}", amount(job.bytes), amount(job.bytes_total)));
     }
-    if columns >= 50 && job.rate > 0.0 && !is_sending(job) {
+    if columns >= 50 && job.rate > 0.0 && !is_transfer(job) {
         parts.push(rate(job.rate));
     }
     if columns >= 70 {
         parts.extend(job.eta_s.map(|eta| format!("{} to go", duration(eta))));
     }
-    let sending = job.sources.iter().filter(|source| source.state == "sending").count();
-    if columns >= 100 && sending > 0 {
-        parts.push(count(sending, "source"));
+    let transfer = job.sources.iter().filter(|source| source.state == "sending").count();
+    if columns >= 100 && transfer > 0 {
+        parts.push(count(transfer, "source"));
     }
     one_line(&parts.join(", "))
 }

@@ -39,7 +39,7 @@ pub(crate) struct Purpose {
     /// The authors of the package.
     #[serde(default)]
     pub(crate) authors: Vec<Author>,
-    /// The node that has sent the package; `None` if it is no sending.
+    /// The node that has sent the package; `None` if it is no transfer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sender: Option<Sender>,
     /// The peer that has pushed the package; `None` if this node's user has asked for it.
@@ -87,7 +87,7 @@ impl Root {
         self.saved_purposes().into_iter().find(|(_, purpose)| purpose.package == package).map(|(folder, _)| folder)
     }
 
-    /// Whether a package is being fetched into `folder`. A sending only borrows such a name for its work folder. Blocks.
+    /// Whether a package is being fetched into `folder`. A transfer only borrows such a name for its work folder. Blocks.
     pub(crate) fn is_reserved_for_package(&self, folder: &str) -> bool {
         self.saved_purposes().get(folder).is_some_and(|purpose| Sender::of_version(&purpose.version).is_none())
     }

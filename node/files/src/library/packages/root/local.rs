@@ -85,7 +85,7 @@ impl Local {
         self.receipt().map_or(&[], |receipt| &receipt.authors)
     }
 
-    /// The node that has sent this package; `None` if it is no sending.
+    /// The node that has sent this package; `None` if it is no transfer.
     pub(crate) fn sender(&self) -> Option<Sender> {
         match self.receipt() {
             Some(receipt) => Sender::of_package(&self.title, &receipt.manifest, &receipt.authors),
@@ -100,7 +100,7 @@ impl Local {
         Entry { package: self.package(), title: self.title.clone(), bytes, files, holding }
     }
 
-    /// Whether it differs from its manifest only by later sendings of parts. It is as it should be, but cannot be passed on.
+    /// Whether it differs from its manifest only by later transfers of parts. It is as it should be, but cannot be passed on.
     pub(in crate::library::packages) fn has_only_newer_parts(&self) -> bool {
         matches!(&self.content, Content::Sent(_, audit) if !audit.is_intact() && !audit.is_damaged())
     }

@@ -95,7 +95,7 @@ impl Root {
         outer.part(place).map(Arc::new)
     }
 
-    /// The record for `folder`, if an older version has put a sending there as a package. Blocks.
+    /// The record for `folder`, if an older version has put a transfer there as a package. Blocks.
     fn former_received(&self, folder: &str) -> Option<Arc<ReceivedFolder>> {
         let package = self.library.owned(folder).ok()??;
         let receipt = self.known_receipt(folder, package).ok()??;
@@ -112,7 +112,7 @@ impl Root {
             || self.library.fetched(folder).is_ok_and(|package| package.is_some())
     }
 
-    /// The sending or fetched package that is at `folder`, also before the first scan. Blocks.
+    /// The transfer or fetched package that is at `folder`, also before the first scan. Blocks.
     pub(crate) fn package_in(&self, folder: &str) -> Option<PackageId> {
         match self.received(folder) {
             Some(received) => Some(received.receipt.manifest.id()),

@@ -1,4 +1,4 @@
-//! Hashes the files of a sending on several threads, and remembers the hashes for a repeat.
+//! Hashes the files of a transfer on several threads, and remembers the hashes for a repeat.
 
 use std::{
     cmp::Reverse,
@@ -36,7 +36,7 @@ const REMEMBERED_MAX: usize = 4;
 const PIECES_MAX: u64 = banyan_library::manifest::MANIFEST_BYTES_MAX as u64 / 32;
 /// Age in nanoseconds by which the system has written a changed page back. Linux does after 35 s.
 const DIRTY_NS_MAX: i128 = 60_000_000_000;
-/// Maximum number of files that one sending syncs. Each sync may cost a flush of the disk's cache.
+/// Maximum number of files that one transfer syncs. Each sync may cost a flush of the disk's cache.
 const SYNCS_MAX: usize = 256;
 
 /// Says whether the hashing is still wanted.
@@ -165,7 +165,7 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
                     open = Some((file, opened));
                 }
                 Err(ReadFault::OfFile(why)) => drop(lock(&unread).insert(file, why)),
-                Err(ReadFault::OfSending(error)) => return Err(error),
+                Err(ReadFault::OfTransfer(error)) => return Err(error),
             }
         }
         Ok(found)

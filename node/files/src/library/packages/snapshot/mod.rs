@@ -66,7 +66,7 @@ pub(crate) struct Files {
 pub(crate) enum ReadFault {
     /// The other files can be sent without this one.
     OfFile(Unread),
-    OfSending(LibraryError),
+    OfTransfer(LibraryError),
 }
 
 /// How something is sent.
@@ -134,7 +134,7 @@ impl Files {
 
     fn fault(&self, file: usize, unread: Unread) -> ReadFault {
         if self.listing.is_single_file() {
-            ReadFault::OfSending(self.error(file, unread))
+            ReadFault::OfTransfer(self.error(file, unread))
         } else {
             ReadFault::OfFile(unread)
         }
@@ -149,7 +149,7 @@ impl Files {
     }
 
     fn out_of_reach(&self, file: usize, reason: &str) -> ReadFault {
-        ReadFault::OfSending(LibraryError::BadSource(format!(
+        ReadFault::OfTransfer(LibraryError::BadSource(format!(
             "the node cannot read {}: {reason}; a node that runs as a service or as another user needs the command to stay and read for it",
             self.listing.path_of(file).display()
         )))
@@ -271,7 +271,7 @@ impl Snapshot {
     pub(crate) fn has_changed(&self) -> bool {
         matches!(
             self.fault.get(),
-            Some((_, ReadFault::OfFile(Unread::Changed) | ReadFault::OfSending(LibraryError::Changed(_))))
+            Some((_, ReadFault::OfFile(Unread::Changed) | ReadFault::OfTransfer(LibraryError::Changed(_))))
         )
     }
 
@@ -339,7 +339,7 @@ impl Snapshot {
     pub(crate) fn check(&self) -> Result<(), LibraryError> {
         match self.fault.get().cloned() {
             Some((file, ReadFault::OfFile(unread))) => Err(self.files.error(file, unread)),
-            Some((_, ReadFault::OfSending(error))) => Err(error),
+            Some((_, ReadFault::OfTransfer(error))) => Err(error),
             None => Ok(()),
         }
     }
@@ -398,7 +398,7 @@ fn attributes(
         listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| (folder.path.clone(), folder.mode));
     // Files under substitute names may come from private folders.
     let folders = plain.chain(has_links.then(|| (LINKS_DIR.to_owned(), 0o700)));
-    let attributes = Attributes::of_sending(
+    let attributes = Attributes::of_transfer(
         files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))),
         folders,
         *is_for_all,

@@ -1,4 +1,4 @@
-//! Lists a source again, for a sending that is kept on offer.
+//! Lists a source again, for a transfer that is kept on offer.
 
 use banyan_library::{Excludes, LinkList};
 

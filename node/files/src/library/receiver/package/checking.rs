@@ -36,7 +36,7 @@ impl Receiver {
         self.packages.check_folders(true).await;
         // The folder may have been deleted a moment ago.
         let here = self.packages.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
-        // A sending can be installed only while it lies here as a package: see `legacy`.
+        // A transfer can be installed only while it lies here as a package: see `legacy`.
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
         // To fetch the same whole again would take its newer parts back, which only a sender may do.
         let is_users_request = job.pushed.is_none() && job.options.get().is_none();
@@ -49,7 +49,7 @@ impl Receiver {
             job.note([format!("{} is here already, with parts that were sent later", job.name)]);
             return Ok(());
         }
-        if job.is_sending() && !(install && is_package) {
+        if job.is_transfer() && !(install && is_package) {
             return self.receive(job, install).await;
         }
         let Some((root, folder, local)) = here else { return self.fetch(job, install, None).await };
@@ -72,7 +72,7 @@ impl Receiver {
                 }
                 Ok(())
             }
-            Finding::Damaged(_) if job.is_sending() => self.receive(job, install).await,
+            Finding::Damaged(_) if job.is_transfer() => self.receive(job, install).await,
             Finding::Damaged(local) => self.fetch(job, install, Some(local)).await,
             Finding::Install(damage) => {
                 job.set_running(Phase::Unpacking);

@@ -26,8 +26,8 @@ const CANDIDATES_MAX: usize = 16;
 
 impl Receiver {
     pub(crate) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
-        let mut sendings = self.look_for_newer(name).await;
-        let newer = sendings.take_updates();
+        let mut transfers = self.look_for_newer(name).await;
+        let newer = transfers.take_updates();
         if !newer.is_empty() {
             return self.catch_up(Kind::Update, newer);
         }
@@ -40,7 +40,7 @@ impl Receiver {
         let is_confirmed = titles
             .iter()
             .flat_map(|(_, title)| &title.versions)
-            .all(|version| version.here <= Some(Holding::Partial) || sendings.outdated.contains(&version.package));
+            .all(|version| version.here <= Some(Holding::Partial) || transfers.outdated.contains(&version.package));
         // The name means something that was sent only if no author shares a package of that name.
         let is_meant = |(sender, title): &(Option<_>, ListedTitle)| {
             sender.is_none() || title.versions.iter().any(|it| it.here.is_some())
@@ -50,18 +50,18 @@ impl Receiver {
             .find(is_meant)
             .map(|(sender, title)| (sender.is_some(), title.versions))
             .unwrap_or_default();
-        versions.retain(|version| version.here.is_some() || !sendings.outdated.contains(&version.package));
+        versions.retain(|version| version.here.is_some() || !transfers.outdated.contains(&version.package));
         sort::by(&mut versions, |a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
         let found = |version: &ListedVersion| Found { name: name.to_owned(), version: version.clone() };
         let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);
         let Some(here) = versions.iter().find(is_in_place) else {
             let fetching = versions.iter().find(|version| version.here.is_some());
-            let cure = if sendings.take_lacking(name).is_some() { "; `banyan library get` fetches it" } else { "" };
+            let cure = if transfers.take_lacking(name).is_some() { "; `banyan library get` fetches it" } else { "" };
             let fetching =
                 fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update{cure}")))?;
             return self.get_found(Kind::Update, &found(fetching), false);
         };
-        // The version of a sending names its sender, and has no order.
+        // The version of a transfer names its sender, and has no order.
         let order = |version: &ListedVersion| {
             if is_sent { Ordering::Equal } else { compare_versions(&version.version, &here.version) }
         };

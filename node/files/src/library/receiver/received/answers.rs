@@ -20,7 +20,7 @@ use crate::library::{
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Receiver {
-    /// The attributes for the `paused` download of a sending. If the node stopped before they were saved, waits for
+    /// The attributes for the `paused` download of a transfer. If the node stopped before they were saved, waits for
     /// them: otherwise private files would arrive readable for all, and the terms would be lost. `None` if the job is cancelled.
     pub(super) async fn resumed_attributes(
         self: &Arc<Self>,
@@ -49,8 +49,8 @@ impl Receiver {
         Ok(attributes)
     }
 
-    /// Adds to the `attributes` of the sending `package` the options of `sender`, if that has any. `None` if it does not
-    /// tell them, or has begun another sending meanwhile.
+    /// Adds to the `attributes` of the transfer `package` the options of `sender`, if that has any. `None` if it does not
+    /// tell them, or has begun another transfer meanwhile.
     pub(in crate::library::receiver) async fn with_options(
         self: &Arc<Self>,
         sender: PeerId,
@@ -65,7 +65,7 @@ impl Receiver {
         (attributes.terms()?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
     }
 
-    /// The options for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
+    /// The options for the transfer `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
     pub(crate) fn options_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
         if let Some(snapshot) = self.packages.snapshot(package) {
             return Some(cbor::encode(&(snapshot.terms.serial, snapshot.options.clone().told(now_ms()))));
@@ -104,7 +104,7 @@ impl Receiver {
         Some(cbor::encode(&reports.map(|(_, report)| report).collect::<Vec<_>>()))
     }
 
-    /// The summaries of the sendings here that may be passed on to `peer`, the newest first.
+    /// The summaries of the transfers here that may be passed on to `peer`, the newest first.
     pub(crate) fn summaries_blob(&self, peer: &PeerId) -> Vec<u8> {
         let mut summaries = Vec::new();
         for local in self.sent_here() {
@@ -160,7 +160,7 @@ fn may_pass_on(received: &ReceivedFolder, peer: &PeerId) -> bool {
         && received.begun_ms <= now_ms()
 }
 
-/// The id of the node that has made the sending with `receipt`.
+/// The id of the node that has made the transfer with `receipt`.
 pub(super) fn author_of(receipt: &Receipt) -> Option<PeerId> {
     let sender = Sender::of_version(&receipt.title.as_ref()?.version)?;
     receipt.authors.iter().map(|author| author.peer).find(|peer| Sender::of_peer(*peer) == sender)

@@ -1,6 +1,6 @@
-//! Lets a machine that was off *catch up*: asks its peers which sendings were meant for it, and fetches the newest from them.
+//! Lets a machine that was off *catch up*: asks its peers which transfers were meant for it, and fetches the newest from them.
 //!
-//! A node does that by itself for the folders that it has, and only from peers whose own sendings it would take.
+//! A node does that by itself for the folders that it has, and only from peers whose own transfers it would take.
 
 use std::{
     cmp::Reverse,
@@ -30,18 +30,18 @@ use crate::library::{
 
 /// Maximum number of peers that are asked for one command, or after one absence. Each needs a link.
 const PEERS_MAX: usize = 16;
-/// Number of holders that are asked for the options of a sending.
+/// Number of holders that are asked for the options of a transfer.
 const HOLDERS_MAX: usize = 3;
 /// The time that peers have to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of sendings that are caught up with at a time: half of the jobs that may run.
-const SENDINGS_MAX: usize = 32;
+/// Maximum number of transfers that are caught up with at a time: half of the jobs that may run.
+const TRANSFERS_MAX: usize = 32;
 /// The interval at which new peers are asked. A sender that still offers something comes first.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 /// A machine has slept if an interval takes this long. A sender gives a target up after the same time.
 const SLEPT_MS: i64 = 20_000;
 
-/// A sending that peers have told of.
+/// A transfer that peers have told of.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     summary: Summary,
@@ -51,9 +51,9 @@ pub(crate) struct Candidate {
     holders: Vec<PeerId>,
 }
 
-/// The newest sendings that peers have for each place, and that this node would take from their senders.
+/// The newest transfers that peers have for each place, and that this node would take from their senders.
 #[derive(Debug, Default)]
-pub(crate) struct Sendings {
+pub(crate) struct Transfers {
     /// Those for which this node has an older one, the newest first.
     updates: Vec<Candidate>,
     /// Those that it lacks within one of its received folders.
@@ -85,28 +85,28 @@ impl Candidate {
     }
 }
 
-impl Sendings {
-    /// Takes the sendings that bring what is here up to date.
+impl Transfers {
+    /// Takes the transfers that bring what is here up to date.
     pub(in crate::library::receiver) fn take_updates(&mut self) -> Vec<Candidate> {
         self.updates.drain(..).chain(self.parts.drain(..)).collect()
     }
 
-    /// Takes the newest sending called `name` that this node has no place for yet.
+    /// Takes the newest transfer called `name` that this node has no place for yet.
     pub(in crate::library::receiver) fn take_lacking(&mut self, name: &str) -> Option<Candidate> {
         self.lacking.drain(..).find(|candidate| candidate.summary.name == name)
     }
 }
 
 impl Receiver {
-    /// Asks peers about the sendings called `name`, and those into it. The result is empty if `name` means a package.
-    pub(in crate::library::receiver) async fn look_for_newer(self: &Arc<Self>, name: &str) -> Sendings {
+    /// Asks peers about the transfers called `name`, and those into it. The result is empty if `name` means a package.
+    pub(in crate::library::receiver) async fn look_for_newer(self: &Arc<Self>, name: &str) -> Transfers {
         let mut peers: Vec<PeerId> = {
             let mut titles = self.packages.titles();
             titles.retain(|(_, title)| title.name == name);
             if titles.iter().any(|(sender, _)| sender.is_none())
                 || self.packages.find(&Selector::from(name), |_| true).is_ok_and(|found| found.name != name)
             {
-                return Sendings::default();
+                return Transfers::default();
             }
             let mut peers: Vec<PeerId> = self.packages.members().into_iter().collect();
             fastrand::shuffle(&mut peers);
@@ -120,11 +120,11 @@ impl Receiver {
         let mut candidates = self.candidates(&peers).await;
         candidates.retain(|candidate| candidate.concerns(name));
         self.audit_sent(name).await;
-        let mut sendings = self.compare(candidates).await;
+        let mut transfers = self.compare(candidates).await;
         if self.sent_here().iter().any(|local| local.title.name == name) {
-            sendings.lacking.clear();
+            transfers.lacking.clear();
         }
-        sendings
+        transfers
     }
 
     /// Updates the received folders from the first peers that this node meets after each absence.
@@ -149,7 +149,7 @@ impl Receiver {
             let candidates = self.candidates(&peers).await;
             let updates = self.compare(candidates).await.updates;
             // A part that came first would make its older whole fail.
-            for update in updates.into_iter().take(SENDINGS_MAX).rev() {
+            for update in updates.into_iter().take(TRANSFERS_MAX).rev() {
                 // Without a holder the job fails, which tells that the folder is behind. A later peer may still have it.
                 if tried.insert((update.summary.package, update.summary.into.clone(), update.holders.is_empty())) {
                     self.catch_up_unasked(update).await;
@@ -179,7 +179,7 @@ impl Receiver {
         }
     }
 
-    /// Begins the jobs that fetch the `newer` sendings, the oldest first. Returns the last, which fails if any does.
+    /// Begins the jobs that fetch the `newer` transfers, the oldest first. Returns the last, which fails if any does.
     pub(in crate::library::receiver) fn catch_up(
         self: &Arc<Self>,
         kind: Kind,
@@ -188,7 +188,7 @@ impl Receiver {
         sort::by_key(&mut newer, |candidate| candidate.begun_ms);
         // Each job with what it is to fetch, or with `None` if it was running already.
         let (mut jobs, mut failure): (Vec<(Arc<Job>, Option<Candidate>)>, _) = (Vec::new(), None);
-        for candidate in newer.into_iter().take(SENDINGS_MAX) {
+        for candidate in newer.into_iter().take(TRANSFERS_MAX) {
             let Summary { package, name, into, sender, .. } = candidate.summary.clone();
             // One name may have been sent into several folders, also with the same content.
             let is_same = |job: &Arc<Job>| {
@@ -199,7 +199,7 @@ impl Receiver {
                 jobs.push((job, None));
                 continue;
             }
-            let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
+            let subject = Subject::Transfer(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
             match self.jobs.enqueue(kind, package, subject) {
                 Ok(job) => {
                     job.note_offered_by(candidate.holders.iter().copied());
@@ -303,7 +303,7 @@ impl Receiver {
     /// What `peers` have that was meant for this node, the newest first.
     async fn candidates(self: &Arc<Self>, peers: &[PeerId]) -> Vec<Candidate> {
         let ask = |peer: PeerId| async move {
-            let told = timeout(TIMEOUT, self.exchange.ask::<Vec<Summary>>(peer, Question::Sendings)).await;
+            let told = timeout(TIMEOUT, self.exchange.ask::<Vec<Summary>>(peer, Question::Transfers)).await;
             (peer, now_ms(), told.ok().flatten().unwrap_or_default())
         };
         let mut found: BTreeMap<(PackageId, Option<String>), Candidate> = BTreeMap::new();
@@ -327,11 +327,11 @@ impl Receiver {
     }
 
     /// Compares `candidates`, of which the newest is the first, with the received folders here.
-    async fn compare(self: &Arc<Self>, candidates: Vec<Candidate>) -> Sendings {
+    async fn compare(self: &Arc<Self>, candidates: Vec<Candidate>) -> Transfers {
         let receiver = Arc::clone(self);
         let compare = move || {
             let roots = receiver.packages.writable_roots()?;
-            let (mut sendings, mut places) = (Sendings::default(), BTreeSet::new());
+            let (mut transfers, mut places) = (Transfers::default(), BTreeSet::new());
             for candidate in candidates {
                 let Summary { package, name, into, sender, .. } = candidate.summary.clone();
                 let held = held_for(&roots, &name, into.as_deref()).map(|(_, received)| received);
@@ -346,16 +346,16 @@ impl Receiver {
                     || is_standing
                     || here.as_ref().is_some_and(|here| !candidate.is_newer_than(here))
                 {
-                    sendings.outdated.insert(package);
+                    transfers.outdated.insert(package);
                 } else if held.is_some() {
-                    sendings.updates.push(candidate);
+                    transfers.updates.push(candidate);
                 } else if here.is_some() {
-                    sendings.parts.push(candidate);
+                    transfers.parts.push(candidate);
                 } else {
-                    sendings.lacking.push(candidate);
+                    transfers.lacking.push(candidate);
                 }
             }
-            Ok(sendings)
+            Ok(transfers)
         };
         self.cx.blocking(compare).await.unwrap_or_default()
     }
@@ -373,7 +373,7 @@ impl Receiver {
         self.packages.refresh();
     }
 
-    /// Whether a received folder here has had no sending since the Unix time `since_ms`.
+    /// Whether a received folder here has had no transfer since the Unix time `since_ms`.
     fn has_received_before(&self, since_ms: i64) -> bool {
         self.sent_here()
             .iter()

@@ -1,4 +1,4 @@
-//! The end of receiving a sending: commits the update, serves the inbox and the program for arrivals, and notes the outcome.
+//! The end of receiving a transfer: commits the update, serves the inbox and the program for arrivals, and notes the outcome.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -91,7 +91,7 @@ impl Coming {
 }
 
 impl Receiver {
-    /// Ends the job if the received folder holds the sending, and lacks at most its modes and dates. Returns whether it does.
+    /// Ends the job if the received folder holds the transfer, and lacks at most its modes and dates. Returns whether it does.
     pub(super) async fn commit_shallow(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -106,7 +106,7 @@ impl Receiver {
         let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let touch_up = move |root: &Root| {
             let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
-            // Another sending may have had its turn meanwhile.
+            // Another transfer may have had its turn meanwhile.
             let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
             let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
             let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
@@ -134,7 +134,7 @@ impl Receiver {
         self.conclude(job, (coming, to), committed, turn).await.map(|()| true)
     }
 
-    /// Carries out the removals of the sending ahead of its download, which leaves out the `unfetched` files.
+    /// Carries out the removals of the transfer ahead of its download, which leaves out the `unfetched` files.
     pub(super) async fn clear_away(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -271,7 +271,7 @@ impl Receiver {
         let (receiver, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let deliver = move || {
             if let Some(text) = shortfall {
-                // The program must not run on a part. The sending that completes the folder owes it anew.
+                // The program must not run on a part. The transfer that completes the folder owes it anew.
                 at.root.strike_debt(&at.site.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
             }

@@ -1,4 +1,4 @@
-//! A dry run: tells the sender what its sending would do here, and where it would be refused or fail.
+//! A dry run: tells the sender what its transfer would do here, and where it would be refused or fail.
 
 use banyan_library::{Effects, Outcome, raw_names::shown};
 
@@ -14,7 +14,7 @@ use crate::library::{error::LibraryError, jobs::Job, receiver::Receiver};
 const LISTED_MAX: usize = 10_000;
 
 impl Receiver {
-    /// Notes what the sending would change at `to`, and fails as the sending would. Blocks.
+    /// Notes what the transfer would change at `to`, and fails as the transfer would. Blocks.
     pub(super) fn dry_run(&self, job: &Job, coming: Coming, to: &Destination) -> Result<(), LibraryError> {
         let unknown = || LibraryError::NoSource(format!("the links of {}", job.name));
         let keep_going = || !job.cancel.is_cancelled() && !self.cx.stop.is_cancelled();

@@ -1,4 +1,4 @@
-//! The job that receives a sending: chooses its place, fetches the files that its received folder lacks, and commits the update.
+//! The job that receives a transfer: chooses its place, fetches the files that its received folder lacks, and commits the update.
 //! Its [`Reception`](banyan_library::Reception) decides on the order.
 
 mod answers;
@@ -43,13 +43,13 @@ use crate::library::{
     packages::{Content, Partial, Paused, Purpose, now_ms},
 };
 
-/// A sending, as far as it is known before its pieces arrive.
+/// A transfer, as far as it is known before its pieces arrive.
 #[derive(Debug, Clone)]
 struct Coming {
     /// It has a title and attributes.
     receipt: Receipt,
     sender: Sender,
-    /// The peer that has pushed the sending, also before a restart.
+    /// The peer that has pushed the transfer, also before a restart.
     pushed_by: Option<PeerId>,
 }
 
@@ -61,7 +61,7 @@ struct Fetched {
     unfetched: Unfetched,
 }
 
-/// The progress of a sending, which its steps on blocking threads take turns with.
+/// The progress of a transfer, which its steps on blocking threads take turns with.
 type SharedProgress = Arc<Mutex<Progress>>;
 
 impl Coming {
@@ -73,7 +73,7 @@ impl Coming {
         self.receipt.attributes.as_ref().expect("it was made with attributes")
     }
 
-    /// Whether `other` is of a sending that began after this one. A time that has not come yet says nothing: the clock was set back.
+    /// Whether `other` is of a transfer that began after this one. A time that has not come yet says nothing: the clock was set back.
     fn is_older_than(&self, other: &ReceivedFolder) -> bool {
         let terms = other.receipt.attributes.as_ref().and_then(Attributes::terms);
         let is_same_command =
@@ -89,7 +89,7 @@ impl Coming {
         !is_same_command && other.receipt.manifest != self.receipt.manifest && is_older
     }
 
-    /// Takes over `attributes`. A sending that does not tell its age counts as new.
+    /// Takes over `attributes`. A transfer that does not tell its age counts as new.
     fn set_attributes(&mut self, attributes: Attributes) {
         let mut options = attributes.options().cloned().unwrap_or_default();
         options.begun_ms.get_or_insert_with(now_ms);
@@ -150,7 +150,7 @@ impl Receiver {
         self.clear_up(job, LibraryError::Changed(text)).await
     }
 
-    /// Decides what becomes of the pieces of a sending that has failed with `error`, and returns that.
+    /// Decides what becomes of the pieces of a transfer that has failed with `error`, and returns that.
     async fn clear_up(self: &Arc<Self>, job: &Job, error: LibraryError) -> Result<(), LibraryError> {
         if !self.cx.stop.is_cancelled()
             && let Ok(roots) = self.packages.writable_roots()
@@ -310,7 +310,7 @@ impl Receiver {
                     .with_options(TransferOptions { begun_ms: Some(received.begun_ms), ..received.options.clone() });
             }
         }
-        let sender = job.subject.sending().expect("the job is on a sending").sender.clone();
+        let sender = job.subject.transfer().expect("the job is on a sending").sender.clone();
         let title = Title::new(&job.name, &sender.version());
         let title = Some(title.map_err(|error| LibraryError::BadPackage(error.to_string()))?);
         let receipt = Receipt { manifest, title, authors, attributes: None };
@@ -319,7 +319,7 @@ impl Receiver {
         Ok((coming, liars))
     }
 
-    /// Chooses the next step. `is_resumed` says that a download of the sending is under way at `to`.
+    /// Chooses the next step. `is_resumed` says that a download of the transfer is under way at `to`.
     async fn next_step(
         self: &Arc<Self>,
         job: &Arc<Job>,

@@ -1,4 +1,4 @@
-//! A node that is among the receivers of its own sending. It copies the pieces from the source instead of fetching them.
+//! A node that is among the receivers of its own transfer. It copies the pieces from the source instead of fetching them.
 
 use std::{
     path::{Path, PathBuf},
@@ -18,7 +18,7 @@ use crate::library::{
 };
 
 impl Receiver {
-    /// The snapshot of `job`, if this node is its sender. Fails if the sending has ended.
+    /// The snapshot of `job`, if this node is its sender. Fails if the transfer has ended.
     pub(super) fn own_snapshot(&self, job: &Job) -> Result<Option<Arc<Snapshot>>, LibraryError> {
         if job.pushed.as_ref().is_none_or(|pushed| pushed.by != self.cx.me) {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Finds out what one attempt at a sending depends on, before anything is written: what is at hand, and what there is room for.
+//! Finds out what one attempt at a transfer depends on, before anything is written: what is at hand, and what there is room for.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -13,7 +13,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// The room for the manifest, the plan and the record: at least, for each file, and for each piece.
 const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 
-/// What the attempts at one sending have learned and done.
+/// What the attempts at one transfer have learned and done.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pub(super) survey: Survey,
@@ -29,12 +29,12 @@ pub(crate) struct Leeway {
     pub(super) paused_bytes: u64,
     /// Whether that download is of this very sending, which then has passed the check before.
     pub(super) is_resumed: bool,
-    /// Whether this node's user has asked for the sending, and so gets past the check by asking again.
+    /// Whether this node's user has asked for the transfer, and so gets past the check by asking again.
     pub(super) may_insist: bool,
 }
 
 impl Progress {
-    /// Chooses the work for `coming` at `to`, and the files that it leaves out. Fails if the sending is refused, or cannot fit in any way. Blocks.
+    /// Chooses the work for `coming` at `to`, and the files that it leaves out. Fails if the transfer is refused, or cannot fit in any way. Blocks.
     pub(super) fn next_step(
         &mut self,
         (coming, to): (&Coming, &Destination),

@@ -1,4 +1,4 @@
-//! Chooses the place of a sending at this node: the path that its name and its options give, or none.
+//! Chooses the place of a transfer at this node: the path that its name and its options give, or none.
 //!
 //! A sender can name only places within a library, and outside of its packages.
 
@@ -22,7 +22,7 @@ use crate::library::{
 /// Deepest nesting of the folder that a sender names. The store walks 256 levels, and a source has up to 240.
 const INTO_DEPTH_MAX: usize = 12;
 
-/// The place of a sending, and the records of what was sent there before.
+/// The place of a transfer, and the records of what was sent there before.
 #[derive(Debug, Clone)]
 pub(crate) struct Destination {
     pub(super) root: Arc<Root>,
@@ -39,12 +39,12 @@ impl Destination {
         (&self.site, self.earlier.as_deref(), &self.inner)
     }
 
-    /// Whether there is nothing to compare the sending with.
+    /// Whether there is nothing to compare the transfer with.
     pub(super) const fn is_new(&self) -> bool {
         self.earlier.is_none() && !self.is_occupied
     }
 
-    /// Whether the last sending to this place had the same content as `coming`.
+    /// Whether the last transfer to this place had the same content as `coming`.
     pub(super) fn has_had(&self, coming: &Coming) -> bool {
         self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
     }
@@ -75,7 +75,7 @@ impl Destination {
         }
     }
 
-    /// This place as it is now: another sending or a user may have changed it. `None` if `coming` now goes elsewhere. Blocks.
+    /// This place as it is now: another transfer or a user may have changed it. `None` if `coming` now goes elsewhere. Blocks.
     pub(super) fn chosen_again(&self, roots: &[Arc<Root>], coming: &Coming) -> Result<Option<Self>, LibraryError> {
         let to = Self::choose(roots, coming)?;
         Ok((to.site == self.site && Arc::ptr_eq(&to.root, &self.root)).then_some(to))
@@ -108,7 +108,7 @@ impl Destination {
         Ok(())
     }
 
-    /// The place of a sending that this node's user has asked for: the received folder that holds it, or an older sending of it, or
+    /// The place of a transfer that this node's user has asked for: the received folder that holds it, or an older sending of it, or
     /// else its name. A peer that passes it on can name a new folder only within a received folder.
     fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
         let into = coming.options().into.as_deref();
@@ -139,7 +139,7 @@ impl Destination {
         }
     }
 
-    /// The place of a sending into the folder `into`.
+    /// The place of a transfer into the folder `into`.
     fn within(roots: &[Arc<Root>], into: &str, coming: &Coming) -> Result<Self, LibraryError> {
         let (roots, above) = resolve(roots, into)?;
         let top = path_of(&above, coming.name());
@@ -160,7 +160,7 @@ impl Destination {
         Self::at_path(root, top, coming)
     }
 
-    /// The place of a sending that names no folder.
+    /// The place of a transfer that names no folder.
     fn by_name(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
         let name = coming.name();
         let name = if is_name(name) && is_open_to_senders(name) { name.to_owned() } else { folder_for(name) };
@@ -172,7 +172,7 @@ impl Destination {
         if root.is_some() && chosen.is_ok() {
             return chosen;
         }
-        // An earlier sending may lie under another name: see `legacy`.
+        // An earlier transfer may lie under another name: see `legacy`.
         for root in roots {
             let mut tops: Vec<String> = root.all_received().iter().map(|received| received.site.top.clone()).collect();
             tops.push(root.folder_for_title(&coming.title().name, Some(&coming.sender)));
@@ -235,7 +235,7 @@ impl Destination {
     }
 }
 
-/// The error for a sending that began before that of `newer`.
+/// The error for a transfer that began before that of `newer`.
 pub(super) fn superseded(root: &Root, newer: &ReceivedFolder) -> LibraryError {
     let path = root.path.join(&newer.site.top);
     let whose = sender_of(newer).map(|sender| format!(", {}", sender.version())).unwrap_or_default();
@@ -249,7 +249,7 @@ pub(super) fn received_around(roots: &[Arc<Root>], into: &str) -> Option<Arc<Rec
     inside.rmatch_indices('/').find_map(|(at, _)| roots.iter().find_map(|root| root.received(&inside[..at])))
 }
 
-/// The received folder for sendings called `name` into the folder `into`: at that path, or where this node has fetched one. Blocks.
+/// The received folder for transfers called `name` into the folder `into`: at that path, or where this node has fetched one. Blocks.
 pub(super) fn held_for(
     roots: &[Arc<Root>],
     name: &str,

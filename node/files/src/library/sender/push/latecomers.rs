@@ -1,4 +1,4 @@
-//! The end of a sending for the nodes that are offline, which fetch it from its receivers when they return.
+//! The end of a transfer for the nodes that are offline, which fetch it from its receivers when they return.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use banyan_library::Recipient;
 use banyan_system::text::some_of;
 
 use super::{NAMED_MAX, Push};
-use crate::library::{error::LibraryError, sender::Sending};
+use crate::library::{error::LibraryError, sender::Transfer};
 
 impl Push {
     /// Provides for the nodes that lack `sending`, which has ended with `result`. Returns the result that then holds.
     pub(super) async fn provide_for_latecomers(
         &mut self,
-        sending: &Sending,
+        transfer: &Transfer,
         result: Result<(), LibraryError>,
     ) -> Result<(), LibraryError> {
         let all: Vec<PeerId> = self.targets.keys().copied().collect();
@@ -21,27 +21,27 @@ impl Push {
         // A source is served only while it is being sent.
         holders.retain(|peer| *peer != self.sender.cx.me || !self.is_source_in_place);
         let is_stopped = matches!(result, Err(LibraryError::Cancelled | LibraryError::Unavailable));
-        if is_stopped && sending.declaration.is_some() {
+        if is_stopped && transfer.declaration.is_some() {
             let clause = "if any node has got all files, the transfer is standing, and the others fetch it: see `banyan transfers`";
             self.job.note([clause.to_owned()]);
         }
-        if holders.is_empty() && result.is_ok() && sending.declaration.is_some() {
+        if holders.is_empty() && result.is_ok() && transfer.declaration.is_some() {
             let text = "it is not a standing transfer, because no node has a copy to pass on";
             return Err(LibraryError::NotStanding(text.to_owned()));
         }
-        if holders.is_empty() || is_stopped || sending.snapshot.heading.is_dry_run {
+        if holders.is_empty() || is_stopped || transfer.snapshot.heading.is_dry_run {
             return result;
         }
-        let Some(declaration) = &sending.declaration else {
+        let Some(declaration) = &transfer.declaration else {
             let missed_by = self.targets.those_of(&all, Recipient::is_lost);
             if !missed_by.is_empty() {
-                self.sender.note_missed(Arc::clone(&sending.snapshot), missed_by, holders).await;
+                self.sender.note_missed(Arc::clone(&transfer.snapshot), missed_by, holders).await;
             }
             return result;
         };
 
         // A failure is logged, and the receivers have the record anyway.
-        let _ = self.sender.records.merge(vec![sending.snapshot.options.record.clone()]).await;
+        let _ = self.sender.records.merge(vec![transfer.snapshot.options.record.clone()]).await;
 
         let names = |peers: &[PeerId]| -> Vec<String> {
             let name = |peer: &PeerId| self.targets.get(peer).and_then(|it| self.label(peer, it));

@@ -2,7 +2,7 @@
 
 mod latecomers;
 mod own;
-mod sending;
+mod transfer;
 mod verdict;
 
 use std::{
@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{
-    Sender, Sending,
+    Sender, Transfer,
     targets::{self, Absence, Absent},
 };
 use crate::library::{
@@ -104,7 +104,7 @@ impl Sender {
             is_source_in_place: false,
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
-            sending: None,
+            transfer: None,
             offers: None,
         };
         self.cx.spawn(push.run());
@@ -128,14 +128,14 @@ struct Push {
     targets: Roll,
     /// The queues of the targets that have an offer of the present round.
     commands: BTreeMap<PeerId, mpsc::Sender<Command>>,
-    /// The offer of a sending to this node itself, until that has ended.
+    /// The offer of a transfer to this node itself, until that has ended.
     own: Option<IncomingPush>,
     /// Whether this node is a target, and its source lies where the copy would.
     is_source_in_place: bool,
-    /// The paths that some target of a sending has not got with the rest, each with the reason.
+    /// The paths that some target of a transfer has not got with the rest, each with the reason.
     left_out: BTreeMap<String, String>,
     /// Set if this is the push of something that this node sends.
-    sending: Option<Arc<Sending>>,
+    transfer: Option<Arc<Transfer>>,
     /// During a round: the pieces offered to each target. The server reads them.
     offers: Option<watch::Sender<Offers>>,
 }
@@ -254,7 +254,7 @@ impl Push {
                     self.offer_pieces();
                 }
                 _ = look.tick() => {
-                    self.check_sending()?;
+                    self.check_transfer()?;
                     self.follow_own_offer()?;
                     self.save_done().await;
                     self.give_up_lost();
@@ -405,11 +405,11 @@ impl Push {
         let targets: Vec<SourceView> =
             self.targets.iter().map(view).chain(self.targets.unknown().iter().map(unknown)).collect();
         self.report_receivers(&targets);
-        // While a round of a sending runs, targets that have dropped out do not count.
-        let is_round = self.sending.is_some() && self.targets.pending().next().is_some();
+        // While a round of a transfer runs, targets that have dropped out do not count.
+        let is_round = self.transfer.is_some() && self.targets.pending().next().is_some();
         let counted = || self.targets.values().zip(&targets).filter(|(target, _)| !is_round || target.can_succeed());
         let all = if is_round { counted().count() } else { targets.len() };
         let (bytes, total) = (counted().map(|(_, view)| view.bytes).sum(), whole.saturating_mul(all as u64));
-        self.job.set_push_progress((bytes, self.sending.is_some().then_some(total)), targets);
+        self.job.set_push_progress((bytes, self.transfer.is_some().then_some(total)), targets);
     }
 }

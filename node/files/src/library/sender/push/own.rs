@@ -1,4 +1,4 @@
-//! The sending node as a target of its own sending. It has no stream, and no place in the ring.
+//! The sending node as a target of its own transfer. It has no stream, and no place in the ring.
 
 use banyan_library::{Outcome, Place, wire::PushState};
 
@@ -6,10 +6,10 @@ use super::Push;
 use crate::library::{error::LibraryError, exchange::PushReceiver};
 
 impl Push {
-    /// Offers the sending to this node's receiver, unless its source is in place already.
+    /// Offers the transfer to this node's receiver, unless its source is in place already.
     pub(super) async fn offer_to_self(&mut self) {
-        let (sender, sending) = (&self.sender, self.current());
-        let (me, snapshot) = (sender.cx.me, &sending.snapshot);
+        let (sender, transfer) = (&self.sender, self.current());
+        let (me, snapshot) = (sender.cx.me, &transfer.snapshot);
         match sender.receiver.source_in_place(snapshot.listing(), snapshot.options.into.as_deref()).await {
             Ok(None) => self.own = Some(sender.receiver.accept_push(me, self.offer(Vec::new()))),
             Ok(Some(path)) => {
@@ -23,12 +23,12 @@ impl Push {
         }
     }
 
-    /// Notes how far this node is with its own offer. Fails as [`check_sending`](Self::check_sending) does.
+    /// Notes how far this node is with its own offer. Fails as [`check_transfer`](Self::check_transfer) does.
     pub(super) fn follow_own_offer(&mut self) -> Result<(), LibraryError> {
         let Some(own) = &mut self.own else { return Ok(()) };
         let ((state, _), job) = (own.poll(), own.job().cloned());
         // A file that has changed begins another round, and is no failure of this target.
-        self.check_sending()?;
+        self.check_transfer()?;
         let me = self.sender.cx.me;
         let has_ended = state != PushState::Fetching;
         self.targets.handle_state(me, state);

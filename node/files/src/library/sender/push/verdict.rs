@@ -1,4 +1,4 @@
-//! The *verdict* on a sending that has ended: whether every node that was meant has everything, and what to do if not.
+//! The *verdict* on a transfer that has ended: whether every node that was meant has everything, and what to do if not.
 
 use banyan_library::Recipient;
 use banyan_proto::views::sending::VerdictView;
@@ -7,7 +7,7 @@ use super::Push;
 use crate::library::error::LibraryError;
 
 impl Push {
-    /// The verdict on the sending that has ended with `result`, and that at least `expected` nodes should have.
+    /// The verdict on the transfer that has ended with `result`, and that at least `expected` nodes should have.
     pub(super) fn verdict(&self, result: &Result<(), LibraryError>, expected: Option<usize>) -> VerdictView {
         let meant = self.targets.len() + self.targets.unknown().len();
         let (have, all) = (self.targets.count(Recipient::is_done), meant.max(expected.unwrap_or(0)));

@@ -87,7 +87,7 @@ impl Receiver {
 
         let heading =
             Heading { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
-        let subject = Subject::Sending(heading);
+        let subject = Subject::Transfer(heading);
         let job = if record.standing().is_some() {
             self.stop_waiting_download(&subject);
             self.jobs.begin(Kind::Update, description.package, subject, None)?

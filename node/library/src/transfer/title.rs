@@ -1,9 +1,9 @@
-//! The title of a sending. Offers, catalogs and stored receipts name it as a package whose version is `sent-by-` and its sender.
+//! The title of a transfer. Offers, catalogs and stored receipts name it as a package whose version is `sent-by-` and its sender.
 
 use super::{Heading, Sender, Subject};
 use crate::version_file::Title;
 
-/// The beginning of a sending's version. The sender follows.
+/// The beginning of a transfer's version. The sender follows.
 const VERSION_PREFIX: &str = "sent-by-";
 /// The ending of the version of a dry run, which so gets a title and an id of its own.
 const DRY_RUN: &str = "-dry-run";
@@ -14,7 +14,7 @@ impl Subject {
     pub fn of_title(name: &str, version: &str) -> Self {
         let name = name.to_owned();
         match Sender::of_version(version) {
-            Some(sender) => Self::Sending(Heading { name, sender, is_dry_run: version.ends_with(DRY_RUN) }),
+            Some(sender) => Self::Transfer(Heading { name, sender, is_dry_run: version.ends_with(DRY_RUN) }),
             None => Self::Package(Title { name, version: version.to_owned() }),
         }
     }
@@ -24,20 +24,20 @@ impl Subject {
     pub fn title(&self) -> Title {
         match self {
             Self::Package(title) => title.clone(),
-            Self::Sending(heading) => heading.title(),
+            Self::Transfer(heading) => heading.title(),
         }
     }
 }
 
 impl Heading {
-    /// The title that stands for this sending.
+    /// The title that stands for this transfer.
     #[must_use]
     pub fn title(&self) -> Title {
         let ending = if self.is_dry_run { DRY_RUN } else { "" };
         Title { name: self.name.clone(), version: self.sender.version() + ending }
     }
 
-    /// The text of the version file that makes a package of this sending.
+    /// The text of the version file that makes a package of this transfer.
     #[must_use]
     pub fn version_file(&self) -> String {
         version_file_of(&self.title())
@@ -59,7 +59,7 @@ impl Sender {
     }
 }
 
-/// The text of the version file of a sending with this title.
+/// The text of the version file of a transfer with this title.
 pub(crate) fn version_file_of(Title { name, version }: &Title) -> String {
     format!("name=\"{name}\"\nversion={version}\nunpack=none\n")
 }
@@ -69,12 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn titles_tell_packages_sendings_and_dry_runs_apart() {
+    fn titles_tell_packages_transfers_and_dry_runs_apart() {
         for (version, is_dry_run) in
             [("1-dry-run", None), ("sent-by-a", Some(false)), ("sent-by-a-dry-run", Some(true))]
         {
             let subject = Subject::of_title("game", version);
-            assert_eq!(subject.sending().map(|heading| heading.is_dry_run), is_dry_run);
+            assert_eq!(subject.transfer().map(|heading| heading.is_dry_run), is_dry_run);
             assert_eq!(subject.title().version, version);
         }
     }

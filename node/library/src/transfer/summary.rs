@@ -1,14 +1,14 @@
-//! A *summary*: what a receiver tells a peer of a sending that it holds, and that was meant for that peer too.
+//! A *summary*: what a receiver tells a peer of a transfer that it holds, and that was meant for that peer too.
 
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::PackageId;
 
-/// Maximum number of summaries in an answer: those of the newest sendings. With the longest paths they take 4 MB.
+/// Maximum number of summaries in an answer: those of the newest transfers. With the longest paths they take 4 MB.
 pub const SUMMARIES_MAX: usize = 1024;
 
-/// Enough of a sending to tell whether a node has missed it.
+/// Enough of a transfer to tell whether a node has missed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// Its id.

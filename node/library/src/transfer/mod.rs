@@ -1,6 +1,6 @@
-//! What jobs and offers are about: an author's package, or a *sending*, which `banyan send` makes of a file or folder.
+//! What jobs and offers are about: an author's package, or a *transfer*, which `banyan send` makes of a file or folder.
 //!
-//! Both travel in the same pieces. [`title`] says how a sending is written where only a package fits.
+//! Both travel in the same pieces. [`title`] says how a transfer is written where only a package fits.
 //!
 //! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`roll`] has the state of each [`recipient`].
 //! A receiver follows its [`reception`], and tells others of what it holds in a [`summary`].
@@ -29,10 +29,10 @@ pub enum Subject {
     /// A version of an author's package.
     Package(Title),
     /// A file or folder that a node sends.
-    Sending(Heading),
+    Transfer(Heading),
 }
 
-/// What names a sending. It has no versions.
+/// What names a transfer. It has no versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heading {
     /// The name of the file or folder.
@@ -48,12 +48,12 @@ pub struct Heading {
 pub struct Sender(pub(crate) String);
 
 impl Subject {
-    /// The heading, if this is a sending.
+    /// The heading, if this is a transfer.
     #[must_use]
-    pub const fn sending(&self) -> Option<&Heading> {
+    pub const fn transfer(&self) -> Option<&Heading> {
         match self {
             Self::Package(_) => None,
-            Self::Sending(heading) => Some(heading),
+            Self::Transfer(heading) => Some(heading),
         }
     }
 

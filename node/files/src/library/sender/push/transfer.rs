@@ -1,4 +1,4 @@
-//! The push of a sending: carries out the steps of its [`Rounds`].
+//! The push of a transfer: carries out the steps of its [`Rounds`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use super::{NAMED_MAX, Push};
 use crate::library::{
     error::LibraryError,
     jobs::{Job, Phase},
-    sender::{Sender, Sending},
+    sender::{Sender, Transfer},
 };
 
 const OFFER_STALLED: Kind = Kind::harm("offer_stalled");
@@ -34,16 +34,16 @@ const TWINS: &str = "two machines have its identity, and at most one was reached
                      on the clone, stop the node and remove the file `identity` there";
 
 impl Sender {
-    /// Carries out the job of a sending, and ends it.
-    pub(in crate::library::sender) async fn run_sending(self: Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
+    /// Carries out the job of a transfer, and ends it.
+    pub(in crate::library::sender) async fn run_transfer(self: Arc<Self>, job: Arc<Job>, transfer: Arc<Transfer>) {
         let mut targets = Roll::new(None);
-        for peer in sending.done() {
+        for peer in transfer.done() {
             targets.add_done(peer);
         }
         let mut push = Push {
             sender: Arc::clone(&self),
             job,
-            manifest: Arc::clone(&sending.snapshot.manifest),
+            manifest: Arc::clone(&transfer.snapshot.manifest),
             activate_when: None,
             targets,
             own: None,
@@ -51,7 +51,7 @@ impl Sender {
             commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
             offers: None,
-            sending: Some(Arc::clone(&sending)),
+            transfer: Some(Arc::clone(&transfer)),
         };
         let result = push.serve_all().await;
         let mut result = push.provide_for_latecomers(&push.current(), result).await;
@@ -65,24 +65,24 @@ impl Sender {
         }
         if result != Err(LibraryError::Unavailable) {
             push.note_colleagues().await;
-            self.forget(sending.saved.clone()).await;
+            self.forget(transfer.saved.clone()).await;
         }
-        lock(&self.sendings).running.remove(&push.manifest.id());
+        lock(&self.transfers).running.remove(&push.manifest.id());
         self.packages.remove_snapshot(push.manifest.id());
-        push.job.verdict.get_or_init(|| push.verdict(&result, sending.expect));
+        push.job.verdict.get_or_init(|| push.verdict(&result, transfer.expect));
         push.end(result);
     }
 }
 
 impl Push {
-    pub(super) fn current(&self) -> Arc<Sending> {
-        Arc::clone(self.sending.as_ref().expect("this is the push of a sending"))
+    pub(super) fn current(&self) -> Arc<Transfer> {
+        Arc::clone(self.transfer.as_ref().expect("this is the push of a sending"))
     }
 
     /// Goes on with `sending`, which has other files than the one before, for the targets that lack that one.
-    fn switch_to(&mut self, sending: Arc<Sending>) {
-        self.manifest = Arc::clone(&sending.snapshot.manifest);
-        self.sending = Some(sending);
+    fn switch_to(&mut self, transfer: Arc<Transfer>) {
+        self.manifest = Arc::clone(&transfer.snapshot.manifest);
+        self.transfer = Some(transfer);
         self.report_skipped();
     }
 
@@ -94,12 +94,12 @@ impl Push {
         self.job.set_skipped(listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect());
     }
 
-    /// Carries out the steps of the sending until it has ended.
+    /// Carries out the steps of the transfer until it has ended.
     async fn serve_all(&mut self) -> Result<(), LibraryError> {
         self.report_skipped();
         let mut rounds = {
-            let sending = self.current();
-            Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
+            let transfer = self.current();
+            Rounds::new(transfer.audience.clone(), transfer.offered_until, transfer.is_relisted)
         };
         if self.current().snapshot.is_stand_in {
             rounds.handle_stand_in();
@@ -107,14 +107,14 @@ impl Push {
         let alarm = self.sender.cx.port.problems().alarm(OFFER_STALLED, &self.job.name);
         let mut step = Step::Look;
         loop {
-            let sending = self.current();
+            let transfer = self.current();
             step = match step {
                 Step::Look => {
-                    let known = self.sender.candidates(&sending.audience, sending.is_standing).await?;
+                    let known = self.sender.candidates(&transfer.audience, transfer.is_standing).await?;
                     let condition = self.condition();
                     rounds.handle_known(&mut self.targets, known, condition)
                 }
-                Step::Relist => match self.sender.relist(&sending).await {
+                Step::Relist => match self.sender.relist(&transfer).await {
                     Err(error @ LibraryError::BadSource(_)) => {
                         rounds.handle_unlisted(Instant::now(), &mut self.targets, error)
                     }
@@ -125,11 +125,11 @@ impl Push {
                     }
                 },
                 Step::Repack => {
-                    self.switch_to(self.sender.repack(&sending).await?);
+                    self.switch_to(self.sender.repack(&transfer).await?);
                     rounds.handle_packed(&mut self.targets)
                 }
                 Step::Check => {
-                    if sending.snapshot.has_links() {
+                    if transfer.snapshot.has_links() {
                         let others = self.targets.pending().filter(|peer| *peer != self.sender.cx.me).collect();
                         let unable = self.sender.without_links(others).await;
                         self.targets.fail(&unable, "it cannot hold links or such names: use --copy-links");
@@ -141,7 +141,7 @@ impl Push {
                     rounds.handle_offered(&mut self.targets, result)
                 }
                 Step::Record(asked) => {
-                    self.record(&sending, &asked, rounds.known()).await;
+                    self.record(&transfer, &asked, rounds.known()).await;
                     let condition = self.condition();
                     rounds.handle_recorded(Instant::now(), &mut self.targets, condition)
                 }
@@ -165,15 +165,15 @@ impl Push {
     }
 
     fn condition(&self) -> Condition {
-        let sending = self.current();
+        let transfer = self.current();
         Condition {
-            has_changed: sending.snapshot.has_changed(),
-            can_go_on: sending.snapshot.can_go_on(),
-            is_over: self.job.cancelled.is_cancelled() || self.sender.cx.stop.is_cancelled() || sending.is_late(),
+            has_changed: transfer.snapshot.has_changed(),
+            can_go_on: transfer.snapshot.can_go_on(),
+            is_over: self.job.cancelled.is_cancelled() || self.sender.cx.stop.is_cancelled() || transfer.is_late(),
         }
     }
 
-    /// Runs a round, as soon as few enough other sendings do. Fails only if it is cut short.
+    /// Runs a round, as soon as few enough other transfers do. Fails only if it is cut short.
     async fn round_in_turn(&mut self) -> Result<(), LibraryError> {
         self.job.set_running(Phase::Pushing);
         let sender = Arc::clone(&self.sender);
@@ -183,7 +183,7 @@ impl Push {
             () = sender.cx.stop.cancelled() => return Err(LibraryError::Unavailable),
         };
         match self.round().await {
-            // Whether the sending has failed is decided after the last round.
+            // Whether the transfer has failed is decided after the last round.
             Err(LibraryError::PushFailed(_)) => Ok(()),
             result => result,
         }
@@ -195,19 +195,19 @@ impl Push {
         tokio::select! {
             () = self.job.cancelled.cancelled() => Err(LibraryError::Cancelled),
             () = self.sender.cx.stop.cancelled() => Err(LibraryError::Unavailable),
-            () = sleep(time) => self.check_sending(),
+            () = sleep(time) => self.check_transfer(),
         }
     }
 
     /// Checks what the targets that were `asked` in a round have said, and saves it.
-    async fn record(&mut self, sending: &Sending, asked: &[PeerId], known: &Known) {
+    async fn record(&mut self, transfer: &Transfer, asked: &[PeerId], known: &Known) {
         let twins = self.sender.cx.port.twins().await;
         self.targets.fail(&twins, TWINS);
         if self.targets.values().filter_map(Recipient::reason).any(|it| it.ends_with("while it was being sent")) {
-            self.sender.distrust_hashes(sending);
+            self.sender.distrust_hashes(transfer);
         }
         if !self.targets.those_of(asked, Recipient::has_files).is_empty() {
-            self.left_out.extend(sending.snapshot.skipped.iter().cloned());
+            self.left_out.extend(transfer.snapshot.skipped.iter().cloned());
         }
         self.save_done().await;
         // One that has failed or was cut off is meant tomorrow, too.
@@ -216,9 +216,9 @@ impl Push {
         self.sender.remember_receivers(took).await;
     }
 
-    /// Asks each of `targets` what this command has done there, if this is the push of a sending.
+    /// Asks each of `targets` what this command has done there, if this is the push of a transfer.
     pub(super) async fn collect_reports(&mut self, targets: &[PeerId]) {
-        let Some(sending) = &self.sending else { return };
+        let Some(transfer) = &self.transfer else { return };
         let question = Question::PushReport(self.manifest.id());
         let reports = join_all(targets.iter().map(|peer| self.sender.exchange.ask(*peer, question))).await;
         for (peer, report) in targets.iter().zip(reports) {
@@ -226,7 +226,7 @@ impl Push {
             else {
                 continue;
             };
-            target.outcome = outcome.filter(|outcome| outcome.serial == sending.snapshot.terms.serial);
+            target.outcome = outcome.filter(|outcome| outcome.serial == transfer.snapshot.terms.serial);
             if target.is_done() {
                 target.place = place.filter(|(Place::Folder(path) | Place::Inbox(path))| path.len() <= PATH_BYTES_MAX);
                 target.remark = Some(remark).filter(|remark| remark.len() <= PATH_BYTES_MAX);
@@ -234,15 +234,15 @@ impl Push {
         }
     }
 
-    /// Updates the job's receivers, if this is the push of a sending. `views` has the targets, then the unknown choices.
+    /// Updates the job's receivers, if this is the push of a transfer. `views` has the targets, then the unknown choices.
     pub(super) fn report_receivers(&self, views: &[SourceView]) {
-        let Some(sending) = &self.sending else { return };
+        let Some(transfer) = &self.transfer else { return };
         let mut targets = self.targets.values();
-        let inner = &sending.snapshot.listing().place;
+        let inner = &transfer.snapshot.listing().place;
         self.job.set_receivers(views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect());
     }
 
-    /// Notes the other senders whose files this sending replaces or removes. Its source may be the older one.
+    /// Notes the other senders whose files this transfer replaces or removes. Its source may be the older one.
     async fn note_colleagues(&self) {
         let mut senders: BTreeSet<PeerId> = BTreeSet::new();
         for outcome in self.targets.values().filter_map(|target| target.outcome.as_ref()) {
@@ -265,21 +265,21 @@ impl Push {
         self.job.note(self.job.view().note.into_iter().chain([clause]));
     }
 
-    /// Saves which targets have the package, if this is the push of a sending that goes on after a restart.
+    /// Saves which targets have the package, if this is the push of a transfer that goes on after a restart.
     pub(super) async fn save_done(&self) {
-        if let Some(sending) = &self.sending {
+        if let Some(transfer) = &self.transfer {
             let done = self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer);
-            self.sender.save_done(sending, done.collect()).await;
+            self.sender.save_done(transfer, done.collect()).await;
         }
     }
 
-    /// Fails if this is the push of a sending whose source has changed, or whose time is up.
-    pub(super) fn check_sending(&self) -> Result<(), LibraryError> {
-        let Some(sending) = &self.sending else { return Ok(()) };
-        if sending.is_late() {
+    /// Fails if this is the push of a transfer whose source has changed, or whose time is up.
+    pub(super) fn check_transfer(&self) -> Result<(), LibraryError> {
+        let Some(transfer) = &self.transfer else { return Ok(()) };
+        if transfer.is_late() {
             return Err(LibraryError::TimedOut("the time is up".to_owned()));
         }
-        sending.snapshot.check()
+        transfer.snapshot.check()
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) const LOST_AFTER: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 pub struct Roll {
     pub(super) recipients: BTreeMap<PeerId, Recipient>,
-    /// The choices of a sending that select no known node. They count as failures.
+    /// The choices of a transfer that select no known node. They count as failures.
     pub(super) unknown: Vec<String>,
     /// The percentage of targets that must have the package before any installs it; `None`: no installation.
     activate_when: Option<u8>,
@@ -81,7 +81,7 @@ impl Roll {
         self.recipients.iter_mut()
     }
 
-    /// The choices of a sending that select no known node.
+    /// The choices of a transfer that select no known node.
     pub fn unknown(&self) -> &[String] {
         &self.unknown
     }
@@ -217,7 +217,7 @@ impl Roll {
         self.signals.pop_front()
     }
 
-    /// What helps with each kind of target that lacks a sending. `are_too_few` says that more nodes were expected.
+    /// What helps with each kind of target that lacks a transfer. `are_too_few` says that more nodes were expected.
     pub fn remedies(&self, are_too_few: bool) -> String {
         let has_failed = |target: &Recipient| {
             matches!(target.state, State::Reported(PushState::Failed(_)) | State::Misbehaved(_))

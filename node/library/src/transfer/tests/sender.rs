@@ -10,7 +10,7 @@ use banyan_gossip::PeerId;
 use fastrand::Rng;
 
 use crate::{
-    sending::{
+    transfer::{
         audience::{Audience, Names, Standing},
         recipient::{NO_LIBRARY, Outcome, Recipient},
         roll::{LOST_AFTER, Roll, Signal},
@@ -199,7 +199,7 @@ fn span(rng: &mut Rng) -> Range<u64> {
 }
 
 #[test]
-fn sending_ends_tells_the_truth_and_an_offer_outlasts_every_passing_fault() {
+fn transfer_ends_tells_the_truth_and_an_offer_outlasts_every_passing_fault() {
     for seed in super::seeds() {
         let mut world = World::draw(seed);
         let is_offered = world.rng.bool();

@@ -5,8 +5,8 @@ use fastrand::Rng;
 use crate::{
     changes::Changes,
     instalments::Need,
-    sending::reception::{ATTEMPTS_MAX, Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
     transaction::received::{Effects, Unfetched},
+    transfer::reception::{ATTEMPTS_MAX, Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]

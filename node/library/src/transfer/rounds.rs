@@ -1,5 +1,5 @@
-//! The sender of a sending. It goes in *rounds*: each serves the nodes that are on and lack the package. There are further
-//! rounds while the sending is kept on offer, and after a file has changed under one.
+//! The sender of a transfer. It goes in *rounds*: each serves the nodes that are on and lack the package. There are further
+//! rounds while the transfer is kept on offer, and after a file has changed under one.
 
 use std::{
     collections::BTreeSet,
@@ -18,9 +18,9 @@ use super::{
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between attempts to list a source that is on offer, and is not there.
 const STALL_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of times that a sending begins again without files that have changed, until a further node has it.
+/// Maximum number of times that a transfer begins again without files that have changed, until a further node has it.
 const REPACKS_MAX: usize = 16;
-/// Maximum number of further rounds for targets that have the sending, but have not said so of this command.
+/// Maximum number of further rounds for targets that have the transfer, but have not said so of this command.
 pub(super) const CONFIRMATIONS_MAX: usize = 2;
 
 /// Decides what a sender does next. The first step is [`Step::Look`]. Each step names the method that takes its result and
@@ -42,7 +42,7 @@ pub struct Rounds<E> {
     interruption: Option<E>,
     /// Whether the snapshot that is being made is for a new beginning with all that lack the last one.
     is_beginning_again: bool,
-    /// The new beginnings since the number of targets that have the sending has reached `done`.
+    /// The new beginnings since the number of targets that have the transfer has reached `done`.
     repacks: usize,
     done: usize,
 }
@@ -66,11 +66,11 @@ pub enum Step<E> {
     Wait(Duration),
     /// The same for a source that cannot be listed, with the reason.
     Stall(Duration, E),
-    /// The sending has ended.
+    /// The transfer has ended.
     End(Ending<E>),
 }
 
-/// How a sending has ended.
+/// How a transfer has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending<E> {
     /// Every node that is meant has it.
@@ -81,7 +81,7 @@ pub enum Ending<E> {
     Failed(E),
 }
 
-/// The state of a sending's snapshot and job.
+/// The state of a transfer's snapshot and job.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Condition {
     /// Whether a file was found changed since it was hashed.
@@ -206,7 +206,7 @@ impl<E> Rounds<E> {
         self.offered_until.is_some_and(|until| now < until)
     }
 
-    /// Ends the sending, unless further nodes may come on while it is offered.
+    /// Ends the transfer, unless further nodes may come on while it is offered.
     fn conclude(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
         for (peer, target) in roll.iter() {
             if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Standing::Able) {

@@ -13,7 +13,7 @@ use crate::{
 
 /// The reason for which a node without a library refuses.
 pub const NO_LIBRARY: &str = "it has no library";
-/// The words in the reason of a receiver whose folder a later sending has reached.
+/// The words in the reason of a receiver whose folder a later transfer has reached.
 pub const SUPERSEDED: &str = "has been updated by a newer sending";
 
 /// A target of a push. Only its [`Roll`](super::roll::Roll) changes its state.
@@ -34,15 +34,15 @@ pub struct Recipient {
     pub place: Option<Place>,
     /// The target's remark on files that had to make way.
     pub remark: Option<String>,
-    /// What a sending has done at the target, if the target has told it.
+    /// What a transfer has done at the target, if the target has told it.
     pub outcome: Option<Outcome>,
 }
 
-/// What a sending has done at one receiver.
+/// What a transfer has done at one receiver.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outcome {
-    /// The serial of the sending.
+    /// The serial of the transfer.
     pub serial: u32,
     /// The counts.
     pub changes: Changes,
@@ -50,7 +50,7 @@ pub struct Outcome {
     pub path: String,
     /// The absolute path of the received folder's top.
     pub top: String,
-    /// The node that had made the last sending to this place.
+    /// The node that had made the last transfer to this place.
     pub earlier_sender: Option<PeerId>,
     /// How the program for arrivals has failed, while it is still owed.
     pub program_failure: Option<String>,
@@ -115,7 +115,7 @@ impl Recipient {
         matches!(&self.state, State::Reported(PushState::Refused(reason)) if reason == NO_LIBRARY)
     }
 
-    /// Whether a later sending has reached the target first.
+    /// Whether a later transfer has reached the target first.
     pub(super) fn is_superseded(&self) -> bool {
         matches!(&self.state, State::Reported(PushState::Failed(reason)) if reason.contains(SUPERSEDED))
     }
@@ -130,7 +130,7 @@ impl Recipient {
         matches!(self.state, State::Reported(PushState::Done))
     }
 
-    /// Whether a sending is in place there, also if the program for arrivals has failed.
+    /// Whether a transfer is in place there, also if the program for arrivals has failed.
     pub fn has_files(&self) -> bool {
         self.is_done() || self.outcome.as_ref().is_some_and(|outcome| outcome.program_failure.is_some())
     }

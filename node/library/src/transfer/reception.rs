@@ -1,4 +1,4 @@
-//! The receiver of a sending. It goes in *attempts*: each looks at the received folder, and then removes, or fetches and commits.
+//! The receiver of a transfer. It goes in *attempts*: each looks at the received folder, and then removes, or fetches and commits.
 //! There are further attempts where room is short, and if the received folder changes under one.
 
 use std::collections::BTreeSet;
@@ -25,12 +25,12 @@ pub struct Reception {
     effects: Effects,
 }
 
-/// Where an unfinished download of the sending lies.
+/// Where an unfinished download of the transfer lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unfinished {
     /// There is none.
     Nowhere,
-    /// In the library to which the sending goes.
+    /// In the library to which the transfer goes.
     Here,
     /// In another one.
     Elsewhere,
@@ -43,11 +43,11 @@ pub enum Opening {
     Plan,
     /// Delete the unfinished download.
     Abandon,
-    /// End the sending if the received folder lacks at most its modes and dates.
+    /// End the transfer if the received folder lacks at most its modes and dates.
     TouchUp,
 }
 
-/// The room for a sending, in bytes.
+/// The room for a transfer, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Room {
     /// What the disk has free, with what an unfinished download would reuse or free.
@@ -85,7 +85,7 @@ pub enum Work {
 /// What follows an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sequel {
-    /// Nothing: the sending is in place.
+    /// Nothing: the transfer is in place.
     Done,
     /// Another attempt.
     Again,
@@ -94,7 +94,7 @@ pub enum Sequel {
 }
 
 impl Reception {
-    /// Whether the sending has changed the received folder already.
+    /// Whether the transfer has changed the received folder already.
     pub fn has_begun(&self) -> bool {
         self.has_cleared || !self.tried.is_empty()
     }

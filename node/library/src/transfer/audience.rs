@@ -1,4 +1,4 @@
-//! The *audience* of a sending: the nodes that are meant, also those that are switched off.
+//! The *audience* of a transfer: the nodes that are meant, also those that are switched off.
 
 use std::collections::{BTreeMap, BTreeSet};
 
