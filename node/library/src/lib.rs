@@ -80,4 +80,4 @@ pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified,
 pub use transaction::received::{
     Applied, Effects, Gains, Inner, Made, ReceivedFolder, Site, Survey, Unfetched, Update, old_name,
 };
-pub use wire::{Place, Platform, PushReport, Question};
+pub use wire::{Place, Platform, PushReport, Query};

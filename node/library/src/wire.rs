@@ -50,7 +50,7 @@ pub enum WireError {
     /// A control frame cannot be read.
     #[error("a control frame that cannot be read: {0}")]
     Malformed(String),
-    /// The peer answers a question that was not asked, or in the wrong form.
+    /// The peer answers a query that was not asked, or in the wrong form.
     #[error("{0}")]
     Unasked(&'static str),
 }
@@ -81,7 +81,7 @@ pub struct Head {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     /// Requests a blob, such as a catalog or a manifest.
-    Question(u64, Question),
+    Query(u64, Query),
     /// Subscribes to the set of pieces that the peer has of a package. Answered by a blob with the current set, and
     /// then by [`Answer::Has`] as pieces arrive.
     Follow(u64, PackageId),
@@ -100,9 +100,9 @@ pub enum Ask {
     Withdraw(u64),
 }
 
-/// What an [`Ask::Question`] requests. The answer is a blob, or [`Answer::Gone`].
+/// What an [`Ask::Query`] requests. The answer is a blob, or [`Answer::Gone`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum Query {
     /// The catalog with this digest.
     Catalog(#[serde(with = "serde_bytes")] [u8; 32]),
     /// The peer's [`Platform`].
@@ -276,7 +276,7 @@ impl Ask {
     }
 }
 
-impl Question {
+impl Query {
     /// The size limit of the answer, in bytes.
     #[must_use]
     pub const fn answer_bytes_max(self) -> usize {
@@ -421,9 +421,9 @@ mod tests {
     fn messages_are_read_as_they_were_written() {
         let package = PackageId([7; 32]);
         for ask in [
-            Ask::Question(1, Question::Catalog([9; 32])),
-            Ask::Question(2, Question::Manifest(package)),
-            Ask::Question(2, Question::Platform),
+            Ask::Query(1, Query::Catalog([9; 32])),
+            Ask::Query(2, Query::Manifest(package)),
+            Ask::Query(2, Query::Platform),
             Ask::Follow(3, package),
             Ask::Unfollow(3),
             Ask::Pieces(u64::MAX, package, 5, u32::MAX),

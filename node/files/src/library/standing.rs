@@ -8,7 +8,7 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Audience, Body, DutyState, Known, Location, Question, Report, SignedRecord, Standing, Task, Withdrawal,
+    Audience, Body, DutyState, Known, Location, Query, Report, SignedRecord, Standing, Task, Withdrawal,
 };
 use banyan_proto::views::transfers::{HolderView, TransferView, TransfersView};
 use futures::{StreamExt, stream};
@@ -165,8 +165,8 @@ impl Library {
 
         let own = self.receiver.reports().await?.into_iter().map(|(_, report)| report).collect();
         let mut reports = BTreeMap::from([(self.cx.me, by_version(own))]);
-        let question = Question::Reports(self.records.state().table.digest());
-        let ask = |peer| async move { (peer, timeout(TIMEOUT.0, self.exchange.ask(peer, question)).await) };
+        let query = Query::Reports(self.records.state().table.digest());
+        let ask = |peer| async move { (peer, timeout(TIMEOUT.0, self.exchange.ask(peer, query)).await) };
         let mut answers = stream::iter(keepers).map(ask).buffer_unordered(ASKED_MAX);
         let deadline = Instant::now() + TIMEOUT.1;
         while let Ok(Some((peer, answer))) = timeout_at(deadline, answers.next()).await {

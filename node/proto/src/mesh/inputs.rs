@@ -148,7 +148,7 @@ impl Mesh {
                 self.on_marker_answered(now, from, nonce);
             }
             Control::Streams => self.outputs.push_back(Output::StreamsWanted { peer: from }),
-            Control::Census { id, question } => self.on_census(now, from, id, question, Statement::default()),
+            Control::Census { id, query } => self.on_census(now, from, id, query, Statement::default()),
             Control::Returns { id, returns, is_last } => self.on_returns(now, from, id, returns, is_last),
             Control::Starving(track) => self.on_starving(now, from, &track),
             Control::Vacate => self.on_vacate(now, from),

@@ -3,7 +3,7 @@
 use banyan_gossip::{Deed, PeerId, TrackEntry, TrackName};
 use serde::{Deserialize, Serialize};
 
-use super::{Ages, ProbeMessage, Question, Returns, Verdict, WatchId, explain::offload::Report};
+use super::{Ages, ProbeMessage, Query, Returns, Verdict, WatchId, explain::offload::Report};
 use crate::relay::history::HistoryMessage;
 
 /// Largest encoded control message, in bytes. Checked before anything is allocated for it.
@@ -77,7 +77,7 @@ pub enum Control {
         id: u64,
         /// The subject.
         #[serde(rename = "q")]
-        question: Question,
+        query: Query,
     },
     /// A response to a census.
     #[serde(rename = "d")]
@@ -172,7 +172,7 @@ pub enum Control {
         /// Tracks that the sender publishes.
         #[serde(rename = "n")]
         names: Vec<TrackName>,
-        /// In the last message: the question's `known`, and the sender's present number of publications.
+        /// In the last message: the query's `known`, and the sender's present number of publications.
         #[serde(rename = "c", default, skip_serializing_if = "Option::is_none")]
         covers: Option<(u64, u64)>,
     },

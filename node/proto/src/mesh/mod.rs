@@ -45,7 +45,7 @@ use banyan_tree::{Context, SlotPool, Tree};
 
 use census::Census;
 pub use census::{
-    Question, Returns,
+    Query, Returns,
     inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
     tally::{Goal, RECEIVERS_MAX, Tally},
 };

@@ -14,13 +14,13 @@ use std::{
 use banyan_gossip::{PeerId, Role, TrackName, backoff};
 use banyan_tree::Right;
 
-use super::{Control, Mesh, TRACKS_MAX, census::Question, explain::inspect::has_origin, rows::parts::MESSAGE_TRACKS};
+use super::{Control, Mesh, TRACKS_MAX, census::Query, explain::inspect::has_origin, rows::parts::MESSAGE_TRACKS};
 
 /// Maximum number of watches on a node.
 const WATCHES_MAX: usize = 256;
 /// Maximum number of names that a watch remembers as reported, about 1 MiB. It then forgets all, and may report some again.
 const REPORTED_MAX: usize = 2 * TRACKS_MAX;
-/// The delay between a change of the table and the questions that it causes, so that changes are batched.
+/// The delay between a change of the table and the queries that it causes, so that changes are batched.
 const ROUND_DELAY: Duration = Duration::from_millis(20);
 /// The first and the longest pause before a peer that has not answered is dialled or asked again.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -42,7 +42,7 @@ pub(super) struct Prefixes {
     next_id: WatchId,
     /// The tracks that the driver has yet to take.
     found: VecDeque<(WatchId, TrackName)>,
-    /// The time of the next round of questions.
+    /// The time of the next round of queries.
     pub(super) at: Option<Instant>,
     last_census: Option<Instant>,
     /// The number of publications that this node has begun.
@@ -64,7 +64,7 @@ struct Publisher {
     incarnation: u64,
     /// The names of so many of the peer's publications are known.
     known: u64,
-    /// The time of the next attempt, and whether the last one was a question rather than a dial. `None` after an answer.
+    /// The time of the next attempt, and whether the last one was a query rather than a dial. `None` after an answer.
     pending: Option<(Instant, bool)>,
     attempts: u32,
 }
@@ -157,7 +157,7 @@ impl Mesh {
     pub(super) fn ask_publishers(&mut self, now: Instant) {
         self.prefixes.at = None;
         let table = self.gossip.table();
-        let (mut questions, mut dials, mut retries) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut queries, mut dials, mut retries) = (Vec::new(), BTreeSet::new(), Vec::new());
         let mut needs_census = false;
         for (id, watch) in &mut self.prefixes.watches {
             watch.peers.retain(|peer, _| table.live(peer).is_some());
@@ -181,9 +181,8 @@ impl Mesh {
                     continue;
                 }
                 if is_linked {
-                    let question =
-                        Control::AskNames { watch: *id, prefix: watch.prefix.clone(), known: publisher.known };
-                    questions.push((row.peer, question));
+                    let query = Control::AskNames { watch: *id, prefix: watch.prefix.clone(), known: publisher.known };
+                    queries.push((row.peer, query));
                 } else if dials.len() < DIALS_MAX {
                     dials.insert(row.peer);
                 } else {
@@ -196,8 +195,8 @@ impl Mesh {
                 retries.push(retry_at);
             }
         }
-        for (peer, question) in questions {
-            self.send(peer, question);
+        for (peer, query) in queries {
+            self.send(peer, query);
         }
         for peer in dials {
             self.dial_briefly(now, peer);
@@ -205,7 +204,7 @@ impl Mesh {
         if needs_census {
             if self.prefixes.last_census.is_none_or(|last| now >= last + CENSUS_INTERVAL) {
                 self.prefixes.last_census = Some(now);
-                self.take_census(now, &Question::Tracks);
+                self.take_census(now, &Query::Tracks);
                 self.report_census_of_tracks();
             }
             retries.extend(self.prefixes.last_census.map(|last| last + CENSUS_INTERVAL));

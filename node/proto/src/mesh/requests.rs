@@ -326,7 +326,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Puts the encoded summary of this node's topics and questions into its row.
+    /// Puts the encoded summary of this node's topics and queries into its row.
     pub fn set_topics(&mut self, now: Instant, advert: Vec<u8>) {
         self.row_changed |= self.topics != advert;
         self.topics = advert;

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use banyan_proto::mesh::{Question, select};
+use banyan_proto::mesh::{Query, select};
 use tokio::sync::oneshot;
 
 use super::Core;
@@ -11,7 +11,7 @@ use super::Core;
 /// The subject of a status query, which the census collects information about.
 #[derive(Debug)]
 pub(crate) enum Subject {
-    Question(Question),
+    Query(Query),
     /// The name of a track or a peer, as the user passed it to `why`.
     Name(String),
 }
@@ -19,22 +19,22 @@ pub(crate) enum Subject {
 impl Core {
     /// Starts a census about `subject`, and signals `reply` when the census is complete.
     pub(super) fn take_census(&mut self, subject: Subject, reply: oneshot::Sender<()>) {
-        let question = match subject {
-            Subject::Question(question) => Some(question),
-            Subject::Name(text) => self.question_of(&text),
+        let query = match subject {
+            Subject::Query(query) => Some(query),
+            Subject::Name(text) => self.query_of(&text),
         };
-        match question {
-            Some(question) => {
-                self.mesh.take_census(Instant::now(), &question);
-                self.pending_censuses.push((question, reply));
+        match query {
+            Some(query) => {
+                self.mesh.take_census(Instant::now(), &query);
+                self.pending_censuses.push((query, reply));
             }
             None => drop(reply.send(())),
         }
     }
 
-    fn question_of(&self, text: &str) -> Option<Question> {
-        let track = |name: &str| name.parse().ok().map(Question::Track);
-        let peer = |name: &str| select::peer(&self.mesh, name).ok().map(Question::Peer);
+    fn query_of(&self, text: &str) -> Option<Query> {
+        let track = |name: &str| name.parse().ok().map(Query::Track);
+        let peer = |name: &str| select::peer(&self.mesh, name).ok().map(Query::Peer);
         match text.split_once(':') {
             Some(("track", name)) => track(name),
             Some(("peer", name)) => peer(name),
@@ -43,7 +43,7 @@ impl Core {
     }
 
     pub(super) fn reply_to_finished_censuses(&mut self) {
-        for (_, reply) in self.pending_censuses.extract_if(.., |(question, _)| !self.mesh.is_counting(question)) {
+        for (_, reply) in self.pending_censuses.extract_if(.., |(query, _)| !self.mesh.is_counting(query)) {
             // An error means that the caller has gone.
             let _ = reply.send(());
         }

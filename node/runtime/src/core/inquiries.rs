@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     age_ms,
-    mesh::{Answers, Inquiry, Question, Statement, Subject},
+    mesh::{Answers, Inquiry, Query, Statement, Subject},
 };
 use banyan_system::logging;
 
@@ -54,13 +54,13 @@ pub(super) enum Purpose {
 
 impl Core {
     /// Takes part in a peer's census, and answers it if it is a new inquiry.
-    pub(super) fn on_census(&mut self, from: PeerId, id: u64, question: Question) {
+    pub(super) fn on_census(&mut self, from: PeerId, id: u64, query: Query) {
         let now = Instant::now();
-        let own = match &question {
-            Question::Inquiry(inquiry) if self.mesh.admits_census(id, &question) => self.answer(now, inquiry),
+        let own = match &query {
+            Query::Inquiry(inquiry) if self.mesh.admits_census(id, &query) => self.answer(now, inquiry),
             _ => Statement::default(),
         };
-        self.mesh.handle_census(now, from, id, question, own);
+        self.mesh.handle_census(now, from, id, query, own);
     }
 
     /// This node's own response to `inquiry`.

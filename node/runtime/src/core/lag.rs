@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::TrackName;
 use banyan_proto::{
     judge_lag,
-    mesh::{Answers, Inquiry, Question, inspect},
+    mesh::{Answers, Inquiry, Query, inspect},
     views::lag::Lag,
 };
 use tokio::sync::oneshot;
@@ -119,7 +119,7 @@ impl Core {
         let Some(track) = self.lag.poll_due(now) else { return };
         let Some(epoch) = self.published(&track).map(|line| line.epoch) else { return };
         // In a crowd only a census shows who is whose parent.
-        self.mesh.take_census(now, &Question::Track(track.clone()));
+        self.mesh.take_census(now, &Query::Track(track.clone()));
         self.ask_for_lag(now, (track, epoch), None);
     }
 

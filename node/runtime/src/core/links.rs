@@ -363,7 +363,7 @@ impl Core {
             // Messages that arrive on a superseded connection are still valid.
             Some(Control::Kept { track, message }) => self.on_history_message(from.peer, &track, message),
             Some(Control::Forgotten(verdicts)) => self.take_verdicts(Some(from.peer), verdicts),
-            Some(Control::Census { id, question }) => self.on_census(from.peer, id, question),
+            Some(Control::Census { id, query }) => self.on_census(from.peer, id, query),
             Some(message) if self.links.contains_key(&from.peer) => {
                 match &message {
                     Control::Probe(probe) => self.on_probe(from.peer, probe.clone()),

@@ -46,7 +46,7 @@ use banyan_gossip::{Keys, PeerId, TrackName};
 use banyan_proto::{
     admission::Fingerprint,
     history::Fetch,
-    mesh::{self, Mesh, Question, inspect, message::Probed, repairs::RepairLog},
+    mesh::{self, Mesh, Query, inspect, message::Probed, repairs::RepairLog},
     relay::{
         Opening, TrackConfig,
         memory::{RINGS_BYTES_MAX, Shares},
@@ -295,7 +295,7 @@ pub(crate) struct Core {
     silences: BTreeMap<PeerId, Duration>,
     probes: Probes,
     /// The pending censuses, each with the channel that signals its completion.
-    pending_censuses: Vec<(Question, oneshot::Sender<()>)>,
+    pending_censuses: Vec<(Query, oneshot::Sender<()>)>,
     /// This node's pending inquiries, by id.
     inquiries: BTreeMap<u64, inquiries::Purpose>,
     yielded: inquiries::Yielded,

@@ -1,7 +1,7 @@
 //! The lag of a track's members.
 
 use banyan_gossip::TrackName;
-use banyan_proto::{mesh::Question, views::lag::Lag};
+use banyan_proto::{mesh::Query, views::lag::Lag};
 
 use super::node::Node;
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 impl Node {
     /// How far each member of a track is behind. All nodes are queried, which takes at most 1.5 s, or 3 s in a crowd.
     pub async fn lag(&self, track: &TrackName) -> Result<Lag, NodeError> {
-        self.ask(|reply| Request::Census(Subject::Question(Question::Track(track.clone())), reply)).await?;
+        self.ask(|reply| Request::Census(Subject::Query(Query::Track(track.clone())), reply)).await?;
         self.ask(|reply| Request::Lag(LagRequest::Members(track.clone(), reply))).await?
     }
 
@@ -27,7 +27,7 @@ impl Node {
         self.ask(|reply| Request::Lag(LagRequest::Confirmed { track: track.clone(), epoch, reply })).await
     }
 
-    /// The node's questions for the store of its publication `epoch`.
+    /// The node's queries for the store of its publication `epoch`.
     pub async fn attach_store(&self, track: &TrackName, epoch: u64) -> Result<Store, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Store { track: track.clone(), epoch, reply })).await?
     }

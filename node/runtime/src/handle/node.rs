@@ -10,7 +10,7 @@ use std::{
 use banyan_files::library::{Library, LibraryError};
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
-    mesh::Question,
+    mesh::Query,
     ms,
     streams::{OpenError, StreamConfig, StreamId},
     views::{
@@ -188,7 +188,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn peers(&self) -> Result<Peers, NodeError> {
-        self.census(Subject::Question(Question::Slots)).await?;
+        self.census(Subject::Query(Query::Slots)).await?;
         self.ask(Request::PeerList).await
     }
 
@@ -202,7 +202,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn tracks(&self) -> Result<Tracks, NodeError> {
-        self.census(Subject::Question(Question::Tracks)).await?;
+        self.census(Subject::Query(Query::Tracks)).await?;
         self.known_tracks().await
     }
 
@@ -226,7 +226,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
     pub async fn tree(&self, track: &TrackName) -> Result<TreeView, NodeError> {
-        self.census(Subject::Question(Question::Track(track.clone()))).await?;
+        self.census(Subject::Query(Query::Track(track.clone()))).await?;
         self.ask(|reply| Request::Tree(track.clone(), reply)).await?
     }
 
@@ -236,14 +236,14 @@ impl Node {
     /// # Errors
     /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
     pub async fn offload(&self, track: &TrackName) -> Result<OffloadView, NodeError> {
-        self.census(Subject::Question(Question::Track(track.clone()))).await?;
+        self.census(Subject::Query(Query::Track(track.clone()))).await?;
         self.ask(|reply| Request::Offload(track.clone(), reply)).await?
     }
 
     /// The sites and the links between them: of the whole mesh, or of one track.
     pub async fn sites(&self, track: Option<&TrackName>) -> Result<banyan_proto::views::sites::Sites, NodeError> {
         if let Some(track) = track {
-            self.census(Subject::Question(Question::Track(track.clone()))).await?;
+            self.census(Subject::Query(Query::Track(track.clone()))).await?;
         }
         self.ask(|reply| Request::Sites(track.cloned(), reply)).await
     }

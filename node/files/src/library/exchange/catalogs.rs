@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::Question;
+use banyan_library::Query;
 use banyan_proto::views::Event;
 use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -106,7 +106,7 @@ impl Exchange {
             if let Some(own) = self.packages.own_catalog(digest) {
                 return Some((self.cx.me, own));
             }
-            Some((peer, timeout(CATALOG_TIMEOUT, self.question(peer, Question::Catalog(digest))).await.ok()??.ok()?))
+            Some((peer, timeout(CATALOG_TIMEOUT, self.query(peer, Query::Catalog(digest))).await.ok()??.ok()?))
         };
         let mut answers: FuturesUnordered<_> = (0..3).zip(peers.iter().copied()).map(ask).collect();
         while let Some(answer) = answers.next().await {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    FOLLOWED, Question, Swarm,
+    FOLLOWED, Query, Swarm,
     manifest::{Manifest, PackageId},
 };
 use banyan_system::logging;
@@ -114,7 +114,7 @@ impl Exchange {
     }
 
     async fn manifest_of(self: &Arc<Self>, peer: PeerId, package: PackageId) -> (PeerId, Answer) {
-        let answer = match timeout(TIMEOUT, self.question(peer, Question::Manifest(package))).await {
+        let answer = match timeout(TIMEOUT, self.query(peer, Query::Manifest(package))).await {
             Ok(Some(Ok(bytes))) => match self.cx.spawn_blocking(move || Manifest::decode(&bytes)).await {
                 Ok(Ok(manifest)) if manifest.id() == package => Ok(Some(Arc::new(manifest))),
                 Ok(Ok(_)) => Err("it is the manifest of another package".to_owned()),

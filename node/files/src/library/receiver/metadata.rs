@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Question,
+    Query,
     attributes::Attributes,
     author::{self, AUTHORS_MAX, Author},
     manifest::{Manifest, PackageId},
@@ -33,7 +33,7 @@ impl Receiver {
         package: PackageId,
         peers: &[PeerId],
     ) -> (Vec<Author>, Vec<PeerId>) {
-        let ask = |peer: PeerId| async move { (peer, self.exchange.question(peer, Question::Authors(package)).await) };
+        let ask = |peer: PeerId| async move { (peer, self.exchange.query(peer, Query::Authors(package)).await) };
         let mut asked: FuturesUnordered<_> = peers.iter().copied().take(AUTHORS_MAX).map(ask).collect();
         let (mut authors, mut informed, mut deadline) = (Vec::new(), Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
         while let Ok(Some((peer, answer))) = timeout_at(deadline, asked.next()).await {
@@ -60,7 +60,7 @@ impl Receiver {
             sort::by_key(&mut informed, |peer| !authors.iter().any(|author| author.peer == *peer));
             for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
                 let is_pushed = job.is_transfer() && job.pusher() == Some(peer);
-                let asked = timeout(TIMEOUT, self.exchange.question(peer, Question::Attributes(job.package)));
+                let asked = timeout(TIMEOUT, self.exchange.query(peer, Query::Attributes(job.package)));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) =
                     self.cx.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await

@@ -9,7 +9,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Question, Versions,
+    Query, Versions,
     piece::{PIECE_BYTES, Piece},
     search,
     store::{Access, Metadata, Store},
@@ -60,7 +60,7 @@ impl Receiver {
         let ask = async {
             for peer in peers.into_iter().take(ATTEMPTS_MAX) {
                 if let Ok(Some(Ok(bytes))) =
-                    timeout(TIMEOUT, self.exchange.question(peer, Question::Anchors(job.package))).await
+                    timeout(TIMEOUT, self.exchange.query(peer, Query::Anchors(job.package))).await
                 {
                     return Some(bytes);
                 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{Buckets, Question, cbor};
+use banyan_library::{Buckets, Query, cbor};
 use banyan_system::lock;
 use futures::future::join_all;
 use serde_bytes::{ByteBuf, Bytes};
@@ -88,19 +88,19 @@ impl Records {
         if rows.iter().any(|row| preferred.contains(&row.peer)) {
             rows.retain(|row| preferred.contains(&row.peer));
         }
-        let question = Question::TakeRecords(self.state().table.digest());
-        let asked = rows.iter().take(PEERS_MAX).map(|row| self.exchange.question(row.peer, question));
+        let query = Query::TakeRecords(self.state().table.digest());
+        let asked = rows.iter().take(PEERS_MAX).map(|row| self.exchange.query(row.peer, query));
         let _ = timeout(COMMAND_TIMEOUT, join_all(asked)).await;
     }
 
     /// Merges the table of `peer`, which has `digest`, unless that was done before. `None` if that fails.
     pub(crate) async fn pull(self: &Arc<Self>, peer: PeerId, digest: u64) -> Option<()> {
         if digest != self.state().table.digest() && !lock(&self.compared).merged.contains(&digest) {
-            let asked = timeout(DIGESTS_TIMEOUT, self.exchange.question(peer, Question::RecordDigests));
+            let asked = timeout(DIGESTS_TIMEOUT, self.exchange.query(peer, Query::RecordDigests));
             let theirs = asked.await.ok()??.ok()?;
             let buckets = self.state().table.differing(&theirs);
             if !buckets.is_empty() {
-                let records: Vec<ByteBuf> = self.exchange.ask(peer, Question::Records(buckets)).await?;
+                let records: Vec<ByteBuf> = self.exchange.ask(peer, Query::Records(buckets)).await?;
                 // A node whose disk is full has the records all the same.
                 let _ = self.merge(records.into_iter().map(ByteBuf::into_vec).collect()).await;
             }
@@ -109,7 +109,7 @@ impl Records {
         Some(())
     }
 
-    /// The answer to [`Question::Records`].
+    /// The answer to [`Query::Records`].
     pub(crate) fn records_blob(&self, buckets: Buckets) -> Vec<u8> {
         let state = self.state();
         let records: Vec<&Bytes> = state.table.in_buckets(buckets).map(|record| Bytes::new(record.bytes())).collect();

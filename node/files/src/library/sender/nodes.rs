@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{Audience, Known, Names, Platform, Question, Standing};
+use banyan_library::{Audience, Known, Names, Platform, Query, Standing};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -17,7 +17,7 @@ use crate::library::{error::LibraryError, packages::now_s, port::Rows};
 /// A node that has just started gets this long to learn of a node that is meant.
 const MEETING_TIME: Duration = Duration::from_secs(2);
 /// Timeout for a node to tell its platform.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Sender {
     /// The other nodes: those of the peer table, and the receivers that the transfer records name, unless they are forgotten.
@@ -106,20 +106,20 @@ impl Sender {
     /// Those of `peers` that cannot hold links. A peer that does not answer in time is not among them.
     pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
         let is_without = |peer| async move { (!self.platform_of(peer).await?.holds_links).then_some(peer) };
-        let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
+        let asked = join_all(peers.into_iter().map(|peer| timeout(QUERY_TIMEOUT, is_without(peer)))).await;
         asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
     }
 
     /// The platform of `peer`. `None` if it has no library or is gone.
     async fn platform_of(self: &Arc<Self>, peer: PeerId) -> Option<Platform> {
         loop {
-            if let Some(platform) = self.exchange.ask(peer, Question::Platform).await {
+            if let Some(platform) = self.exchange.ask(peer, Query::Platform).await {
                 return Some(platform);
             }
             if !self.cx.port.rows(None).await?.rows.iter().any(|row| row.peer == peer && row.library.is_some()) {
                 return None;
             }
-            // The question may have been lost with a stream.
+            // The query may have been lost with a stream.
             sleep(POLL_INTERVAL).await;
         }
     }

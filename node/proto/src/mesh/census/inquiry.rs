@@ -8,13 +8,13 @@ use std::{collections::BTreeMap, time::Instant};
 use banyan_gossip::{PeerId, TrackName};
 use serde::{Deserialize, Serialize};
 
-use super::Question;
+use super::Query;
 use crate::mesh::Mesh;
 
 /// Maximum number of publications or tracks in one inquiry.
 pub const SUBJECTS_MAX: usize = 32;
 
-/// The question of an inquiry.
+/// The query of an inquiry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Inquiry {
     /// Asks how much of these publications each node's subscribers have received.
@@ -78,19 +78,19 @@ pub struct Receipt {
     pub progress: u64,
 }
 
-/// One node's response to an inquiry. Each *subject* (a publication or track in the question) is named by its index.
+/// One node's response to an inquiry. Each *subject* (a publication or track in the query) is named by its index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Statement {
-    /// The receipts, by the publication's index in the question. Covers those for which this node has or had a subscriber.
+    /// The receipts, by the publication's index in the query. Covers those for which this node has or had a subscriber.
     #[serde(rename = "r", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub receipts: BTreeMap<u8, Receipt>,
     /// The indexes of the queried publications whose tracks this node also publishes, with an equal or greater epoch.
     #[serde(rename = "v", default, skip_serializing_if = "Vec::is_empty")]
     pub rival_of: Vec<u8>,
-    /// Milliseconds since this node ended its own publication of the same track, by the index in the question.
+    /// Milliseconds since this node ended its own publication of the same track, by the index in the query.
     #[serde(rename = "e", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rival_ended_ms: BTreeMap<u8, u64>,
-    /// Milliseconds since a local subscriber was *diverted*, by the index in the question. A diverted subscriber ended with
+    /// Milliseconds since a local subscriber was *diverted*, by the index in the query. A diverted subscriber ended with
     /// another publication of the track, and never read the queried one.
     #[serde(rename = "d", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub diverted_ms: BTreeMap<u8, u64>,
@@ -157,10 +157,10 @@ impl Mesh {
 
     /// Handles a [`Control::Census`](crate::mesh::Control::Census). If it is an inquiry that this node
     /// [admits](Mesh::admits_census), `own` is the driver's answer.
-    pub fn handle_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question, own: Statement) {
+    pub fn handle_census(&mut self, now: Instant, from: PeerId, id: u64, query: Query, own: Statement) {
         if self.links.link(&from).is_some() {
             self.on_heard(now, from);
-            self.on_census(now, from, id, question, own);
+            self.on_census(now, from, id, query, own);
             self.settle(now);
         }
     }

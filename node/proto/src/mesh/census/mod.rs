@@ -1,8 +1,8 @@
 //! The census: a mesh-wide query, started by a user, for the data that rows leave out.
 //!
-//! It uses the echo algorithm (Chang, 1982). The question floods over existing links, and each node remembers the link that
+//! It uses the echo algorithm (Chang, 1982). The query floods over existing links, and each node remembers the link that
 //! delivered it first. Responses (*returns*) flow back along those links and are merged on the way. A link carries at most one
-//! question and one answer, and no peer is dialled. Returns are unverified: they are only shown to users, and no tree uses
+//! query and one answer, and no peer is dialled. Returns are unverified: they are only shown to users, and no tree uses
 //! them.
 
 pub(super) mod inquiry;
@@ -49,7 +49,7 @@ const STALE_GRACE: Duration = Duration::from_secs(1);
 
 /// The subject of a census.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Question {
+pub enum Query {
     /// The origins of all tracks, and the number of members of each.
     #[serde(rename = "a")]
     Tracks,
@@ -62,7 +62,7 @@ pub enum Question {
     /// Every node's free slots.
     #[serde(rename = "s")]
     Slots,
-    /// A question to the nodes' drivers.
+    /// A query to the nodes' drivers.
     #[serde(rename = "i")]
     Inquiry(Inquiry),
 }
@@ -80,7 +80,7 @@ pub struct Returns {
     slots: BTreeMap<PeerId, u16>,
     #[serde(rename = "i", default, skip_serializing_if = "BTreeMap::is_empty")]
     statements: Statements,
-    /// Whether a node was at its limit of censuses and refused the question. That node and the nodes behind it have
+    /// Whether a node was at its limit of censuses and refused the query. That node and the nodes behind it have
     /// not answered.
     #[serde(rename = "b", default, skip_serializing_if = "std::ops::Not::not")]
     is_refused: bool,
@@ -119,8 +119,8 @@ impl Returns {
 /// This node's state for one running census.
 #[derive(Debug)]
 struct CensusState {
-    question: Question,
-    /// The peer that delivered the question; `None` at the initiator.
+    query: Query,
+    /// The peer that delivered the query; `None` at the initiator.
     upstream: Option<PeerId>,
     began: Instant,
     /// Peers whose final response is pending.
@@ -134,7 +134,7 @@ struct CensusState {
 
 impl CensusState {
     const fn is_inquiry(&self) -> bool {
-        matches!(self.question, Question::Inquiry(_))
+        matches!(self.query, Query::Inquiry(_))
     }
 
     fn deadline(&self) -> Instant {
@@ -158,7 +158,7 @@ struct CachedResult {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     running: BTreeMap<u64, CensusState>,
-    results: BTreeMap<Question, CachedResult>,
+    results: BTreeMap<Query, CachedResult>,
     /// Results of this node's inquiries, queued for the driver.
     pub(super) finished_inquiries: VecDeque<(u64, Answers)>,
 }
@@ -176,81 +176,81 @@ pub(super) const fn is_partial(row: &Row) -> bool {
 }
 
 impl Mesh {
-    /// Whether census `id` is new to this node, and the limit for its kind of question is not reached.
+    /// Whether census `id` is new to this node, and the limit for its kind of query is not reached.
     #[must_use]
-    pub fn admits_census(&self, id: u64, question: &Question) -> bool {
-        !self.census.running.contains_key(&id) && self.has_census_room(question)
+    pub fn admits_census(&self, id: u64, query: &Query) -> bool {
+        !self.census.running.contains_key(&id) && self.has_census_room(query)
     }
 
-    fn has_census_room(&self, question: &Question) -> bool {
+    fn has_census_room(&self, query: &Query) -> bool {
         let running = &self.census.running;
         let inquiries = running.values().filter(|state| state.is_inquiry()).count();
         let nodes = self.table().live_len().clamp(BUSY_MESH / 8, BUSY_MESH);
-        match question {
-            Question::Inquiry(inquiry) => inquiry.is_bounded() && inquiries < INQUIRIES_MAX * BUSY_MESH / nodes,
+        match query {
+            Query::Inquiry(inquiry) => inquiry.is_bounded() && inquiries < INQUIRIES_MAX * BUSY_MESH / nodes,
             _ => running.len() - inquiries < CENSUSES_MAX,
         }
     }
 
     /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `question`.
-    pub fn take_census(&mut self, now: Instant, question: &Question) {
-        let is_needed = self.needs_census(question);
-        let is_known = self.census.results.get(question).is_some_and(|count| now < count.fresh_until);
-        if is_needed && !is_known && !self.is_counting(question) && self.has_census_room(question) {
+    pub fn take_census(&mut self, now: Instant, query: &Query) {
+        let is_needed = self.needs_census(query);
+        let is_known = self.census.results.get(query).is_some_and(|count| now < count.fresh_until);
+        if is_needed && !is_known && !self.is_counting(query) && self.has_census_room(query) {
             let id = self.rng.u64(..);
-            self.join_census(now, None, id, question.clone(), Returns::default());
+            self.join_census(now, None, id, query.clone(), Returns::default());
         }
     }
 
     /// Whether the table alone cannot answer `question`.
-    fn needs_census(&self, question: &Question) -> bool {
+    fn needs_census(&self, query: &Query) -> bool {
         let table = self.table();
         let mut partial = table.iter_live().filter(|row| row.peer != self.me && is_partial(row));
-        match question {
-            Question::Tracks | Question::Track(_) => partial.next().is_some(),
-            Question::Peer(peer) => partial.any(|row| row.peer == *peer),
+        match query {
+            Query::Tracks | Query::Track(_) => partial.next().is_some(),
+            Query::Peer(peer) => partial.any(|row| row.peer == *peer),
             // If no row lists a track, all slots are free, and no census is needed.
-            Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
-            Question::Inquiry(_) => false,
+            Query::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
+            Query::Inquiry(_) => false,
         }
     }
 
     /// Whether this node's census of `question` is still running. A census takes at most 1.5 s.
     #[must_use]
-    pub fn is_counting(&self, question: &Question) -> bool {
-        self.census.running.values().any(|state| state.upstream.is_none() && !state.done && state.question == *question)
+    pub fn is_counting(&self, query: &Query) -> bool {
+        self.census.running.values().any(|state| state.upstream.is_none() && !state.done && state.query == *query)
     }
 
     /// Whether another node has asked for the newest object of a track within the last 3 s.
     #[must_use]
     pub fn is_newest_sought(&self, track: &TrackName) -> bool {
         let mut others = self.census.running.values().filter(|state| state.upstream.is_some());
-        others.any(|state| matches!(&state.question, Question::Inquiry(Inquiry::Newest(of)) if of.contains(track)))
+        others.any(|state| matches!(&state.query, Query::Inquiry(Inquiry::Newest(of)) if of.contains(track)))
     }
 
     pub(super) fn begin_inquiry(&mut self, now: Instant, id: u64, inquiry: Inquiry, own: Statement) {
-        let question = Question::Inquiry(inquiry);
+        let query = Query::Inquiry(inquiry);
         let statements = Statements::from([(self.me, own)]);
-        if self.admits_census(id, &question) {
-            self.join_census(now, None, id, question, Returns { statements, ..Returns::default() });
+        if self.admits_census(id, &query) {
+            self.join_census(now, None, id, query, Returns { statements, ..Returns::default() });
         } else {
             self.census.finished_inquiries.push_back((id, Answers { statements, is_refused: true }));
         }
     }
 
-    /// Handles a census request. `statement` is this node's answer if the question is an inquiry.
-    pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, question: Question, statement: Statement) {
+    /// Handles a census request. `statement` is this node's answer if the query is an inquiry.
+    pub(super) fn on_census(&mut self, now: Instant, from: PeerId, id: u64, query: Query, statement: Statement) {
         match self.census.running.get(&id) {
-            // Both ends sent the question at the same time; each takes the other's request as an empty response.
+            // Both ends sent the query at the same time; each takes the other's request as an empty response.
             Some(state) if state.pending_peers.contains(&from) => {
                 self.on_returns(now, from, id, Returns::default(), true);
             }
-            None if self.has_census_room(&question) => {
-                let mut own = self.own_returns(&question);
-                if let Question::Inquiry(_) = question {
+            None if self.has_census_room(&query) => {
+                let mut own = self.own_returns(&query);
+                if let Query::Inquiry(_) = query {
                     own.statements.insert(self.me, statement);
                 }
-                self.join_census(now, Some(from), id, question, own);
+                self.join_census(now, Some(from), id, query, own);
             }
             known => {
                 let returns = Returns { is_refused: known.is_none(), ..Returns::default() };
@@ -259,14 +259,13 @@ impl Mesh {
         }
     }
 
-    fn join_census(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, question: Question, returns: Returns) {
+    fn join_census(&mut self, now: Instant, upstream: Option<PeerId>, id: u64, query: Query, returns: Returns) {
         let answers = self.links.iter().filter(|(_, link)| link.unanswered_for(now).is_none()).map(|(peer, _)| *peer);
         let pending_peers: BTreeSet<PeerId> = answers.filter(|peer| Some(*peer) != upstream).collect();
         for peer in &pending_peers {
-            self.send(*peer, Control::Census { id, question: question.clone() });
+            self.send(*peer, Control::Census { id, query: query.clone() });
         }
-        let state =
-            CensusState { question, upstream, began: now, pending_peers, returns, streaming: false, done: false };
+        let state = CensusState { query, upstream, began: now, pending_peers, returns, streaming: false, done: false };
         self.census.running.insert(id, state);
         self.advance_census(now, id);
     }
@@ -320,8 +319,8 @@ impl Mesh {
                 let Returns { statements, is_refused, .. } = returns;
                 return self.census.finished_inquiries.push_back((id, Answers { statements, is_refused }));
             }
-            let question = state.question.clone();
-            return self.cache_result(now, question, returns);
+            let query = state.query.clone();
+            return self.cache_result(now, query, returns);
         };
         loop {
             let message = returns.take_message();
@@ -335,7 +334,7 @@ impl Mesh {
         }
     }
 
-    fn cache_result(&mut self, now: Instant, question: Question, returns: Returns) {
+    fn cache_result(&mut self, now: Instant, query: Query, returns: Returns) {
         let others =
             self.census.running.values().filter(|state| state.upstream.is_some() && !state.is_inquiry()).count() as u32;
         let peers = u32::try_from(self.table().live_len()).unwrap_or(u32::MAX);
@@ -344,8 +343,8 @@ impl Mesh {
         if self.census.results.len() >= CENSUSES_MAX {
             self.census.results.pop_last();
         }
-        let is_of_tracks = question == Question::Tracks;
-        self.census.results.insert(question, CachedResult { returns, fresh_until: now + reuse });
+        let is_of_tracks = query == Query::Tracks;
+        self.census.results.insert(query, CachedResult { returns, fresh_until: now + reuse });
         if is_of_tracks {
             self.report_census_of_tracks();
         }
@@ -353,7 +352,7 @@ impl Mesh {
 
     /// Passes the publications that the last census has found to the watches of prefixes.
     pub(super) fn report_census_of_tracks(&mut self) {
-        let Some(result) = self.census.results.get(&Question::Tracks).filter(|_| self.prefixes.is_watching()) else {
+        let Some(result) = self.census.results.get(&Query::Tracks).filter(|_| self.prefixes.is_watching()) else {
             return;
         };
         for (origin, track, _) in result.returns.places.clone() {
@@ -361,7 +360,7 @@ impl Mesh {
         }
     }
 
-    fn own_returns(&self, question: &Question) -> Returns {
+    fn own_returns(&self, query: &Query) -> Returns {
         let me = self.me;
         let table = self.table();
         let mut returns = Returns::default();
@@ -369,8 +368,8 @@ impl Mesh {
         if !is_partial(row) {
             return returns;
         }
-        match question {
-            Question::Tracks => {
+        match query {
+            Query::Tracks => {
                 returns.places = self
                     .own_places()
                     .filter(|(_, of, entry)| entry.role != Role::Member && !table.lists(&me, of))
@@ -378,11 +377,11 @@ impl Mesh {
                 let members = self.own_places().filter(|(.., entry)| entry.role == Role::Member);
                 returns.members = members.map(|(_, track, entry)| (track, u32::from(!entry.volunteer))).collect();
             }
-            Question::Track(track) => returns.places.extend(self.own_place(track)),
-            Question::Peer(peer) if *peer == me => returns.places = self.own_places().collect(),
-            Question::Peer(_) | Question::Slots | Question::Inquiry(_) => {}
+            Query::Track(track) => returns.places.extend(self.own_place(track)),
+            Query::Peer(peer) if *peer == me => returns.places = self.own_places().collect(),
+            Query::Peer(_) | Query::Slots | Query::Inquiry(_) => {}
         }
-        if row.free != self.slots.free() && [Question::Slots, Question::Peer(me)].contains(question) {
+        if row.free != self.slots.free() && [Query::Slots, Query::Peer(me)].contains(query) {
             returns.slots.insert(me, self.slots.free());
         }
         returns
@@ -401,8 +400,8 @@ impl Mesh {
     // --- Results -----------------------------------------------------------------------------
 
     /// The peer table, extended with the tree positions that the last census of `question` found.
-    pub(super) fn table_with_census(&self, question: &Question) -> Cow<'_, PeerTable> {
-        let Some(count) = self.census.results.get(question) else { return Cow::Borrowed(self.table()) };
+    pub(super) fn table_with_census(&self, query: &Query) -> Cow<'_, PeerTable> {
+        let Some(count) = self.census.results.get(query) else { return Cow::Borrowed(self.table()) };
         let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
         for (peer, track, entry) in count.returns.places.iter().filter(|(peer, ..)| *peer != self.me).cloned() {
             of_peers.entry(peer).or_default().push((track, entry));
@@ -416,12 +415,12 @@ impl Mesh {
 
     /// Member counts by track from the last census, if any. They cover only other peers whose rows [are partial](is_partial).
     pub(super) fn census_member_counts(&self) -> Option<&BTreeMap<TrackName, u32>> {
-        self.census.results.get(&Question::Tracks).map(|count| &count.returns.members)
+        self.census.results.get(&Query::Tracks).map(|count| &count.returns.members)
     }
 
     /// The free slots of the peer of `row`: from the last census of `question` if it has them, otherwise from the row.
-    pub(super) fn free_slots_of(&self, question: &Question, row: &Row) -> u16 {
-        let counted = self.census.results.get(question).and_then(|count| count.returns.slots.get(&row.peer));
+    pub(super) fn free_slots_of(&self, query: &Query, row: &Row) -> u16 {
+        let counted = self.census.results.get(query).and_then(|count| count.returns.slots.get(&row.peer));
         if row.peer == self.me { self.slots.free() } else { counted.copied().unwrap_or(row.free) }
     }
 }

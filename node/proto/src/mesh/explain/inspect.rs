@@ -12,7 +12,7 @@ use super::offload::{Offload, Volume};
 use crate::{
     mesh::{
         Mesh,
-        census::{Question, is_partial},
+        census::{Query, is_partial},
     },
     views::{
         OffloadChild, OffloadPeer, OffloadView, Peer, Peers, Status, Track, TrackHere, Tracks, TreeNode, TreeView,
@@ -74,7 +74,7 @@ pub fn peers(mesh: &Mesh) -> Peers {
             state: self::state(mesh.membership(&row.peer, state)).to_owned(),
             addresses: row.addresses.clone(),
             capacity: row.capacity,
-            slots_free: mesh.free_slots_of(&Question::Slots, row),
+            slots_free: mesh.free_slots_of(&Query::Slots, row),
             linked: mesh.links().link(&row.peer).is_some(),
             rtt_ms: rtt.map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
             ..Peer::default()
@@ -99,7 +99,7 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
         mesh.trees().filter_map(|(track, tree)| Some((track, tree.entry()?))).collect();
     let mut entries: BTreeMap<&TrackName, Vec<(PeerId, &TrackEntry)>> =
         own.iter().map(|(track, entry)| (*track, vec![(mesh.me(), entry)])).collect();
-    let table = mesh.table_with_census(&Question::Tracks);
+    let table = mesh.table_with_census(&Query::Tracks);
     let counted = mesh.census_member_counts();
     for row in table.iter_live().filter(|row| row.peer != mesh.me()) {
         let is_counted = counted.is_some() && is_partial(row);
@@ -202,7 +202,7 @@ pub(in crate::mesh) const fn role(entry: &TrackEntry) -> &'static str {
 /// The tree of a track, from this node's table and its last census; `None` if no node takes part in the track.
 #[must_use]
 pub fn tree(mesh: &Mesh, track: &TrackName) -> Option<TreeView> {
-    let table = mesh.table_with_census(&Question::Track(track.clone()));
+    let table = mesh.table_with_census(&Query::Track(track.clone()));
     let rows = table.iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
     let mut nodes: Vec<TreeNode> = rows.map(|(row, entry)| node(row, entry)).collect();
     if nodes.is_empty() {
@@ -237,7 +237,7 @@ fn node(row: &Row, entry: &TrackEntry) -> TreeNode {
 /// The sites and the links between them: of the whole mesh, or of the nodes in the tree of `only`.
 #[must_use]
 pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
-    let counted = only.map(|track| mesh.table_with_census(&Question::Track(track.clone())));
+    let counted = only.map(|track| mesh.table_with_census(&Query::Track(track.clone())));
     let table = mesh.table();
     let places = counted.as_deref().unwrap_or(mesh.table());
     let sites = table.sites().map(|(site, members)| Site {

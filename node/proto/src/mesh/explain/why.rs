@@ -11,7 +11,7 @@ use super::{
     select::{self, NotOne},
 };
 use crate::{
-    mesh::{Mesh, census::Question},
+    mesh::{Mesh, census::Query},
     views::{
         Event, ms,
         peers::PeerName,
@@ -72,7 +72,7 @@ pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
             moves: Vec::new(),
         });
     };
-    let table = mesh.table_with_census(&Question::Track(name.clone()));
+    let table = mesh.table_with_census(&Query::Track(name.clone()));
     let explained =
         tree.explain(now, &Context { peers: &table, slots: &mut mesh.slots().clone(), links: mesh.links() });
     Some(WhyTrack {
@@ -144,8 +144,8 @@ fn candidate(mesh: &Mesh, candidate: &banyan_tree::Candidate) -> Candidate {
 /// # Errors
 /// [`NotOne::Unknown`] if its row is not known.
 pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, NotOne> {
-    let question = Question::Peer(*peer);
-    let table = mesh.table_with_census(&question);
+    let query = Query::Peer(*peer);
+    let table = mesh.table_with_census(&query);
     let (row, status) = table.row(peer).zip(table.status(peer)).ok_or(NotOne::Unknown)?;
     let suspicion = mesh.gossip.suspicion(peer).map(|suspicion| Suspicion {
         by: suspicion.accusers.iter().map(|peer| inspect::name(mesh, peer)).collect(),
@@ -163,7 +163,7 @@ pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, No
         addresses: row.addresses.clone(),
         tags: row.tags.clone(),
         capacity: row.capacity,
-        slots_free: mesh.free_slots_of(&question, row),
+        slots_free: mesh.free_slots_of(&query, row),
         relay: row.relay.as_str().to_owned(),
         uplink_bytes_per_s: row.uplink,
         suspicion,

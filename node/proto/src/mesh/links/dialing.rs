@@ -30,7 +30,7 @@ impl Mesh {
         }
     }
 
-    /// Dials `peer` for a probe, a survey or a question. The link is released like any other once it is surplus.
+    /// Dials `peer` for a probe, a survey or a query. The link is released like any other once it is surplus.
     pub(in crate::mesh) fn dial_briefly(&mut self, now: Instant, peer: PeerId) {
         if !self.connector.is_dialling(&peer)
             && let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer)

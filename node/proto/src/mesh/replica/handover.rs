@@ -52,7 +52,7 @@ struct Heir {
     peer: PeerId,
     /// The time of its last answer, or of its choice.
     heard: Instant,
-    next_question: Instant,
+    next_query: Instant,
 }
 
 impl Handover {
@@ -84,13 +84,13 @@ impl Handover {
             self.heir = None;
         }
         if self.heir.is_none() {
-            self.heir = self.choose_heir(mesh, name).map(|peer| Heir { peer, heard: now, next_question: now });
+            self.heir = self.choose_heir(mesh, name).map(|peer| Heir { peer, heard: now, next_query: now });
         }
         match &mut self.heir {
             None if self.has_met_silence => self.state = Handed::Failed,
             None => self.state = Handed::ToNobody,
-            Some(heir) if now >= heir.next_question => {
-                heir.next_question = now + ASK_INTERVAL;
+            Some(heir) if now >= heir.next_query => {
+                heir.next_query = now + ASK_INTERVAL;
                 mesh.send_history(heir.peer, name, HistoryMessage::Take);
             }
             Some(_) => {}

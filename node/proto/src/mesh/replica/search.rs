@@ -21,7 +21,7 @@ use crate::{
 const ASKED_AT_ONCE: usize = 8;
 /// Maximum number of members that are asked in one search.
 const ASKED_MAX: usize = 64;
-/// The interval between questions to a member that has not answered, and the time after which the search does without it.
+/// The interval between queries to a member that has not answered, and the time after which the search does without it.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The failed fetches after which a holder is given up. With their pauses they take half a minute.
@@ -67,11 +67,11 @@ pub(super) enum Circle {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) since: Instant,
-    /// The time of the last question or dial, and whether it was a question.
+    /// The time of the last query or dial, and whether it was a query.
     tried: Option<(Instant, bool)>,
     /// The member's answer, without the objects that it has already sent.
     pub(super) holdings: Option<Holdings>,
-    /// Whether the member has answered any question of this search.
+    /// Whether the member has answered any query of this search.
     pub(super) has_answered: bool,
     pub(super) failures: u32,
 }

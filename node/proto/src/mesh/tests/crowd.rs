@@ -13,7 +13,7 @@ use super::{
 };
 use crate::mesh::{
     Control, Input,
-    census::{CENSUSES_MAX, Question},
+    census::{CENSUSES_MAX, Query},
     explain::{inspect, why},
     rows::budget::ENTRIES_MAX,
     uplink::{Carried, Flow, Traffic},
@@ -46,11 +46,11 @@ impl World {
         self.nodes.iter().filter_map(|(peer, mesh)| Some(mesh.table().row(peer)?.version)).sum()
     }
 
-    fn count(&mut self, node: usize, question: &Question) {
+    fn count(&mut self, node: usize, query: &Query) {
         let now = self.now;
-        self.mesh(node).take_census(now, question);
+        self.mesh(node).take_census(now, query);
         self.collect();
-        while self.mesh(node).is_counting(question) {
+        while self.mesh(node).is_counting(query) {
             self.run(Duration::from_millis(10));
         }
     }
@@ -116,7 +116,7 @@ fn a_census_shows_everybody_also_while_a_node_is_frozen() {
         let nodes = ENTRIES_MAX + 8;
         let mut world = formed(seed, nodes);
         world.follow(2..nodes);
-        world.count(0, &Question::Tracks);
+        world.count(0, &Query::Tracks);
         let waiting = inspect::tracks(world.mesh(0)).tracks;
         assert_eq!((waiting[0].state.as_str(), waiting[0].members), ("waiting", nodes - 2), "seed {seed}");
         world.begin(1);
@@ -124,17 +124,17 @@ fn a_census_shows_everybody_also_while_a_node_is_frozen() {
         let shown = |world: &mut World| inspect::tree(world.mesh(0), &track()).map_or(0, |tree| tree.nodes.len());
         assert!(shown(&mut world) < 12, "seed {seed}: rows list few");
 
-        world.count(0, &Question::Slots);
+        world.count(0, &Query::Slots);
         for peer in inspect::peers(world.mesh(0)).peers {
             let id: PeerId = peer.peer_id.parse().expect("an id");
             assert_eq!(peer.slots_free, world.nodes[&id].slots().free(), "seed {seed}");
         }
-        world.count(5, &Question::Track(track()));
+        world.count(5, &Query::Track(track()));
         let now = world.now;
         assert_eq!(why::track(world.mesh(5), now, &track()).map(|why| why.candidates_total), Some(nodes - 2));
 
         world.cut.insert(world.order[9]);
-        world.count(0, &Question::Track(track()));
+        world.count(0, &Query::Track(track()));
         assert!(shown(&mut world) >= nodes - 2, "seed {seed}");
     }
 }
@@ -148,7 +148,7 @@ fn every_track_is_counted_and_an_ended_one_is_ended_everywhere() {
     let now = world.now;
     world.mesh(1).end_publish(now, &name(650));
     world.run(SECOND);
-    world.count(3, &Question::Tracks);
+    world.count(3, &Query::Tracks);
     let tracks = inspect::tracks(world.mesh(3)).tracks;
     let in_state = |state: &str| tracks.iter().filter(|track| track.state == state).count();
     assert_eq!(["live", "ended", "waiting"].map(in_state), [699, 1, 100]);
@@ -232,7 +232,7 @@ fn a_node_takes_part_in_a_bounded_number_of_censuses() {
     let mesh = world.mesh(0);
     let mut passed_on = 0;
     for id in 0..=CENSUSES_MAX as u64 {
-        mesh.handle_input(now, Input::Message { from, message: Control::Census { id, question: Question::Tracks } });
+        mesh.handle_input(now, Input::Message { from, message: Control::Census { id, query: Query::Tracks } });
         passed_on += take_census_requests(mesh);
     }
     assert_eq!(passed_on, CENSUSES_MAX);

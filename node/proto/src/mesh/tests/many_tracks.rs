@@ -255,7 +255,7 @@ fn only_what_was_asked_is_taken() {
 }
 
 #[test]
-fn questions_about_tracks_are_bounded() {
+fn queries_about_tracks_are_bounded() {
     let mut world = World::new(2, |_| {});
     world.run(Duration::from_secs(2));
     let (from, now) = (world.order[1], world.now);

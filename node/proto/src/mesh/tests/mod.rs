@@ -20,7 +20,7 @@ use std::{
 use banyan_gossip::{Ed25519Keys, LocalPeer, MeshName, PeerId, TrackName};
 
 use super::{
-    Config, Control, Event, Input, Mesh, Output, Question, Statement,
+    Config, Control, Event, Input, Mesh, Output, Query, Statement,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 use crate::relay::{Integrity, Mode, Terms};
@@ -163,14 +163,8 @@ impl World {
         let now = self.now;
         if let Some(mesh) = self.nodes.get_mut(&peer) {
             match input {
-                Input::Message { from, message: Control::Census { id, question: question @ Question::Inquiry(_) } } => {
-                    mesh.handle_census(
-                        now,
-                        from,
-                        id,
-                        question,
-                        self.statements.get(&peer).cloned().unwrap_or_default(),
-                    );
+                Input::Message { from, message: Control::Census { id, query: query @ Query::Inquiry(_) } } => {
+                    mesh.handle_census(now, from, id, query, self.statements.get(&peer).cloned().unwrap_or_default());
                 }
                 input => mesh.handle_input(now, input),
             }

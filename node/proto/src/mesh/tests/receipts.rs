@@ -8,7 +8,7 @@ use super::{LIVE, World, take_census_requests, track};
 use crate::{
     mesh::{
         Answers, Goal, Input, Inquiry, Output, Receipt, SUBJECTS_MAX, Statement, Subject, Tally,
-        census::{BUSY_MESH, INQUIRIES_MAX, Question},
+        census::{BUSY_MESH, INQUIRIES_MAX, Query},
         rows::budget::ENTRIES_MAX,
     },
     views::delivery::ReceiverState,
@@ -128,14 +128,14 @@ fn inquiries_are_bounded_and_leave_room_for_other_censuses() {
         let now = world.now;
         let mesh = world.mesh(1);
         let from = *mesh.links().iter().next().expect("a link").0;
-        let mut is_passed_on = |id: usize, question: Question| {
-            mesh.handle_census(now, from, id as u64, question, Statement::default());
+        let mut is_passed_on = |id: usize, query: Query| {
+            mesh.handle_census(now, from, id as u64, query, Statement::default());
             take_census_requests(mesh) > 0
         };
-        let receipts = |subjects| Question::Inquiry(Inquiry::Receipts(vec![subject(None); subjects]));
+        let receipts = |subjects| Query::Inquiry(Inquiry::Receipts(vec![subject(None); subjects]));
         assert!(!is_passed_on(0, receipts(SUBJECTS_MAX + 1)));
         assert_eq!((0..=limit).filter(|id| is_passed_on(*id, receipts(SUBJECTS_MAX))).count(), limit);
-        assert!(is_passed_on(limit, Question::Tracks));
+        assert!(is_passed_on(limit, Query::Tracks));
     }
 }
 

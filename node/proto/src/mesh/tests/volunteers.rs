@@ -66,7 +66,7 @@ fn the_unwilling_the_full_and_the_unknown_are_refused_with_a_reason() {
 }
 
 #[test]
-fn questions_of_one_peer_are_counted() {
+fn queries_of_one_peer_are_counted() {
     let mut world = world(|config| config.capacity = Some(1));
     let source = publish(&mut world, &track());
     let answers: Vec<_> = (0..600).map(|_| ask(&mut world, None, &track(), source)).collect();

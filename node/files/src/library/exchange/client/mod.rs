@@ -16,7 +16,7 @@ use std::{
 
 use banyan_gossip::{Backoff, PeerId};
 use banyan_library::{
-    Question,
+    Query,
     bitfield::PieceSet,
     download::{End, RequestId},
     manifest::Manifest,
@@ -36,8 +36,8 @@ use super::{Exchange, disk::Received, passing::Passing};
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
-/// Maximum number of questions queued for a peer while there is no stream to it.
-const QUESTIONS_MAX: usize = 64;
+/// Maximum number of queries queued for a peer while there is no stream to it.
+const QUERIES_MAX: usize = 64;
 /// Capacity of a job's queue of events from its sources.
 pub(crate) const EVENT_QUEUE_MAX: usize = 256;
 /// Idle timeout: after this time without a request, the stream is closed and the link is released.
@@ -64,13 +64,13 @@ pub(crate) enum Command {
     Install(u64),
     /// Withdraws the push of the job with this id.
     Withdraw(u64),
-    Question(OpenQuestion),
+    Query(OpenQuery),
 }
 
-/// A question that waits for its answer.
+/// A query that waits for its answer.
 #[derive(Debug)]
-pub(crate) struct OpenQuestion {
-    pub(crate) what: Question,
+pub(crate) struct OpenQuery {
+    pub(crate) what: Query,
     /// Receives the blob, or an error if the peer violated the protocol before the blob was complete.
     pub(crate) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
 }
@@ -130,7 +130,7 @@ impl Exchange {
         let exchange = Arc::clone(self);
         let stop = self.cx.stop.clone();
         self.cx.spawn(async move {
-            let mut client = PeerClient { exchange, peer, queue, jobs: BTreeMap::new(), questions: VecDeque::new() };
+            let mut client = PeerClient { exchange, peer, queue, jobs: BTreeMap::new(), queries: VecDeque::new() };
             tokio::select! {
                 () = client.run() => {}
                 () = stop.cancelled() => {}
@@ -143,15 +143,15 @@ impl Exchange {
     ///
     /// # Errors
     /// The peer broke the protocol.
-    pub(crate) async fn question(self: &Arc<Self>, peer: PeerId, what: Question) -> Option<Result<Vec<u8>, WireError>> {
+    pub(crate) async fn query(self: &Arc<Self>, peer: PeerId, what: Query) -> Option<Result<Vec<u8>, WireError>> {
         let (answer, answered) = oneshot::channel();
-        self.source(peer).send(Command::Question(OpenQuestion { what, answer })).await.ok()?;
+        self.source(peer).send(Command::Query(OpenQuery { what, answer })).await.ok()?;
         answered.await.ok()
     }
 
-    /// Asks `peer` a question whose answer is CBOR. `None` if no valid answer comes in time.
-    pub(crate) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<T> {
-        let bytes = timeout(ANSWER_TIMEOUT, self.question(peer, question)).await.ok()??.ok()?;
+    /// Asks `peer` a query whose answer is CBOR. `None` if no valid answer comes in time.
+    pub(crate) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, query: Query) -> Option<T> {
+        let bytes = timeout(ANSWER_TIMEOUT, self.query(peer, query)).await.ok()??.ok()?;
         ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
     }
 }
@@ -162,7 +162,7 @@ struct PeerClient {
     queue: mpsc::Receiver<Command>,
     jobs: BTreeMap<u64, Attachment>,
     /// The blob requests that have not been sent yet.
-    questions: VecDeque<OpenQuestion>,
+    queries: VecDeque<OpenQuery>,
 }
 
 /// A job's registration with the task of one peer.
@@ -194,7 +194,7 @@ impl PeerClient {
     async fn run(&mut self) {
         let mut backoff = Backoff::new(BACKOFF);
         loop {
-            while self.jobs.is_empty() && self.questions.is_empty() {
+            while self.jobs.is_empty() && self.queries.is_empty() {
                 match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
                     Ok(Some(command)) => self.handle_while_disconnected(command),
                     _ => {
@@ -217,7 +217,7 @@ impl PeerClient {
             self.exchange.cx.port.release_link(self.peer).await;
             logging::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
-            self.questions.clear();
+            self.queries.clear();
             self.pause(backoff.wait()).await;
             backoff.fail();
         }
@@ -239,9 +239,9 @@ impl PeerClient {
         match command {
             Command::Attach(job, attached) => drop(self.jobs.insert(job, attached)),
             Command::Detach(job) | Command::LeaveOut(job) => drop(self.jobs.remove(&job)),
-            Command::Question(question) if self.questions.len() < QUESTIONS_MAX => self.questions.push_back(question),
+            Command::Query(query) if self.queries.len() < QUERIES_MAX => self.queries.push_back(query),
             // The job has been told that there is no stream, or will be.
-            Command::Question(_)
+            Command::Query(_)
             | Command::Pieces(..)
             | Command::Cancel(..)
             | Command::Install(_)
@@ -267,9 +267,9 @@ impl PeerClient {
             }
         };
         if let StreamError::Wire(error) = &error {
-            let questions = std::mem::take(&mut lock(&table).questions).into_values();
+            let queries = std::mem::take(&mut lock(&table).queries).into_values();
             // A failed send means that the caller has moved on to another peer.
-            questions.for_each(|(question, _)| drop(question.answer.send(Err(error.clone()))));
+            queries.for_each(|(query, _)| drop(query.answer.send(Err(error.clone()))));
         }
         for attached in self.jobs.values() {
             let told = match &error {
@@ -291,8 +291,8 @@ impl PeerClient {
         for (job, attached) in &self.jobs {
             lock(table).attach(*job, attached.clone(), &mut out);
         }
-        for question in self.questions.drain(..) {
-            lock(table).question(question, &mut out);
+        for query in self.queries.drain(..) {
+            lock(table).query(query, &mut out);
         }
         loop {
             if !out.is_empty() {
@@ -305,13 +305,13 @@ impl PeerClient {
             }
             // Switch to the better network path only if no blob request is pending, since such a request would be lost.
             // Jobs request their pieces again.
-            if moved.load(Ordering::Relaxed) && !lock(table).has_questions() {
+            if moved.load(Ordering::Relaxed) && !lock(table).has_queries() {
                 return Err(StreamError::Moved);
             }
             let command = match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
                 Ok(Some(command)) => command,
                 Ok(None) => return Err(StreamError::Idle),
-                Err(_) if self.jobs.is_empty() && !lock(table).has_questions() => return Err(StreamError::Idle),
+                Err(_) if self.jobs.is_empty() && !lock(table).has_queries() => return Err(StreamError::Idle),
                 Err(_) => continue,
             };
             let mut leaves_out = matches!(command, Command::LeaveOut(_));
@@ -321,7 +321,7 @@ impl PeerClient {
                 leaves_out |= matches!(command, Command::LeaveOut(_));
                 self.carry_out(command, table, &mut out);
             }
-            if leaves_out && self.jobs.is_empty() && !lock(table).has_questions() {
+            if leaves_out && self.jobs.is_empty() && !lock(table).has_queries() {
                 return Err(StreamError::LeftOut);
             }
         }
@@ -346,7 +346,7 @@ impl PeerClient {
             Command::Cancel(job, request, piece) => table.cancel(job, request, piece, out),
             Command::Install(job) => table.follow(job).map(Ask::Install).iter().for_each(|ask| ask.put(out)),
             Command::Withdraw(job) => table.follow(job).map(Ask::Withdraw).iter().for_each(|ask| ask.put(out)),
-            Command::Question(question) => table.question(question, out),
+            Command::Query(query) => table.query(query, out),
         }
     }
 }

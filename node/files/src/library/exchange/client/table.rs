@@ -9,13 +9,13 @@ use banyan_library::{
     wire::{Answer, Ask, Blob, Offer, WireError},
 };
 
-use super::{Attachment, OpenQuestion, SourceEvent};
+use super::{Attachment, OpenQuery, SourceEvent};
 
 /// The pending requests on one stream, by request id.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     next: u64,
-    pub(super) questions: BTreeMap<u64, (OpenQuestion, Blob)>,
+    pub(super) queries: BTreeMap<u64, (OpenQuery, Blob)>,
     /// The follow and push requests, each as (job id, attachment, response blob).
     follows: BTreeMap<u64, (u64, Attachment, Blob)>,
     pub(crate) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
@@ -30,8 +30,8 @@ impl Table {
     }
 
     /// Whether any caller still waits for the response to a blob request.
-    pub(super) fn has_questions(&self) -> bool {
-        self.questions.values().any(|(question, _)| !question.answer.is_closed())
+    pub(super) fn has_queries(&self) -> bool {
+        self.queries.values().any(|(query, _)| !query.answer.is_closed())
     }
 
     pub(crate) fn attach(&mut self, job: u64, attached: Attachment, out: &mut Vec<u8>) {
@@ -62,12 +62,12 @@ impl Table {
         self.ids.retain(|(other, _), _| *other != job);
     }
 
-    pub(crate) fn question(&mut self, question: OpenQuestion, out: &mut Vec<u8>) {
-        // A silent peer must not let the questions pile up that their callers have given up.
-        self.questions.retain(|_, (question, _)| !question.answer.is_closed());
+    pub(crate) fn query(&mut self, query: OpenQuery, out: &mut Vec<u8>) {
+        // A silent peer must not let the queries pile up that their callers have given up.
+        self.queries.retain(|_, (query, _)| !query.answer.is_closed());
         let id = self.id();
-        Ask::Question(id, question.what).put(out);
-        self.questions.insert(id, (question, Blob::default()));
+        Ask::Query(id, query.what).put(out);
+        self.queries.insert(id, (query, Blob::default()));
     }
 
     pub(crate) fn pieces(
@@ -102,8 +102,8 @@ impl Table {
         let unasked = || WireError::Unasked("an answer to what was not asked");
         match answer {
             Answer::Blob(id, bytes) => {
-                if let Some((question, blob)) = self.questions.get_mut(&id) {
-                    blob.expect(bytes, question.what.answer_bytes_max())?;
+                if let Some((query, blob)) = self.queries.get_mut(&id) {
+                    blob.expect(bytes, query.what.answer_bytes_max())?;
                 } else if let Some((_, attached, blob)) = self.follows.get_mut(&id) {
                     blob.expect(bytes, attached.manifest.piece_count().div_ceil(8) as usize)?;
                 } else if id > self.next {
@@ -128,7 +128,7 @@ impl Table {
                     self.ids.remove(&(job, request));
                     return Ok(Some((attached, SourceEvent::Down)));
                 }
-                let known = self.questions.remove(&id).is_some() || id <= self.next;
+                let known = self.queries.remove(&id).is_some() || id <= self.next;
                 if known { Ok(None) } else { Err(unasked()) }
             }
         }
@@ -137,12 +137,12 @@ impl Table {
     /// Handles a chunk of a catalog, a manifest or a set of pieces. Chunks of requests that are no longer pending are
     /// dropped.
     pub(super) fn on_chunk(&mut self, id: u64, bytes: &[u8]) -> Result<JobEvent, WireError> {
-        if let Some((_, blob)) = self.questions.get_mut(&id) {
+        if let Some((_, blob)) = self.queries.get_mut(&id) {
             blob.push(bytes)?;
             if let Some(bytes) = blob.take()
-                && let Some((question, _)) = self.questions.remove(&id)
+                && let Some((query, _)) = self.queries.remove(&id)
             {
-                let _ = question.answer.send(Ok(bytes));
+                let _ = query.answer.send(Ok(bytes));
             }
         } else if let Some((_, attached, blob)) = self.follows.get_mut(&id) {
             blob.push(bytes)?;

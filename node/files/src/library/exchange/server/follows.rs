@@ -93,7 +93,7 @@ impl Follows {
                     push.receiver.withdraw();
                 }
             }
-            Ask::Question(..) | Ask::Pieces(..) | Ask::Cancel(..) => {}
+            Ask::Query(..) | Ask::Pieces(..) | Ask::Cancel(..) => {}
         }
         out
     }

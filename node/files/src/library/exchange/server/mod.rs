@@ -12,7 +12,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Question,
+    Query,
     wire::{Answer, Ask, HEAD_BYTES, Head, Kind, Offer, WireError},
 };
 use banyan_system::{activity::Activity, lock, logging};
@@ -34,8 +34,8 @@ const ASKS_MAX: usize = 4096;
 
 /// The rest of the library, as far as peers address it.
 pub(crate) trait Handler: Send + Sync {
-    /// The answer to a question of `peer`. `None` if this node does not know it, or may not tell.
-    fn answer(&self, peer: PeerId, question: Question) -> BoxFuture<'_, Option<Vec<u8>>>;
+    /// The answer to a query of `peer`. `None` if this node does not know it, or may not tell.
+    fn answer(&self, peer: PeerId, query: Query) -> BoxFuture<'_, Option<Vec<u8>>>;
     /// Accepts or refuses a package that `peer` pushes.
     fn receive(&self, peer: PeerId, offer: Offer) -> Box<dyn PushReceiver>;
 }
@@ -103,7 +103,7 @@ impl Requests<'_> {
             activity.note();
             // A failed send means that the session is ending.
             match Ask::decode(&frame)? {
-                Ask::Question(id, question) => match self.handler.answer(self.peer, question).await {
+                Ask::Query(id, query) => match self.handler.answer(self.peer, query).await {
                     Some(bytes) => {
                         for frame in blob_frames(id, &bytes) {
                             let _ = self.answers.send(frame).await;

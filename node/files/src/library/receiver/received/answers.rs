@@ -1,10 +1,10 @@
-//! The questions between a sender and its receivers beyond those of a push, such as for the sender's options.
+//! The queries between a sender and its receivers beyond those of a push, such as for the sender's options.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Question, ReceivedFolder, SUMMARIES_MAX, Sender, Summary,
+    Description, DescriptionId, LINK_LIST_TOLD_BYTES_MAX, Query, ReceivedFolder, SUMMARIES_MAX, Sender, Summary,
     TransferOptions, attributes::Attributes, cbor, manifest::PackageId, transaction::Receipt,
 };
 use tokio::time::sleep;
@@ -61,7 +61,7 @@ impl Receiver {
             return Some(attributes);
         }
         let (serial, options): (u32, TransferOptions) =
-            self.exchange.ask(sender, Question::TransferOptions(package)).await?;
+            self.exchange.ask(sender, Query::TransferOptions(package)).await?;
         (attributes.terms()?.serial == serial).then(|| attributes.with_options(options.heard(now_ms())))
     }
 

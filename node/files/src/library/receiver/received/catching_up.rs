@@ -11,8 +11,8 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Heading, Question, ReceivedFolder, SUMMARIES_MAX, Sender, Subject, Summary, TransferOptions,
-    attributes::Attributes, manifest::PackageId, version_file::Title,
+    Heading, Query, ReceivedFolder, SUMMARIES_MAX, Sender, Subject, Summary, TransferOptions, attributes::Attributes,
+    manifest::PackageId, version_file::Title,
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
@@ -281,7 +281,7 @@ impl Receiver {
         for peer in holders.into_iter().take(HOLDERS_MAX) {
             answers.push(timeout(
                 TIMEOUT,
-                self.exchange.ask::<(u32, TransferOptions)>(peer, Question::TransferOptions(package)),
+                self.exchange.ask::<(u32, TransferOptions)>(peer, Query::TransferOptions(package)),
             ));
         }
         let told = loop {
@@ -303,7 +303,7 @@ impl Receiver {
     /// What `peers` have that was meant for this node, the newest first.
     async fn candidates(self: &Arc<Self>, peers: &[PeerId]) -> Vec<Candidate> {
         let ask = |peer: PeerId| async move {
-            let told = timeout(TIMEOUT, self.exchange.ask::<Vec<Summary>>(peer, Question::Transfers)).await;
+            let told = timeout(TIMEOUT, self.exchange.ask::<Vec<Summary>>(peer, Query::Transfers)).await;
             (peer, now_ms(), told.ok().flatten().unwrap_or_default())
         };
         let mut found: BTreeMap<(PackageId, Option<String>), Candidate> = BTreeMap::new();

@@ -8,7 +8,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Change, Condition, Ending, Known, Place, PushReport, Question, Recipient, Roll, Rounds, Step, path::PATH_BYTES_MAX,
+    Change, Condition, Ending, Known, Place, PushReport, Query, Recipient, Roll, Rounds, Step, path::PATH_BYTES_MAX,
     raw_names::shown,
 };
 use banyan_proto::views::{
@@ -219,8 +219,8 @@ impl Push {
     /// Asks each of `targets` what this command has done there, if this is the push of a transfer.
     pub(super) async fn collect_reports(&mut self, targets: &[PeerId]) {
         let Some(transfer) = &self.transfer else { return };
-        let question = Question::PushReport(self.manifest.id());
-        let reports = join_all(targets.iter().map(|peer| self.sender.exchange.ask(*peer, question))).await;
+        let query = Query::PushReport(self.manifest.id());
+        let reports = join_all(targets.iter().map(|peer| self.sender.exchange.ask(*peer, query))).await;
         for (peer, report) in targets.iter().zip(reports) {
             let (Some(target), Some(PushReport { place, remark, outcome })) = (self.targets.get_mut(peer), report)
             else {

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Body, Description, DescriptionId, Duty, Heading, Permits, Question, Sender, SignedRecord, Subject, Swarm, Task,
+    Body, Description, DescriptionId, Duty, Heading, Permits, Query, Sender, SignedRecord, Subject, Swarm, Task,
 };
 use futures::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
@@ -140,7 +140,7 @@ impl Receiver {
         }
         let mut sources = self.sources_for(record);
         sources.truncate(ASKED_MAX.0);
-        let ask = |peer| timeout(TIMEOUT, self.exchange.ask::<Description>(peer, Question::Description(id)));
+        let ask = |peer| timeout(TIMEOUT, self.exchange.ask::<Description>(peer, Query::Description(id)));
         let mut answers = stream::iter(sources).map(ask).buffer_unordered(ASKED_MAX.1);
         while let Some(answer) = answers.next().await {
             if let Some(description) = answer.ok().flatten().filter(|description| description.id() == id) {
