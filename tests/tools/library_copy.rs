@@ -91,7 +91,7 @@ async fn copy(mib: u64, files: Option<(&Path, &Path)>) -> Result<(Duration, f64)
         listen,
         mdns: false,
         limits: Limits::default(),
-        door: host::Door::default(),
+        authenticator: host::Authenticator::default(),
     };
     let (reading, mut events) = host::start(config(vec!["/ip4/127.0.0.1/tcp/0".parse()?]), 0)?;
     let (writing, mut own_events) = host::start(config(Vec::new()), 0)?;

@@ -19,7 +19,9 @@ use banyan_proto::{
     mesh::Control,
     relay::{Opening, OpeningFrom},
 };
-use banyan_transport::host::{self, ConnectionId, Door, Host, HostConfig, HostEvent, Limits, Multiaddr, Stream};
+use banyan_transport::host::{
+    self, Authenticator, ConnectionId, Host, HostConfig, HostEvent, Limits, Multiaddr, Stream,
+};
 use banyan_tree::{DetachReason, RefuseReason, Source};
 use clap::Parser;
 use futures::{AsyncReadExt, AsyncWriteExt, io::WriteHalf};
@@ -101,7 +103,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         listen: vec![args.listen.clone()],
         mdns: false,
         limits: Limits { data_streams: STREAMS, ..Limits::default() },
-        door: Door::default(),
+        authenticator: Authenticator::default(),
     };
     let (host, mut events) = host::start(config, 0)?;
     for (number, other) in (0..).zip(&args.others) {

@@ -90,7 +90,7 @@ impl Core {
             }
             ControlRequest::Rules(rules, reply) => {
                 let rules = Arc::new(rules);
-                self.doors.set_rules(&rules);
+                self.subsystems.set_rules(&rules);
                 self.mesh.set_rules(now, rules);
                 let _ = reply.send(());
             }
@@ -157,7 +157,7 @@ impl Core {
     fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
         check_tags(&tags)?;
         self.mesh.set_tags(now, tags);
-        self.doors_tags_changed(now);
+        self.subsystems_tags_changed(now);
         Ok(())
     }
 

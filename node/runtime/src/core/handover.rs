@@ -31,15 +31,15 @@ impl Core {
         }
         let (watches, ledger) = (self.shut_publications(), Arc::clone(&self.ledger));
         self.begin_history_handovers();
-        if !self.doors.leave() && watches.is_empty() && !ledger.is_wanted(Instant::now()) {
+        if !self.subsystems.leave() && watches.is_empty() && !ledger.is_wanted(Instant::now()) {
             return self.on_delivered();
         }
         let (tasks, canvasser, outcome) = (self.tasks.clone(), self.canvasser.clone(), Arc::clone(&self.undelivered));
-        let doors = self.doors.hand_over();
+        let subsystems = self.subsystems.hand_over();
         banyan_system::spawn(async move {
             let begun = Instant::now();
             // The wait fails only if the core task has ended, so its result is ignored.
-            let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), doors);
+            let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), subsystems);
             if let Some(error) = undelivered_error(&watches) {
                 logging::warn!("{error}");
                 outcome.get_or_init(|| error);

@@ -215,7 +215,7 @@ impl Core {
                 self.mesh.handle_input(now, mesh::Input::BootstrapFailed { index, to_self });
                 if shared || to_self {
                     if self.bootstraps.borrow().len() == 1 {
-                        self.doors.note_own_bootstrap();
+                        self.subsystems.note_own_bootstrap();
                     }
                     return self.on_bootstrap_reached();
                 }
@@ -348,7 +348,7 @@ impl Core {
         self.links.insert(peer, link);
         self.mesh.handle_input(now, mesh::Input::LinkUp { peer, dialer, bootstrap });
         self.offer_verdicts(peer, hello.forgotten);
-        self.doors_link_up(peer);
+        self.subsystems_link_up(peer);
         self.on_probe_link_up(peer);
         if self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2 {
             self.host.add_known(peer, self.addresses_of(&peer));
@@ -396,7 +396,7 @@ impl Core {
         self.note_silence(peer);
         if self.links.remove(peer).is_some() {
             logging::debug!(%peer, reason, "closing link");
-            self.doors.on_link_down(peer);
+            self.subsystems.on_link_down(peer);
             self.release_closed_link(peer);
             self.mesh.handle_input(Instant::now(), mesh::Input::LinkDown { peer: *peer });
         }
@@ -417,7 +417,7 @@ impl Core {
 
     /// Tells the users of the link to `peer` that it has broken or could not be established.
     fn on_link_lost(&mut self, peer: &PeerId) {
-        self.doors.on_link_down(peer);
+        self.subsystems.on_link_down(peer);
         self.release_lost_link(peer);
     }
 

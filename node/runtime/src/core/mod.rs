@@ -9,7 +9,6 @@ mod book;
 mod census;
 mod change;
 mod circuits;
-mod doors;
 mod events;
 pub mod figures;
 pub(crate) mod forgetting;
@@ -30,6 +29,7 @@ mod roster;
 mod sites;
 mod spares;
 pub mod standing;
+mod subsystems;
 mod successors;
 pub(crate) mod tracks;
 mod unreached;
@@ -88,7 +88,6 @@ pub(crate) use census::Subject;
 pub use change::check_tags;
 pub(crate) use change::{ControlRequest, Members};
 use circuits::{CircuitEvent, Circuits};
-pub(crate) use doors::{DoorInput, DoorQueues, Doors, SessionInput};
 use figures::Figures;
 pub(crate) use forgetting::MemberState;
 pub(crate) use heartbeat::Heartbeat;
@@ -104,6 +103,7 @@ use sites::OwnSite;
 pub use sites::check_site;
 use spares::Spares;
 use standing::{Standing, TrackStanding};
+pub(crate) use subsystems::{SessionInput, SubsystemInput, SubsystemQueues, Subsystems};
 use successors::Successors;
 pub(super) use tracks::REPUBLISH_WAIT_MAX;
 use tracks::{LocalTrack, Publication, Retained};
@@ -154,8 +154,8 @@ pub(crate) enum Request {
     Figures(oneshot::Sender<Figures>),
     /// A change to the running node.
     Control(ControlRequest),
-    /// A request for one of the doors.
-    Door(Box<DoorInput>),
+    /// A request for one of the subsystems.
+    Door(Box<SubsystemInput>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -182,8 +182,8 @@ pub(crate) enum FromTask {
     ParentChecked(tracks::ParentChecked),
     /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
-    /// A report from a task of one of the doors.
-    Door(Box<DoorInput>),
+    /// A report from a task of one of the subsystems.
+    Door(Box<SubsystemInput>),
     /// This node has finished dialling back a peer's addresses.
     DialledBack { peer: PeerId, probed: Probed },
     /// It is time to ask this peer for a dial-back. The peer has had time to receive the addresses in this node's row.
@@ -215,8 +215,8 @@ pub(crate) struct Parts {
     pub(crate) hello: Hello,
     pub(crate) track_config: TrackConfig,
     pub(crate) keys: Arc<dyn Keys>,
-    pub(crate) doors: Doors,
-    pub(crate) door_queues: DoorQueues,
+    pub(crate) subsystems: Subsystems,
+    pub(crate) subsystem_queues: SubsystemQueues,
     /// The rate limit that live tracks impose on bulk transfers.
     pub(crate) bulk_pace: SharedPace,
     pub(crate) meters: Arc<Meters>,
@@ -285,7 +285,7 @@ pub(crate) struct Core {
     spares: Spares,
     /// Counts the children's streams whose opening message is pending: each such stream holds one clone.
     pending_openings: Arc<()>,
-    doors: Doors,
+    subsystems: Subsystems,
     holds: Holds,
     /// The rate limit that live tracks impose on bulk transfers.
     bulk_pace: SharedPace,
@@ -347,8 +347,8 @@ pub(crate) async fn run(parts: Parts) {
         hello,
         track_config,
         keys,
-        doors,
-        mut door_queues,
+        subsystems,
+        mut subsystem_queues,
         bulk_pace,
         meters,
         problems,
@@ -398,7 +398,7 @@ pub(crate) async fn run(parts: Parts) {
         sampled_tracks: 0,
         spares: Spares::default(),
         pending_openings: Arc::new(()),
-        doors,
+        subsystems,
         holds: Holds::default(),
         bulk_pace,
         heartbeat,
@@ -484,9 +484,9 @@ pub(crate) async fn run(parts: Parts) {
                     }
                 }
             }
-            Some(input) = door_queues.recv() => {
+            Some(input) = subsystem_queues.recv() => {
                 core.turn_start = Instant::now();
-                core.on_door_input(input);
+                core.on_subsystem_input(input);
             }
             () = sleep_until(timer.into()) => core.turn_start = Instant::now(),
         }
@@ -501,14 +501,14 @@ pub(crate) async fn run(parts: Parts) {
         core.drain(&mut from_tasks, burst_time, Core::on_task);
         core.drain(&mut rounds, burst_time, Core::canvass);
         core.drain(&mut requests, burst_time, Core::on_request);
-        core.poll_door_queues(&mut door_queues);
+        core.poll_subsystem_queues(&mut subsystem_queues);
         let timers_start = Instant::now();
         core.on_time();
         // With thousands of tracks on a busy machine, timers are due in every turn. If they left the queues less time than they
         // take, the answers in those queues would time out, and each timeout would add to the timers' work.
         burst_time = BURST_TIME.max(timers_start.elapsed());
     }
-    drop(door_queues);
+    drop(subsystem_queues);
     core.finish().await;
 }
 
@@ -533,7 +533,7 @@ impl Core {
         let beat = self.heartbeat.as_ref().map(Heartbeat::next_beat);
         let book = self.book_keeper.as_ref().map(BookKeeper::next_save);
         let timers =
-            [self.mesh.poll_timeout(), self.next_tick, self.doors_due(), beat, book, self.user_events.deadline];
+            [self.mesh.poll_timeout(), self.next_tick, self.subsystems_due(), beat, book, self.user_events.deadline];
         timers.into_iter().flatten().min().unwrap_or(far)
     }
 
@@ -557,7 +557,7 @@ impl Core {
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }
-        self.tend_doors(now);
+        self.tend_subsystems(now);
         if self.book_keeper.as_ref().is_some_and(|keeper| keeper.next_save() <= now) {
             self.save_book(now);
         }
@@ -612,7 +612,7 @@ impl Core {
             Request::Sites(track, reply) => drop(reply.send(self.site_views(track.as_ref()))),
             Request::Figures(reply) => drop(reply.send(self.figures())),
             Request::Control(request) => self.on_control_request(request),
-            Request::Door(input) => self.on_door_input(*input),
+            Request::Door(input) => self.on_subsystem_input(*input),
             Request::Shutdown(reply) => {
                 self.shutdown.push(reply);
                 self.stop();
@@ -646,7 +646,7 @@ impl Core {
             FromTask::ParentLied { track, peer } => {
                 self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
             }
-            FromTask::Door(input) => self.on_door_input(*input),
+            FromTask::Door(input) => self.on_subsystem_input(*input),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
             FromTask::HandedOver => self.on_delivered(),
@@ -716,16 +716,16 @@ impl Core {
     async fn finish(mut self) {
         self.close_tracks();
         self.watchers.clear();
-        // A task that waits for a link would delay the stop of its door.
+        // A task that waits for a link would delay the stop of its subsystem.
         self.holds.clear();
-        self.doors.stop().await;
+        self.subsystems.stop().await;
         self.save_book_at_shutdown().await;
         self.followers.save_at_shutdown().await;
         self.save_members(false);
         tokio::join!(self.user_events.saver.close(), self.members_saver.close(), self.forgotten_saver.close());
         self.links.clear();
         tokio::time::sleep(FLUSH_AT_SHUTDOWN).await;
-        self.doors.close();
+        self.subsystems.close();
         self.host.shutdown().await;
         // Release the data directory before replying, since a restart may follow at once.
         self.data_dir = None;

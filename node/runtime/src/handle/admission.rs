@@ -10,7 +10,7 @@ use banyan_proto::{
 };
 use banyan_system::{now_ms, random};
 use banyan_transport::{
-    host::{Door, Stranger},
+    host::{Authenticator, Stranger},
     keys::KeyError,
 };
 
@@ -27,7 +27,7 @@ pub const INVITE_MAX: Duration = Duration::from_secs(365 * 86400);
 #[derive(Debug, Clone)]
 pub struct Admission {
     pub(super) mesh: MeshName,
-    pub(super) door: Door,
+    pub(super) authenticator: Authenticator,
     pub(super) data_dir: Option<PathBuf>,
     pub(super) is_new_mesh: bool,
 }
@@ -42,13 +42,17 @@ impl Admission {
     /// The fingerprints of the accepted keys, that of the key in use first. Empty in an open mesh.
     #[must_use]
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
-        self.door.keyring().fingerprints()
+        self.authenticator.keyring().fingerprints()
     }
 
     /// The fingerprint of the key in use, or `open` if there is no key.
     #[must_use]
     pub fn summary(&self) -> String {
-        self.door.keyring().keys().first().map_or_else(|| "open".to_owned(), |key| key.fingerprint().to_string())
+        self.authenticator
+            .keyring()
+            .keys()
+            .first()
+            .map_or_else(|| "open".to_owned(), |key| key.fingerprint().to_string())
     }
 
     /// Adds `key` to the accepted keys. In an open mesh it also becomes the active key, which ends all access
@@ -57,7 +61,7 @@ impl Admission {
     /// # Errors
     /// See [`KeyError`].
     pub fn install(&self, key: MeshKey) -> Result<(), KeyError> {
-        self.door.change(|keyring| keyring.install(key))
+        self.authenticator.change(|keyring| keyring.install(key))
     }
 
     /// Makes the accepted key with this fingerprint the active key. If another was active, this node's invitations end.
@@ -65,7 +69,7 @@ impl Admission {
     /// # Errors
     /// See [`KeyError`].
     pub fn select(&self, key: Fingerprint) -> Result<(), KeyError> {
-        self.door.change(|keyring| keyring.select(key))
+        self.authenticator.change(|keyring| keyring.select(key))
     }
 
     /// Removes `key` from the accepted keys. This node's invitations end, and every connection that does not prove one of
@@ -74,17 +78,17 @@ impl Admission {
     /// # Errors
     /// See [`KeyError`].
     pub fn remove(&self, key: Fingerprint) -> Result<(), KeyError> {
-        self.door.change(|keyring| keyring.remove(key))
+        self.authenticator.change(|keyring| keyring.remove(key))
     }
 
     /// The nodes that were refused recently.
     pub(crate) fn strangers(&self) -> Vec<Stranger> {
-        self.door.strangers()
+        self.authenticator.strangers()
     }
 
     /// Reads the key file again. Returns whether the keys have changed.
     pub fn reload(&self) -> Result<bool, KeyError> {
-        self.door.reload()
+        self.authenticator.reload()
     }
 
     /// Creates an invitation. The token names this node and its `addresses`, and admits `uses` nodes until it expires.
@@ -95,14 +99,14 @@ impl Admission {
         let expires_ms = now_ms().saturating_add(u64::try_from(expires.min(INVITE_MAX).as_millis()).unwrap_or(0));
         let (id, secret) = (random().map_err(no_random)?, random().map_err(no_random)?);
         let id = *id.first_chunk().expect("32 bytes hold 8");
-        self.door.change(|keyring| keyring.invite(id, Invite { secret, expires_ms, uses }, now_ms()))?;
+        self.authenticator.change(|keyring| keyring.invite(id, Invite { secret, expires_ms, uses }, now_ms()))?;
         Ok(Token::new(self.mesh.clone(), me, addresses, id, secret))
     }
 
     /// The invitations that can still be used, sorted by their expiry.
     #[must_use]
     pub fn invitations(&self) -> Vec<OpenInvitation> {
-        let (now_ms, keyring) = (now_ms(), self.door.keyring());
+        let (now_ms, keyring) = (now_ms(), self.authenticator.keyring());
         let mut open = Vec::new();
         for id in keyring.invites().keys() {
             if let Some(invite) = keyring.invited(*id, now_ms) {
@@ -119,7 +123,7 @@ impl Admission {
     /// # Errors
     /// [`KeyringError::Spent`] if this node has no such invitation that can still be used. See also [`KeyError`].
     pub fn revoke(&self, id: InviteId) -> Result<(), KeyError> {
-        self.door.change(|keyring| {
+        self.authenticator.change(|keyring| {
             keyring.invited(id, now_ms()).ok_or(KeyringError::Spent)?;
             keyring.revoke(|known| *known == id);
             Ok::<_, KeyringError>(())
@@ -131,7 +135,7 @@ impl Admission {
     /// # Errors
     /// See [`KeyError`].
     pub fn revoke_all(&self) -> Result<(), KeyError> {
-        self.door.change(|keyring| {
+        self.authenticator.change(|keyring| {
             keyring.revoke(|_| true);
             Ok::<_, KeyringError>(())
         })
@@ -144,18 +148,23 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn keys(&self) -> Result<KeysView, NodeError> {
-        let Admission { mesh, door, .. } = self.admission();
+        let Admission { mesh, authenticator, .. } = self.admission();
         let own = self.admission().fingerprints();
         let key = |(place, key): (usize, &Fingerprint)| KeyView { key: key.to_string(), in_use: place == 0 };
         let keys = own.iter().enumerate().map(key).collect();
         let other_keys = self.ask(|reply| Request::Control(ControlRequest::OtherKeys(own, reply))).await?;
-        let refusals = door.refusals();
+        let refusals = authenticator.refusals();
         Ok(KeysView {
             mesh: mesh.to_string(),
             keys,
             other_keys,
-            kept_in: door.kept_in().map(|path| path.display().to_string()),
-            invitations: door.keyring().invites().values().filter(|invite| invite.expires_ms > now_ms()).count(),
+            kept_in: authenticator.kept_in().map(|path| path.display().to_string()),
+            invitations: authenticator
+                .keyring()
+                .invites()
+                .values()
+                .filter(|invite| invite.expires_ms > now_ms())
+                .count(),
             refused: refusals.refused,
             ignored: refusals.ignored,
         })

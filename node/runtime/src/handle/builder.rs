@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, watch};
 use super::node::Node;
 use crate::{
     control::{Hello, PROTOCOL_VERSION},
-    core::{self, BookKeeper, DoorQueues, Doors, Heartbeat, Parts, check_site, check_tags},
+    core::{self, BookKeeper, Heartbeat, Parts, SubsystemQueues, Subsystems, check_site, check_tags},
     event_log::EventLog,
     meters::Meters,
     seeds,
@@ -414,7 +414,7 @@ impl Builder {
             listen,
             mdns: self.mdns,
             limits: Limits::default(),
-            door: admission.door.clone(),
+            authenticator: admission.authenticator.clone(),
         };
         let (host, host_events) = host::start(host_config, next_ports).map_err(|error| match error {
             HostError::Listen { address, reason } => BuildError::Listen { address: address.to_string(), reason },
@@ -490,8 +490,8 @@ impl Builder {
             // These keys bypass the shared verification cache: seals are numerous, and each node verifies them itself.
             keys: Arc::new(keys),
             bulk_pace: library_handle.pace(),
-            doors: Doors::new(library_handle, topics, incoming),
-            door_queues: DoorQueues { library: library_requests, topics: topics_requests },
+            subsystems: Subsystems::new(library_handle, topics, incoming),
+            subsystem_queues: SubsystemQueues { library: library_requests, topics: topics_requests },
             meters,
             problems,
             heartbeat: self.heartbeat,

@@ -1,7 +1,7 @@
 //! The keys with which a node starts: its own, those of its settings or its invitation, or else those of its user.
 
 use banyan_transport::{
-    host::{self, Door, Multiaddr},
+    host::{self, Authenticator, Multiaddr},
     keys::{self, KeySetting, KeyStore, UserKey},
 };
 use futures::future::join_all;
@@ -29,29 +29,34 @@ impl Builder {
         let mut store = KeyStore::new(self.data_dir.clone(), self.key_setting(), user_key);
         // Another name for the mesh does not make the node's data less private.
         let has_shared_key = past_peers != PastPeers::None;
-        let door = Door::new(store.load(has_shared_key)?, store);
+        let authenticator = Authenticator::new(store.load(has_shared_key)?, store);
         if let Some(token) = &self.invitation {
-            let joining = Joining { token, door: &door, data_dir: self.data_dir.as_deref(), is_open: self.is_open };
+            let joining = Joining {
+                token,
+                authenticator: &authenticator,
+                data_dir: self.data_dir.as_deref(),
+                is_open: self.is_open,
+            };
             joining.at_start(identity.seed, has_had_peers).await?;
             if self.data_dir.is_none() {
                 bootstraps.extend(joining.addresses());
             }
         }
-        let is_keyless = door.keyring().keys().is_empty();
+        let is_keyless = authenticator.keyring().keys().is_empty();
         if is_keyless && !self.is_open {
             // A new key would leave these nodes alone, while they look as if they were running well.
             if has_had_peers {
                 return Err(BuildError::NoKey(MissingKey::WasOpen));
             }
-            if !door.adopt_user_key(false)? {
+            if !authenticator.adopt_user_key(false)? {
                 if let Some(address) = self.bootstrap_elsewhere(bootstraps).await {
                     return Err(BuildError::NoKey(MissingKey::Bootstrap(address)));
                 }
-                door.adopt_user_key(true)?;
+                authenticator.adopt_user_key(true)?;
             }
         }
-        let is_new_mesh = door.is_key_generated() && !has_had_peers && self.invitation.is_none();
-        Ok(Admission { mesh: self.mesh.clone(), door, data_dir: self.data_dir.clone(), is_new_mesh })
+        let is_new_mesh = authenticator.is_key_generated() && !has_had_peers && self.invitation.is_none();
+        Ok(Admission { mesh: self.mesh.clone(), authenticator, data_dir: self.data_dir.clone(), is_new_mesh })
     }
 
     /// Checks the key file of the settings.

@@ -13,7 +13,7 @@ use banyan_proto::{
 };
 use banyan_system::{logging, platform::files::write_private, state_file::StateFile};
 use banyan_transport::{
-    host::{self, Door, Multiaddr, Protocol, RedeemError},
+    host::{self, Authenticator, Multiaddr, Protocol, RedeemError},
     keys::{self, KeyError, KeyFileError, KeySetting, KeyStore, UserKey},
 };
 
@@ -41,7 +41,8 @@ pub async fn join(token: &Token, data_dir: &Path) -> Result<bool, JoinError> {
     let user_key = UserKey::of_this_user(token.mesh.clone());
     let mut store = KeyStore::new(Some(data_dir.to_owned()), KeySetting::Unset, user_key);
     let keyring = store.load(has_had_peers).map_err(|error| unusable(error.to_string()))?;
-    let joining = Joining { token, door: &Door::new(keyring, store), data_dir: Some(data_dir), is_open: false };
+    let joining =
+        Joining { token, authenticator: &Authenticator::new(keyring, store), data_dir: Some(data_dir), is_open: false };
     joining.at_start(identity.seed, has_had_peers).await
 }
 
@@ -61,8 +62,13 @@ impl Node {
         if members.get(&token.inviter).is_some_and(|inviter| inviter.state == MemberState::Live) {
             return Ok(token.inviter);
         }
-        let is_open = admission.door.keyring().keys().is_empty();
-        let joining = Joining { token, door: &admission.door, data_dir: admission.data_dir.as_deref(), is_open };
+        let is_open = admission.authenticator.keyring().keys().is_empty();
+        let joining = Joining {
+            token,
+            authenticator: &admission.authenticator,
+            data_dir: admission.data_dir.as_deref(),
+            is_open,
+        };
         let key_before = joining.key_in_use();
         let has_moved = joining.redeem().await?;
         joining.record(key_before).map_err(JoinError::File)?;
@@ -80,7 +86,7 @@ impl Node {
 /// An invitation, and the node that is given it.
 pub(super) struct Joining<'a> {
     pub(super) token: &'a Token,
-    pub(super) door: &'a Door,
+    pub(super) authenticator: &'a Authenticator,
     pub(super) data_dir: Option<&'a Path>,
     /// Whether the node may run without a key.
     pub(super) is_open: bool,
@@ -120,11 +126,11 @@ impl Joining<'_> {
     }
 
     fn key_in_use(&self) -> Option<Fingerprint> {
-        self.door.keyring().keys().first().map(MeshKey::fingerprint)
+        self.authenticator.keyring().keys().first().map(MeshKey::fingerprint)
     }
 
     async fn redeem_if_refused(&self, seed: [u8; 32]) -> Result<bool, JoinError> {
-        let keyring = self.door.keyring().clone();
+        let keyring = self.authenticator.keyring().clone();
         if self.is_open || !keyring.keys().is_empty() {
             let is_admitted = host::is_admitted(seed, keyring, self.token, &self.addresses()).await;
             if is_admitted.map_err(|error| self.join_error(error))? {
@@ -157,10 +163,10 @@ impl Joining<'_> {
     /// Makes `key` the only key, unless the node accepts it already. If the node kept a key that the mesh has removed, it
     /// would let the holders of that key back in.
     fn take_key(&self, key: MeshKey) -> Result<bool, JoinError> {
-        if self.door.keyring().keys().contains(&key) {
+        if self.authenticator.keyring().keys().contains(&key) {
             return Ok(false);
         }
-        if self.door.has_removed(key.fingerprint()) {
+        if self.authenticator.has_removed(key.fingerprint()) {
             return Err(JoinError::RemovedKey(key.fingerprint()));
         }
         // In the new mesh, the former one's standing transfers would hand out files, and its withdrawals delete them.
@@ -171,7 +177,7 @@ impl Joining<'_> {
             *keyring = Keyring::from(key);
             Ok::<_, KeyringError>(())
         };
-        match self.door.change(replace) {
+        match self.authenticator.change(replace) {
             Err(KeyError::File(error)) => Err(error.into()),
             // Only `replace` could give another error.
             _ => Ok(true),

@@ -1,7 +1,7 @@
 //! Topics and questions on a real network and disk.
 //!
 //! The state machine is behind one lock. Programs and stream tasks take that lock directly, so no message passes through the
-//! core task. The core only supplies rows and links (`core/doors/topics.rs`).
+//! core task. The core only supplies rows and links (`core/subsystems/topics.rs`).
 
 mod handles;
 mod logs;

@@ -4,6 +4,7 @@
 //! task owns the swarm; a [`Host`] sends it commands through a bounded channel, and the task sends [`HostEvent`]s
 //! through a second one.
 
+mod authenticator;
 mod behaviour;
 mod certificate;
 mod circuit;
@@ -11,7 +12,6 @@ mod data;
 mod dial;
 mod dialing;
 mod discovery;
-mod door;
 mod handler;
 mod ids;
 mod intake;
@@ -52,8 +52,8 @@ use tokio::{
 
 use libp2p::metrics::Registry;
 
+pub use authenticator::{Authenticator, Refusals};
 pub use circuit::{Circuit, forwarder_of};
-pub use door::{Door, Refusals};
 pub use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
 pub use redeem::{RedeemError, is_admitted, redeem};
@@ -80,7 +80,7 @@ pub struct HostConfig {
     /// Limits on connections and streams.
     pub limits: Limits,
     /// The admission keys.
-    pub door: Door,
+    pub authenticator: Authenticator,
 }
 
 /// Omits the secret key.

@@ -16,7 +16,7 @@ use libp2p::{
 use tokio::time::timeout;
 
 use super::{
-    Door, door, ids, resolve,
+    Authenticator, authenticator, ids, resolve,
     transport::{self, Output, Refused},
 };
 use crate::keys::KeyStore;
@@ -38,7 +38,7 @@ pub enum RedeemError {
 /// Requests the mesh key from the inviting node. Returns `None` in an open mesh.
 pub async fn redeem(token: &Token, addresses: &[Multiaddr]) -> Result<Option<MeshKey>, RedeemError> {
     let mut inviter = Inviter::connect(&Keypair::generate_ed25519(), token, addresses).await?;
-    let handshake = door::redeem(&mut inviter.muxer, inviter.binding, token.id, &token.secret);
+    let handshake = authenticator::redeem(&mut inviter.muxer, inviter.binding, token.id, &token.secret);
     match within_timeout(handshake).await {
         Ok(key) => Ok(key),
         Err(error) if error.get_ref().is_some_and(|error| error.is::<NotAdmitted>()) => Err(RedeemError::Refused),
@@ -57,8 +57,8 @@ pub async fn is_admitted(
 ) -> Result<bool, RedeemError> {
     let identity = Keypair::ed25519_from_bytes(&mut seed).expect("any 32 bytes are an Ed25519 seed");
     let mut inviter = Inviter::connect(&identity, token, addresses).await?;
-    let door = Door::new(keys, KeyStore::default());
-    match within_timeout(door.dial(&mut inviter.muxer, inviter.binding)).await {
+    let authenticator = Authenticator::new(keys, KeyStore::default());
+    match within_timeout(authenticator.dial(&mut inviter.muxer, inviter.binding)).await {
         Ok(()) => {
             let _ = poll_fn(|cx| inviter.muxer.poll_close_unpin(cx)).await; // at most a second
             Ok(true)
@@ -99,7 +99,7 @@ impl Inviter {
         while let Some((dialled, address)) = dials.next().await {
             match dialled {
                 Ok((found, muxer)) if ids::from_libp2p(&found) == Some(token.inviter) => {
-                    let binding = door::binding(&token.mesh, me, token.inviter);
+                    let binding = authenticator::binding(&token.mesh, me, token.inviter);
                     return Ok(Self { muxer, binding, address, _transport: transport });
                 }
                 Ok(_) => failure = unreachable(&address, &"another node answered"),

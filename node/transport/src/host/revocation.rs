@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     HostConfig, Stream,
-    door::{self, Door},
+    authenticator::{self, Authenticator},
     handler::{Bulk, Reply},
     rechecks::{Action, PROOF_TIMEOUT, Rechecks},
     swarm::Driver,
@@ -35,7 +35,7 @@ type Answer = Option<(Dialing, [u8; ANSWER_BYTES])>;
 /// The swarm task's state for removals of keys.
 #[derive(Debug)]
 pub(super) struct Revocation {
-    door: Door,
+    authenticator: Authenticator,
     me: PeerId,
     mesh: MeshName,
     /// The established connections.
@@ -50,12 +50,12 @@ pub(super) struct Revocation {
 impl Revocation {
     pub(super) fn new(config: &HostConfig, me: PeerId) -> Self {
         Self {
-            door: config.door.clone(),
+            authenticator: config.authenticator.clone(),
             me,
             mesh: config.mesh.clone(),
             open: BTreeMap::new(),
             rechecks: Rechecks::default(),
-            removals: config.door.removals(),
+            removals: config.authenticator.removals(),
             exchanges: JoinSet::new(),
         }
     }
@@ -79,27 +79,28 @@ impl Revocation {
 
     /// Proves a key to `peer`, which has opened `stream` to ask for that.
     pub(super) fn on_request(&mut self, peer: PeerId, mut stream: Stream) {
-        let (door, binding) = (self.door.clone(), door::binding(&self.mesh, peer, self.me));
+        let (authenticator, binding) = (self.authenticator.clone(), authenticator::binding(&self.mesh, peer, self.me));
         self.exchanges.spawn(async move {
             // After a failure the peer asks again, or closes the connection.
-            let _ = timeout(PROOF_TIMEOUT, door.prove_key(&mut stream, binding)).await;
+            let _ = timeout(PROOF_TIMEOUT, authenticator.prove_key(&mut stream, binding)).await;
             None
         });
     }
 
     /// Verifies an answer. Its task does not do that, because another key may be removed before the result is handled.
     pub(super) fn on_answer(&mut self, connection: ConnectionId, answer: Answer) {
-        let is_proved = answer.is_some_and(|(dialing, answer)| dialing.answered(&answer, &self.door.keyring()).is_ok());
+        let is_proved =
+            answer.is_some_and(|(dialing, answer)| dialing.answered(&answer, &self.authenticator.keyring()).is_ok());
         self.rechecks.handle_outcome(Instant::now(), connection, is_proved);
     }
 
     /// Starts to ask for a proof. Returns the request for the stream, which is to be opened on `connection`.
     fn ask(&mut self, connection: ConnectionId, peer: PeerId) -> Reply {
         let (answer, opened) = oneshot::channel();
-        let (door, binding) = (self.door.clone(), door::binding(&self.mesh, self.me, peer));
+        let (authenticator, binding) = (self.authenticator.clone(), authenticator::binding(&self.mesh, self.me, peer));
         let exchange = async move {
             let mut stream: Stream = opened.await.ok().and_then(Result::ok)?;
-            door.request_proof(&mut stream, binding).await.ok()
+            authenticator.request_proof(&mut stream, binding).await.ok()
         };
         self.exchanges.spawn(async move { Some((connection, timeout(PROOF_TIMEOUT, exchange).await.unwrap_or(None))) });
         Reply { bulk: Bulk::Admission, answer }

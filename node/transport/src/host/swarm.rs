@@ -29,12 +29,12 @@ use tokio::{
 
 use super::{
     Command, DialFailure, HostConfig, HostError, HostEvent,
+    authenticator::{Authenticator, Refusals},
     behaviour::{self, Behaviour, BehaviourEvent},
     circuit::Circuits,
     data::DataConnections,
     dial::{DialId, Dials, OwnAddresses, Purpose},
     discovery::Discovery,
-    door::{Door, Refusals},
     handler::{Bulk, Event},
     ids::{self, Libp2pId},
     listen,
@@ -95,7 +95,7 @@ pub(super) struct Driver {
     /// The count of incoming connections whose handshake failed or timed out.
     failed_incoming: u64,
     accept_failures: Repeats,
-    door: Door,
+    authenticator: Authenticator,
     pub(super) revocation: Revocation,
     /// The time of the last warning about refused connections, and the refusal counts at that time.
     last_refusal_warning: (Option<Instant>, Refusals),
@@ -150,7 +150,7 @@ impl Driver {
             discovery,
             failed_incoming: 0,
             accept_failures: Repeats::default(),
-            door: config.door.clone(),
+            authenticator: config.authenticator.clone(),
             revocation: Revocation::new(config, me),
             last_refusal_warning: Default::default(),
             metrics: Metrics::new(registry),
@@ -218,8 +218,8 @@ impl Driver {
     /// not worth a line.
     fn warn_of_refusals(&mut self) {
         let neighbours = &self.discovery.neighbours;
-        self.door.note_neighbours(|peer| neighbours.addresses(&ids::to_libp2p(peer)).next().is_some());
-        let (now, refusals) = (Instant::now(), self.door.refusals());
+        self.authenticator.note_neighbours(|peer| neighbours.addresses(&ids::to_libp2p(peer)).next().is_some());
+        let (now, refusals) = (Instant::now(), self.authenticator.refusals());
         let (told, before) = self.last_refusal_warning;
         if refusals == before || told.is_some_and(|told| now < told + REFUSAL_WARNING_INTERVAL) {
             return;
@@ -229,7 +229,7 @@ impl Driver {
         let ignored = refusals.ignored - before.ignored;
         if refused == 0 {
             logging::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
-        } else if self.door.strangers().iter().any(|stranger| !stranger.is_neighbour) {
+        } else if self.authenticator.strangers().iter().any(|stranger| !stranger.is_neighbour) {
             logging::info!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
         }
     }

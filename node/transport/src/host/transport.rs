@@ -30,8 +30,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     HostConfig, HostError,
+    authenticator::{self, Authenticator},
     circuit::Circuits,
-    door::{self, Door},
     ids::{self, Libp2pId},
     intake::Intake,
     outflow::Outflow,
@@ -93,7 +93,7 @@ struct SourceError(#[source] io::Error);
 
 /// Builds the transport of a host.
 pub(super) fn build(identity: &Keypair, config: &HostConfig, circuits: Circuits) -> Result<Boxed<Output>, HostError> {
-    let (mesh, door) = (config.mesh.clone(), config.door.clone());
+    let (mesh, authenticator) = (config.mesh.clone(), config.authenticator.clone());
     let tls = tls(identity)?;
     let forwarded = circuits
         .map(|circuit, endpoint| Intake::new(circuit, endpoint.is_dialer().then_some(CIRCUIT_TIMEOUT)))
@@ -103,7 +103,7 @@ pub(super) fn build(identity: &Keypair, config: &HostConfig, circuits: Circuits)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
     let inner = OrTransport::new(forwarded, Shortlist::new(direct(identity, tls))).map(|output, _| output.into_inner());
     let inner = inner.boxed();
-    Ok(Checked { inner, me: identity.public().to_peer_id(), mesh, door }.boxed())
+    Ok(Checked { inner, me: identity.public().to_peer_id(), mesh, authenticator }.boxed())
 }
 
 /// Builds the authenticated transport, without the peer checks and the admission handshake.
@@ -152,7 +152,7 @@ struct Checked {
     inner: Boxed<Output>,
     me: Libp2pId,
     mesh: MeshName,
-    door: Door,
+    authenticator: Authenticator,
 }
 
 /// The remote peer, and the connection.
@@ -172,9 +172,9 @@ impl Checked {
     where
         F: Future<Output = io::Result<Output>> + Send + 'static,
     {
-        let (me, mesh, door) = (self.me, self.mesh.clone(), self.door.clone());
+        let (me, mesh, authenticator) = (self.me, self.mesh.clone(), self.authenticator.clone());
         let mine = ids::from_libp2p(&me).expect("this host has an Ed25519 key");
-        let own_door = door.clone();
+        let own_authenticator = authenticator.clone();
         let checked = async move {
             let deadline = Instant::now() + limit;
             let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, Refused::TimedOut);
@@ -188,8 +188,12 @@ impl Checked {
                     Direction::Dialled(Some(expected)) if expected != found => {
                         Err(io::Error::other(Refused::WrongPeer(peer)))
                     }
-                    Direction::Dialled(_) => door.dial(&mut muxer, door::binding(&mesh, mine, peer)).await,
-                    Direction::Accepted(_) => door.listen(&mut muxer, door::binding(&mesh, peer, mine)).await,
+                    Direction::Dialled(_) => {
+                        authenticator.dial(&mut muxer, authenticator::binding(&mesh, mine, peer)).await
+                    }
+                    Direction::Accepted(_) => {
+                        authenticator.listen(&mut muxer, authenticator::binding(&mesh, peer, mine)).await
+                    }
                 }
             };
             // The remote has completed TLS, so a timeout here is not caused by a firewall or a dead host.
@@ -199,7 +203,7 @@ impl Checked {
         async move {
             let checked = checked.await;
             if let Direction::Accepted(Some(host)) = way {
-                own_door.record_outcome(host, checked.is_ok());
+                own_authenticator.record_outcome(host, checked.is_ok());
             }
             checked
         }
@@ -216,7 +220,7 @@ impl Checked {
             Protocol::Ip6(host) => Some(IpAddr::from(host)),
             _ => None,
         });
-        match self.door.allows_incoming(host) {
+        match self.authenticator.allows_incoming(host) {
             true => self.check(connecting, Direction::Accepted(host), HANDSHAKE_TIMEOUT),
             false => std::future::ready(Err(io::Error::other(Refused::Ignored))).boxed(),
         }

@@ -9,7 +9,7 @@ use banyan_testkit::seeds;
 use tempfile::TempDir;
 
 use super::*;
-use crate::host::Door;
+use crate::host::Authenticator;
 
 const INVITE: Invite = Invite { secret: [255; 32], expires_ms: u64::MAX, uses: 10_000 };
 
@@ -34,22 +34,22 @@ impl Home {
     }
 
     /// Starts the node with the data directory `name`, of which `lab` is the default one.
-    fn try_start(&self, name: &str, setting: KeySetting, has_had_peers: bool) -> Result<Door, LoadError> {
+    fn try_start(&self, name: &str, setting: KeySetting, has_had_peers: bool) -> Result<Authenticator, LoadError> {
         fs::create_dir_all(self.path(name)).expect("created");
         let user_key = UserKey::in_folder(self.0.path().to_owned(), MeshName::new("lab").expect("a name"));
         let mut store = KeyStore::new(Some(self.path(name)), setting, user_key);
-        Ok(Door::new(store.load(has_had_peers)?, store))
+        Ok(Authenticator::new(store.load(has_had_peers)?, store))
     }
 
-    fn start(&self, setting: KeySetting) -> Door {
+    fn start(&self, setting: KeySetting) -> Authenticator {
         self.try_start("node", setting, true).expect("it starts")
     }
 
     /// Starts a new node without settings.
-    fn start_new(&self, name: &str) -> Door {
-        let door = self.try_start(name, KeySetting::Unset, false).expect("it starts");
-        assert_eq!(door.adopt_user_key(true), Ok(true));
-        door
+    fn start_new(&self, name: &str) -> Authenticator {
+        let authenticator = self.try_start(name, KeySetting::Unset, false).expect("it starts");
+        assert_eq!(authenticator.adopt_user_key(true), Ok(true));
+        authenticator
     }
 
     fn write_own(&self, content: &[u8]) {
@@ -58,25 +58,25 @@ impl Home {
     }
 }
 
-fn keys_of(door: &Door) -> Vec<MeshKey> {
-    door.keyring().keys().to_vec()
+fn keys_of(authenticator: &Authenticator) -> Vec<MeshKey> {
+    authenticator.keyring().keys().to_vec()
 }
 
-fn rotate(door: &Door, new: MeshKey) {
-    let old = keys_of(door)[0].fingerprint();
-    door.change(|keyring| keyring.install(new.clone())).expect("room");
-    door.change(|keyring| keyring.select(new.fingerprint())).expect("accepted");
-    door.change(|keyring| keyring.remove(old)).expect("not in use");
+fn rotate(authenticator: &Authenticator, new: MeshKey) {
+    let old = keys_of(authenticator)[0].fingerprint();
+    authenticator.change(|keyring| keyring.install(new.clone())).expect("room");
+    authenticator.change(|keyring| keyring.select(new.fingerprint())).expect("accepted");
+    authenticator.change(|keyring| keyring.remove(old)).expect("not in use");
 }
 
 #[test]
 fn a_keyring_comes_back_and_only_its_owner_can_read_it() {
     let home = Home::new();
     assert!(home.try_start("node", KeySetting::File(home.path("missing")), false).is_err());
-    let door = home.start(KeySetting::Keys(ring(&[1, 2])));
-    door.change(|keyring| keyring.select(key(2).fingerprint())).expect("accepted");
-    door.change(|keyring| keyring.invite([1; 8], INVITE, 0)).expect("room");
-    assert_eq!(*home.start(KeySetting::Unset).keyring(), *door.keyring());
+    let authenticator = home.start(KeySetting::Keys(ring(&[1, 2])));
+    authenticator.change(|keyring| keyring.select(key(2).fingerprint())).expect("accepted");
+    authenticator.change(|keyring| keyring.invite([1; 8], INVITE, 0)).expect("room");
+    assert_eq!(*home.start(KeySetting::Unset).keyring(), *authenticator.keyring());
     for name in ["node/mesh.key", "node/invites"] {
         assert!(is_private(&home.path(name)), "{name}");
     }
@@ -114,21 +114,21 @@ fn a_changed_key_file_is_taken_up_and_a_missing_or_broken_one_changes_nothing() 
     let home = Home::new();
     let path = home.path("given.key");
     save_keys(&path, &ring(&[1])).expect("written");
-    let door = home.start(KeySetting::File(path.clone()));
-    door.change(|keyring| keyring.install(key(9))).expect("room");
-    door.change(|keyring| keyring.invite([1; 8], INVITE, 0)).expect("room");
+    let authenticator = home.start(KeySetting::File(path.clone()));
+    authenticator.change(|keyring| keyring.install(key(9))).expect("room");
+    authenticator.change(|keyring| keyring.invite([1; 8], INVITE, 0)).expect("room");
     assert_eq!(load_keys(&path), Ok(ring(&[1, 9])), "a writable file is kept up to date");
-    assert_eq!(door.reload(), Ok(false));
+    assert_eq!(authenticator.reload(), Ok(false));
 
     save_keys(&path, &ring(&[1, 9, 2])).expect("written");
-    assert_eq!(door.reload(), Ok(true));
+    assert_eq!(authenticator.reload(), Ok(true));
     write_private(&path, b"broken").expect("written");
-    assert!(door.reload().is_err());
+    assert!(authenticator.reload().is_err());
     fs::remove_file(&path).expect("removed");
-    assert_eq!(door.reload(), Ok(false));
-    assert_eq!(door.keyring().invites().len(), 1);
-    for door in [door, home.start(KeySetting::Unset)] {
-        assert_eq!(keys_of(&door), ring(&[1, 9, 2]).keys());
+    assert_eq!(authenticator.reload(), Ok(false));
+    assert_eq!(authenticator.keyring().invites().len(), 1);
+    for authenticator in [authenticator, home.start(KeySetting::Unset)] {
+        assert_eq!(keys_of(&authenticator), ring(&[1, 9, 2]).keys());
     }
 }
 
@@ -150,32 +150,34 @@ fn no_order_of_settings_and_commands_opens_a_node_or_brings_a_removed_key_back()
     for seed in seeds(0..20) {
         let (home, mut rng) = (Home::new(), fastrand::Rng::with_seed(seed));
         let (file, mut removed) = (home.path("given.key"), Vec::new());
-        let mut door = home.start(KeySetting::Keys(ring(&[0])));
+        let mut authenticator = home.start(KeySetting::Keys(ring(&[0])));
         for _ in 0..40 {
             let (one, mut some) = (key(rng.u8(..4)), vec![0, 1, 2, 3]);
             rng.shuffle(&mut some);
             some.truncate(rng.usize(1..4));
             match rng.u8(..8) {
-                0 if door.change(|keyring| keyring.install(one.clone())).is_ok() => removed.retain(|key| *key != one),
-                1 => drop(door.change(|keyring| keyring.select(one.fingerprint()))),
-                2 if door.change(|keyring| keyring.remove(one.fingerprint())).is_ok() => removed.push(one),
-                3 => door = home.start(KeySetting::Keys(ring(&some))),
+                0 if authenticator.change(|keyring| keyring.install(one.clone())).is_ok() => {
+                    removed.retain(|key| *key != one)
+                }
+                1 => drop(authenticator.change(|keyring| keyring.select(one.fingerprint()))),
+                2 if authenticator.change(|keyring| keyring.remove(one.fingerprint())).is_ok() => removed.push(one),
+                3 => authenticator = home.start(KeySetting::Keys(ring(&some))),
                 4 => {
                     save_keys(&file, &ring(&some)).expect("written");
-                    door = home.start(KeySetting::File(file.clone()));
+                    authenticator = home.start(KeySetting::File(file.clone()));
                 }
                 5 => {
                     save_keys(&file, &ring(&some)).expect("written");
-                    door.reload().expect("it is read");
+                    authenticator.reload().expect("it is read");
                 }
-                6 => door = home.try_start("node", KeySetting::Open, false).unwrap_or(door),
+                6 => authenticator = home.try_start("node", KeySetting::Open, false).unwrap_or(authenticator),
                 _ => {
-                    let before = keys_of(&door);
-                    door = home.start(KeySetting::Unset);
-                    assert_eq!(keys_of(&door), before);
+                    let before = keys_of(&authenticator);
+                    authenticator = home.start(KeySetting::Unset);
+                    assert_eq!(keys_of(&authenticator), before);
                 }
             }
-            let keys = keys_of(&door);
+            let keys = keys_of(&authenticator);
             assert!(!keys.is_empty() && !keys.iter().any(|key| removed.contains(key)), "{keys:?}, {removed:?}");
         }
     }
@@ -186,9 +188,9 @@ fn open_takes_away_only_a_generated_key_that_no_peer_has_seen() {
     let home = Home::new();
     home.start_new("node");
     assert!(matches!(home.try_start("node", KeySetting::Open, true), Err(LoadError::Private(_))));
-    let door = home.try_start("node", KeySetting::Open, false).expect("it starts");
-    assert_eq!(keys_of(&door), []);
-    door.change(|keyring| keyring.install(key(1))).expect("room");
+    let authenticator = home.try_start("node", KeySetting::Open, false).expect("it starts");
+    assert_eq!(keys_of(&authenticator), []);
+    authenticator.change(|keyring| keyring.install(key(1))).expect("room");
     assert_eq!(keys_of(&home.start(KeySetting::Open)), [key(1)], "the setting has not changed");
 }
 
@@ -197,16 +199,21 @@ fn a_users_nodes_share_one_key_and_follow_the_default_node() {
     let home = Home::new();
     let keyless = home.try_start("keyless", KeySetting::Unset, false).expect("it starts");
     assert_eq!(keyless.adopt_user_key(false), Ok(false));
-    let doors: Vec<Door> = std::thread::scope(|scope| {
+    let authenticators: Vec<Authenticator> = std::thread::scope(|scope| {
         let home = &home;
         let starting: Vec<_> = (0..8).map(|n| scope.spawn(move || home.start_new(&n.to_string()))).collect();
         starting.into_iter().map(|thread| thread.join().expect("it starts")).collect()
     });
-    assert!(doors.iter().all(|door| keys_of(door) == keys_of(&doors[0]) && door.is_key_generated()));
-    assert_ne!(keys_of(&Home::new().start_new("node")), keys_of(&doors[0]));
+    assert!(
+        authenticators
+            .iter()
+            .all(|authenticator| keys_of(authenticator) == keys_of(&authenticators[0])
+                && authenticator.is_key_generated())
+    );
+    assert_ne!(keys_of(&Home::new().start_new("node")), keys_of(&authenticators[0]));
     assert!(is_private(&home.path("lab.key")));
 
-    rotate(&doors[0], key(1));
+    rotate(&authenticators[0], key(1));
     assert_eq!(keys_of(&home.start_new("later")), [key(1)], "no new node gets a removed key");
     home.try_start("lab", KeySetting::Keys(ring(&[2])), false).expect("it starts");
     assert_eq!(keys_of(&home.start_new("last")), [key(2)]);
@@ -218,10 +225,10 @@ fn no_new_node_gets_a_key_that_an_edit_has_removed() {
         let home = Home::new();
         let (generated, path) = (keys_of(&home.start_new("node")).remove(0), home.path("given.key"));
         save_keys(&path, &Keyring::new([generated, key(2)]).expect("few keys")).expect("written");
-        let door = home.start(KeySetting::File(path.clone()));
+        let authenticator = home.start(KeySetting::File(path.clone()));
         save_keys(&path, &ring(&[2])).expect("written");
         if is_running {
-            assert_eq!(door.reload(), Ok(true));
+            assert_eq!(authenticator.reload(), Ok(true));
         } else {
             home.start(KeySetting::File(path));
         }
@@ -249,15 +256,15 @@ fn an_edited_key_file_ends_invitations_for_good_unless_keys_were_only_added() {
         for is_running in [false, true] {
             let home = Home::new();
             home.write_own(ring(&[1, 2]).to_text().as_bytes());
-            let mut door = home.start(KeySetting::Unset);
-            door.change(|keyring| keyring.invite([1; 8], INVITE, 0)).expect("room");
+            let mut authenticator = home.start(KeySetting::Unset);
+            authenticator.change(|keyring| keyring.invite([1; 8], INVITE, 0)).expect("room");
             home.write_own(ring(edited).to_text().as_bytes());
             if is_running {
-                door.reload().expect("it is read");
+                authenticator.reload().expect("it is read");
             } else {
-                door = home.start(KeySetting::Unset);
+                authenticator = home.start(KeySetting::Unset);
             }
-            assert_eq!(door.keyring().invites().len(), kept, "{edited:?}");
+            assert_eq!(authenticator.keyring().invites().len(), kept, "{edited:?}");
             if kept == 0 {
                 home.write_own(ring(&[1, 2]).to_text().as_bytes());
                 assert!(home.start(KeySetting::Unset).keyring().invites().is_empty(), "{edited:?} was undone");
@@ -280,8 +287,10 @@ fn invitations_of_an_older_version_hold_until_the_next_change() {
 #[test]
 fn the_largest_keyring_is_read_again() {
     let home = Home::new();
-    let door = home.start(KeySetting::Keys(ring(&[1, 2, 3, 4, 5, 6, 7, 8])));
+    let authenticator = home.start(KeySetting::Keys(ring(&[1, 2, 3, 4, 5, 6, 7, 8])));
     let id = |number| [255, 255, 255, 255, 255, 255, 255, number];
-    door.change(|keyring| (0..=255).try_for_each(|number| keyring.invite(id(number), INVITE, 0))).expect("room");
-    assert_eq!(*home.start(KeySetting::Unset).keyring(), *door.keyring());
+    authenticator
+        .change(|keyring| (0..=255).try_for_each(|number| keyring.invite(id(number), INVITE, 0)))
+        .expect("room");
+    assert_eq!(*home.start(KeySetting::Unset).keyring(), *authenticator.keyring());
 }

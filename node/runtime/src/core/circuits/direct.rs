@@ -91,7 +91,7 @@ impl Core {
     }
 
     pub(super) fn on_direct_due(&mut self, peer: PeerId) {
-        if !self.doors.needs_same_link(&peer) {
+        if !self.subsystems.needs_same_link(&peer) {
             self.dial_on_trial(peer);
         }
     }

@@ -65,7 +65,7 @@ impl Core {
         self.forget_overdue(now);
         self.note_place(now);
         self.note_bootstrap_members();
-        let is_excused = self.evidence.place.has_moved() || self.doors.has_woken_within(WAKING);
+        let is_excused = self.evidence.place.has_moved() || self.subsystems.has_woken_within(WAKING);
         if is_excused {
             self.roster.excuse_losses();
         }

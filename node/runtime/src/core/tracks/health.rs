@@ -118,7 +118,7 @@ impl Core {
         }
         let is_skipping = !local.wants_every_object();
         // A machine that has slept goes on with the newest objects, as a live track should. It is back like after a restart.
-        if is_skipping && self.doors.has_woken_within(RESTART) {
+        if is_skipping && self.subsystems.has_woken_within(RESTART) {
             return;
         }
         let lately = local.health.missed(now).saturating_add(objects);

@@ -1,4 +1,4 @@
-//! The door, on real connections.
+//! The authenticator, on real connections.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use tokio::net::TcpStream;
 use super::{super::RedeemError, *};
 use crate::keys::KeyStore;
 
-fn door(keys: &[u8]) -> Door {
+fn authenticator(keys: &[u8]) -> Authenticator {
     let keyring = Keyring::new(keys.iter().map(|byte| MeshKey::from_bytes([*byte; 32]))).expect("few keys");
-    Door::new(keyring, KeyStore::default())
+    Authenticator::new(keyring, KeyStore::default())
 }
 
 async fn host(keys: &[u8], listen: &[&str]) -> Test {
-    Test::behind(door(keys), listen, "lab", Limits::default()).await
+    Test::behind(authenticator(keys), listen, "lab", Limits::default()).await
 }
 
 #[tokio::test]
 async fn members_link_and_others_are_refused_and_counted() {
     for listen in [TCP, QUIC] {
-        let admission = door(&[1]);
+        let admission = authenticator(&[1]);
         let mut b = Test::behind(admission.clone(), &[listen], "lab", Limits::default()).await;
         for keys in [&[][..], &[2], &[2, 3]] {
             let mut stranger = host(keys, &[]).await;
@@ -49,19 +49,19 @@ async fn members_link_and_others_are_refused_and_counted() {
 
 #[tokio::test]
 async fn a_key_is_changed_under_running_hosts() {
-    let (at_a, at_b) = (door(&[1]), door(&[1]));
+    let (at_a, at_b) = (authenticator(&[1]), authenticator(&[1]));
     let mut a = Test::behind(at_a.clone(), &[], "lab", Limits::default()).await;
     let mut b = Test::behind(at_b.clone(), &[TCP], "lab", Limits::default()).await;
     let (old, new) = (MeshKey::from_bytes([1; 32]), MeshKey::from_bytes([2; 32]));
     let (was, is) = (old.fingerprint(), new.fingerprint());
-    for door in [&at_a, &at_b] {
-        door.keyring().install(new.clone()).expect("room");
+    for authenticator in [&at_a, &at_b] {
+        authenticator.keyring().install(new.clone()).expect("room");
         linked(&mut a, &mut b).await;
         a.host.disconnect(b.id());
         b.link_closed().await;
     }
-    for door in [&at_b, &at_a] {
-        door.keyring().select(is).expect("accepted");
+    for authenticator in [&at_b, &at_a] {
+        authenticator.keyring().select(is).expect("accepted");
         linked(&mut a, &mut b).await;
         a.host.disconnect(b.id());
         b.link_closed().await;
@@ -103,7 +103,7 @@ async fn a_stranger_learns_nothing() {
 #[tokio::test]
 async fn an_invitation_brings_the_key_as_often_as_it_says() {
     for (listen, keys) in [(TCP, &[1][..]), (QUIC, &[1]), (TCP, &[])] {
-        let admission = door(keys);
+        let admission = authenticator(keys);
         let b = Test::behind(admission.clone(), &[listen], "lab", Limits::default()).await;
         let invite = Invite { secret: [2; 32], expires_ms: u64::MAX, uses: 1 };
         admission.change(|keyring| keyring.invite([3; 8], invite, 0)).expect("room");
@@ -117,7 +117,7 @@ async fn an_invitation_brings_the_key_as_often_as_it_says() {
 
 #[tokio::test]
 async fn a_host_that_storms_is_not_heard_and_others_are() {
-    let admission = door(&[1]);
+    let admission = authenticator(&[1]);
     let mut b = Test::behind(admission.clone(), &[TCP], "lab", Limits::default()).await;
     let port = port(&b.addresses[0]);
     within(async {
@@ -160,7 +160,7 @@ async fn another_libp2p_program_is_not_taken_for_a_silent_host() {
 
 #[tokio::test]
 async fn a_dial_for_the_former_owner_of_an_address_is_no_refusal() {
-    let admission = door(&[1]);
+    let admission = authenticator(&[1]);
     let mut b = Test::behind(admission.clone(), &[TCP], "lab", Limits::default()).await;
     let mut a = host(&[1], &[]).await;
     for _ in 0..4 {
@@ -201,8 +201,8 @@ async fn leave_after_the_answer(keys: &[u8], listener: &Test) {
     let dialling = transport.dial(listener.addresses[0].clone(), options).expect("it is dialled");
     let (_, mut muxer) = within(dialling).await.expect("it connects");
     let mut stream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.expect("a stream");
-    let binding = super::super::door::binding(&"lab".parse().expect("a name"), listener.id(), listener.id());
-    let nonce = banyan_proto::hinting_nonce([7; 32], &door(keys).keyring());
+    let binding = super::super::authenticator::binding(&"lab".parse().expect("a name"), listener.id(), listener.id());
+    let nonce = banyan_proto::hinting_nonce([7; 32], &authenticator(keys).keyring());
     let (_, hello) = banyan_proto::admission::Dialing::new(binding, nonce, None);
     let exchange = async {
         stream.write_all(&hello).await?;
@@ -215,9 +215,9 @@ async fn leave_after_the_answer(keys: &[u8], listener: &Test) {
     }
 }
 
-async fn until_refused(door: &Door) {
+async fn until_refused(authenticator: &Authenticator) {
     within(async {
-        while door.refusals().refused == 0 {
+        while authenticator.refusals().refused == 0 {
             tokio::task::yield_now().await;
         }
     })
@@ -226,7 +226,7 @@ async fn until_refused(door: &Door) {
 
 #[tokio::test]
 async fn a_member_that_vanishes_in_the_handshake_is_no_refusal_but_a_dialer_without_the_key_is() {
-    let admission = door(&[1]);
+    let admission = authenticator(&[1]);
     let mut b = Test::behind(admission.clone(), &[TCP], "lab", Limits::default()).await;
     leave_after_the_answer(&[1], &b).await;
     linked(&mut host(&[1], &[]).await, &mut b).await;
@@ -240,13 +240,14 @@ async fn a_member_that_vanishes_in_the_handshake_is_no_refusal_but_a_dialer_with
 #[tokio::test]
 async fn both_ends_count_another_mesh_that_has_the_same_key() {
     for listen in [TCP, QUIC] {
-        let (at_a, at_b) = (door(&[1]), door(&[1]));
+        let (at_a, at_b) = (authenticator(&[1]), authenticator(&[1]));
         let mut a = Test::behind(at_a.clone(), &[], "stage", Limits::default()).await;
         let b = Test::behind(at_b.clone(), &[listen], "lab", Limits::default()).await;
         a.dial(None, &b.addresses);
         assert_eq!(a.failure().await, DialFailure::NotThisMesh);
         until_refused(&at_b).await;
-        let seen = [at_a, at_b].map(|door| door.strangers().pop().map(|it| (it.peer, it.was_dialled)));
+        let seen =
+            [at_a, at_b].map(|authenticator| authenticator.strangers().pop().map(|it| (it.peer, it.was_dialled)));
         assert_eq!(seen, [Some((b.id(), true)), Some((a.id(), false))]);
     }
 }

@@ -11,19 +11,19 @@ fn key(byte: u8) -> MeshKey {
     MeshKey::from_bytes([byte; 32])
 }
 
-fn door(keys: &[u8]) -> Door {
-    Door::new(Keyring::new(keys.iter().copied().map(key)).expect("few keys"), KeyStore::default())
+fn authenticator(keys: &[u8]) -> Authenticator {
+    Authenticator::new(Keyring::new(keys.iter().copied().map(key)).expect("few keys"), KeyStore::default())
 }
 
-async fn host(door: Door, listen: &[&str]) -> Test {
-    Test::behind(door, listen, "lab", Limits::default()).await
+async fn host(authenticator: Authenticator, listen: &[&str]) -> Test {
+    Test::behind(authenticator, listen, "lab", Limits::default()).await
 }
 
 /// Installs and uses key 2, and removes key 1.
-fn rotate(door: &Door) {
-    door.change(|keyring| keyring.install(key(2))).expect("room");
-    door.change(|keyring| keyring.select(key(2).fingerprint())).expect("accepted");
-    door.change(|keyring| keyring.remove(key(1).fingerprint())).expect("no longer in use");
+fn rotate(authenticator: &Authenticator) {
+    authenticator.change(|keyring| keyring.install(key(2))).expect("room");
+    authenticator.change(|keyring| keyring.select(key(2).fingerprint())).expect("accepted");
+    authenticator.change(|keyring| keyring.remove(key(1).fingerprint())).expect("no longer in use");
 }
 
 async fn ends(stream: &mut Stream) {
@@ -58,13 +58,13 @@ async fn connect_in_every_way(a: &mut Test, b: &mut Test, tunnel: &mut (Test, Te
 #[tokio::test]
 async fn every_connection_of_a_removed_key_ends_and_those_of_members_go_on() {
     let mut tunnel = (Test::start(&[]).await, Test::start(&[TCP]).await);
-    let (at_server, at_member) = (door(&[1]), door(&[1]));
+    let (at_server, at_member) = (authenticator(&[1]), authenticator(&[1]));
     let mut server = host(at_server.clone(), &[TCP, QUIC]).await;
-    let (mut member, mut laptop) = (host(at_member.clone(), &[]).await, host(door(&[1]), &[]).await);
+    let (mut member, mut laptop) = (host(at_member.clone(), &[]).await, host(authenticator(&[1]), &[]).await);
     let mut kept = connect_in_every_way(&mut member, &mut server, &mut tunnel).await;
     let mut revoked = connect_in_every_way(&mut laptop, &mut server, &mut tunnel).await;
     // The end of a link takes the peer's data connections along, so one peer has no link.
-    let reader = host(door(&[1]), &[]).await;
+    let reader = host(authenticator(&[1]), &[]).await;
     let mut unlinked = within(reader.host.open_data(server.id(), server.addresses.clone())).await.expect("opened");
     let unlinked_at_server = pass_new(&mut unlinked, &mut server).await;
     revoked.push((unlinked, unlinked_at_server));
@@ -84,8 +84,8 @@ async fn every_connection_of_a_removed_key_ends_and_those_of_members_go_on() {
 
 #[tokio::test]
 async fn the_first_key_of_an_open_mesh_ends_the_connections_without_it() {
-    let at_server = door(&[]);
-    let (mut server, mut stranger) = (host(at_server.clone(), &[TCP]).await, host(door(&[]), &[]).await);
+    let at_server = authenticator(&[]);
+    let (mut server, mut stranger) = (host(at_server.clone(), &[TCP]).await, host(authenticator(&[]), &[]).await);
     let (_there, mut here) = linked(&mut stranger, &mut server).await;
     at_server.change(|keyring| keyring.install(key(1))).expect("room");
     ends(&mut here.stream).await;
@@ -93,12 +93,12 @@ async fn the_first_key_of_an_open_mesh_ends_the_connections_without_it() {
 
 #[test]
 fn invitations_end_when_another_key_is_used_or_one_is_removed() {
-    let door = door(&[]);
+    let authenticator = authenticator(&[]);
     let invite = Invite { secret: [2; 32], expires_ms: u64::MAX, uses: 9 };
     let survives = |change: &dyn Fn(&mut Keyring) -> _| {
-        door.change(|keyring| keyring.invite([3; 8], invite, 0)).expect("room");
-        door.change(change).expect("it is allowed");
-        door.keyring().invited([3; 8], 0).is_some()
+        authenticator.change(|keyring| keyring.invite([3; 8], invite, 0)).expect("room");
+        authenticator.change(change).expect("it is allowed");
+        authenticator.keyring().invited([3; 8], 0).is_some()
     };
     assert!(!survives(&|keyring| keyring.install(key(1))), "the mesh was open");
     assert!(survives(&|keyring| keyring.install(key(2))));

@@ -1,4 +1,4 @@
-//! Admission control (the *door*). It runs the handshake on the first stream of each connection, and rate-limits hosts
+//! Admission control (the *authenticator*). It runs the handshake on the first stream of each connection, and rate-limits hosts
 //! that fail the handshake. The rules are in [`banyan_proto::admission`].
 
 use std::{
@@ -41,7 +41,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// After a key is removed, the host closes every connection that does not prove one of the remaining keys within 5 s.
 #[derive(Debug, Clone, Default)]
-pub struct Door(Arc<Shared>);
+pub struct Authenticator(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -65,8 +65,8 @@ pub struct Refusals {
     pub ignored: u64,
 }
 
-impl Door {
-    /// Creates a door that admits peers with a key or an invitation from `keyring`. Changes are saved to `store`.
+impl Authenticator {
+    /// Creates an authenticator that admits peers with a key or an invitation from `keyring`. Changes are saved to `store`.
     #[must_use]
     pub fn new(keyring: Keyring, store: KeyStore) -> Self {
         Self(Arc::new(Shared { keyring: Mutex::new(keyring), store: Mutex::new(store), ..Shared::default() }))
@@ -215,7 +215,7 @@ impl Door {
         Ok((dialing, exchange_hello(stream, &hello).await?))
     }
 
-    /// Answers a [`Door::request_proof`].
+    /// Answers a [`Authenticator::request_proof`].
     pub(super) async fn prove_key(&self, stream: &mut Stream, binding: Binding) -> io::Result<()> {
         let mut hello = [0; HELLO_BYTES];
         stream.read_exact(&mut hello).await?;

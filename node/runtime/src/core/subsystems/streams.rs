@@ -15,7 +15,7 @@ use banyan_system::logging;
 use banyan_transport::host::Stream;
 use tokio::{sync::oneshot, task::AbortHandle, time::timeout};
 
-use super::DoorInput;
+use super::SubsystemInput;
 use crate::{
     core::{Core, FromTask, Request, holds::Holder},
     streams::{
@@ -42,13 +42,13 @@ pub(crate) enum SessionInput {
 
 impl From<SessionInput> for Request {
     fn from(input: SessionInput) -> Self {
-        Self::Door(Box::new(DoorInput::Streams(input)))
+        Self::Door(Box::new(SubsystemInput::Streams(input)))
     }
 }
 
 impl From<SessionInput> for FromTask {
     fn from(input: SessionInput) -> Self {
-        Self::Door(Box::new(DoorInput::Streams(input)))
+        Self::Door(Box::new(SubsystemInput::Streams(input)))
     }
 }
 
@@ -148,7 +148,7 @@ impl Core {
 
     /// Replies with the session to `peer`, establishing the link and the session first if needed.
     fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
-        if let Some(live) = self.doors.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
+        if let Some(live) = self.subsystems.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
             let _ = reply.send(Ok(Arc::clone(&live.session)));
             return;
         }
@@ -161,8 +161,8 @@ impl Core {
     }
 
     fn peer_streams(&mut self, peer: PeerId) -> &mut PeerStreams {
-        self.doors.sessions.next_tick.get_or_insert(Instant::now() + TICK);
-        self.doors.sessions.peers.entry(peer).or_default()
+        self.subsystems.sessions.next_tick.get_or_insert(Instant::now() + TICK);
+        self.subsystems.sessions.peers.entry(peer).or_default()
     }
 
     /// Opens a session if this node has the smaller id; otherwise asks `peer` to open it.
@@ -180,8 +180,8 @@ impl Core {
         }
         let addresses = self.addresses_of(&peer);
         let (host, tasks) = (self.host.clone(), self.tasks.clone());
-        let id = (self.mesh.incarnation(), self.doors.sessions.next_number);
-        self.doors.sessions.next_number += 1;
+        let id = (self.mesh.incarnation(), self.subsystems.sessions.next_number);
+        self.subsystems.sessions.next_number += 1;
         let opening = banyan_system::spawn(async move {
             let open = async {
                 let mut stream = host.open_streams(peer, addresses).await.map_err(|error| error.to_string())?;
@@ -250,7 +250,7 @@ impl Core {
             return;
         };
         let (activity, tasks) = (Arc::clone(&link.activity), self.tasks.clone());
-        let session = Session::new(peer, Arc::clone(&self.doors.sessions.incoming));
+        let session = Session::new(peer, Arc::clone(&self.subsystems.sessions.incoming));
         let carried = Arc::clone(&session);
         let task = banyan_system::spawn(async move {
             let reason = task::run(&carried, stream, &activity).await.to_string();
@@ -267,7 +267,7 @@ impl Core {
     }
 
     fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {
-        let Some(streams) = self.doors.sessions.peers.get_mut(&peer) else { return };
+        let Some(streams) = self.subsystems.sessions.peers.get_mut(&peer) else { return };
         if streams.live.take_if(|live| live.id == id).is_some() {
             logging::debug!(%peer, reason, "streams ended");
             if streams.peer_requested || !streams.waiting.is_empty() {
@@ -279,7 +279,7 @@ impl Core {
     // --- Links ---------------------------------------------------------------------------------
 
     pub(super) fn on_streams_link_up(&mut self, peer: PeerId) {
-        let Some(streams) = self.doors.sessions.peers.get_mut(&peer) else { return };
+        let Some(streams) = self.subsystems.sessions.peers.get_mut(&peer) else { return };
         let waits = !streams.waiting.is_empty();
         if let Some((id, stream)) = streams.parked.take() {
             self.run_session(peer, id, stream);
@@ -290,10 +290,10 @@ impl Core {
 
     /// Holds the links of the sessions that are in use, and releases the others.
     pub(super) fn tend_sessions(&mut self, now: Instant) {
-        for streams in self.doors.sessions.peers.values_mut() {
+        for streams in self.subsystems.sessions.peers.values_mut() {
             streams.waiting.retain(|reply| !reply.is_closed());
         }
-        let needed = self.doors.sessions.peers.iter().map(|(peer, streams)| (*peer, streams.is_needed()));
+        let needed = self.subsystems.sessions.peers.iter().map(|(peer, streams)| (*peer, streams.is_needed()));
         for (peer, needed) in needed.collect::<Vec<_>>() {
             if needed {
                 self.hold_link(peer, Holder::Streams);
@@ -303,7 +303,7 @@ impl Core {
         }
         // Forget the peers that have no link and no remaining user.
         let links = &self.links;
-        self.doors.sessions.peers.retain(|peer, streams| links.contains_key(peer) || streams.is_needed());
-        self.doors.sessions.next_tick = (!self.doors.sessions.peers.is_empty()).then(|| now + TICK);
+        self.subsystems.sessions.peers.retain(|peer, streams| links.contains_key(peer) || streams.is_needed());
+        self.subsystems.sessions.next_tick = (!self.subsystems.sessions.peers.is_empty()).then(|| now + TICK);
     }
 }

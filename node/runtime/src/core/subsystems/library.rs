@@ -69,6 +69,6 @@ impl Core {
             logging::debug!(%peer, "refused a stream of the library");
             return;
         };
-        self.doors.library.enter(Asking { peer, stream, activity: Arc::clone(&link.activity) });
+        self.subsystems.library.enter(Asking { peer, stream, activity: Arc::clone(&link.activity) });
     }
 }

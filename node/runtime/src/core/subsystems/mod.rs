@@ -1,16 +1,16 @@
-//! The doors: the parts of a node that have streams of their own to peers. They are the library, topics and typed streams.
+//! The subsystems: the parts of a node that have streams of their own to peers. They are the library, topics and typed streams.
 //!
-//! The core task treats them as one. This file passes each of its calls on to the doors that care:
+//! The core task treats them as one. This file passes each of its calls on to the subsystems that care:
 //!
 //! | the core task | calls |
 //! |---|---|
-//! | has an input for a door | [`Core::on_door_input`] |
-//! | has gained or lost a link | [`Core::doors_link_up`], [`Doors::on_link_down`] |
-//! | has new settings | [`Doors::set_rules`], [`Core::doors_tags_changed`] |
-//! | runs its timers | [`Core::doors_due`], [`Core::tend_doors`] |
-//! | shuts down | [`Doors::leave`], [`Doors::hand_over`], [`Doors::stop`], [`Doors::close`], in this order |
+//! | has an input for a subsystem | [`Core::on_subsystem_input`] |
+//! | has gained or lost a link | [`Core::subsystems_link_up`], [`Subsystems::on_link_down`] |
+//! | has new settings | [`Subsystems::set_rules`], [`Core::subsystems_tags_changed`] |
+//! | runs its timers | [`Core::subsystems_due`], [`Core::tend_subsystems`] |
+//! | shuts down | [`Subsystems::leave`], [`Subsystems::hand_over`], [`Subsystems::stop`], [`Subsystems::close`], in this order |
 //!
-//! A door gets its links from the table of [holds](super::holds), and keeps no such table itself.
+//! A subsystem gets its links from the table of [holds](super::holds), and keeps no such table itself.
 
 mod library;
 mod streams;
@@ -30,46 +30,46 @@ use crate::{
 };
 pub(crate) use streams::SessionInput;
 use streams::Sessions;
-use topics::TopicsDoor;
+use topics::TopicsSubsystem;
 
-/// The core task's state for the doors.
+/// The core task's state for the subsystems.
 #[derive(Debug)]
-pub(crate) struct Doors {
+pub(crate) struct Subsystems {
     library: LibraryHandle,
-    topics: TopicsDoor,
+    topics: TopicsSubsystem,
     sessions: Sessions,
 }
 
-/// A request or report for the core task's side of a door.
+/// A request or report for the core task's side of a subsystem.
 #[derive(Debug)]
-pub(crate) enum DoorInput {
+pub(crate) enum SubsystemInput {
     Library(LibraryRequest),
     Topics(TopicsRequest),
     Streams(SessionInput),
 }
 
-/// The queues of the doors that have their own, so that a busy door takes no room from the node's users.
+/// The queues of the subsystems that have their own, so that a busy subsystem takes no room from the node's users.
 #[derive(Debug)]
-pub(crate) struct DoorQueues {
+pub(crate) struct SubsystemQueues {
     pub(crate) library: mpsc::Receiver<LibraryRequest>,
     pub(crate) topics: mpsc::Receiver<TopicsRequest>,
 }
 
-impl DoorQueues {
+impl SubsystemQueues {
     /// The next input; `None` once all queues are closed. Cancelling loses none.
-    pub(super) async fn recv(&mut self) -> Option<DoorInput> {
+    pub(super) async fn recv(&mut self) -> Option<SubsystemInput> {
         tokio::select! {
             biased;
-            Some(request) = self.library.recv() => Some(DoorInput::Library(request)),
-            Some(request) = self.topics.recv() => Some(DoorInput::Topics(request)),
+            Some(request) = self.library.recv() => Some(SubsystemInput::Library(request)),
+            Some(request) = self.topics.recv() => Some(SubsystemInput::Topics(request)),
             else => None,
         }
     }
 }
 
-impl Doors {
+impl Subsystems {
     pub(crate) fn new(library: LibraryHandle, topics: Arc<Hub>, streams: Arc<Incoming>) -> Self {
-        Self { library, topics: TopicsDoor::new(topics), sessions: Sessions::new(streams) }
+        Self { library, topics: TopicsSubsystem::new(topics), sessions: Sessions::new(streams) }
     }
 
     /// Ends the streams that need the link to `peer`, which has closed or could not be established.
@@ -99,7 +99,7 @@ impl Doors {
         self.topics.hub.with(|topics, _| topics.set_rules(Arc::clone(rules)));
     }
 
-    /// Stops accepting what users write. Returns whether [`Doors::hand_over`] has anything to wait for.
+    /// Stops accepting what users write. Returns whether [`Subsystems::hand_over`] has anything to wait for.
     pub(super) fn leave(&self) -> bool {
         self.topics.hub.leave()
     }
@@ -110,7 +110,7 @@ impl Doors {
         async move { hub.hand_over().await }
     }
 
-    /// Ends the doors' tasks after the node has left. What they keep is on disk afterwards.
+    /// Ends the subsystems' tasks after the node has left. What they keep is on disk afterwards.
     pub(super) async fn stop(&mut self) {
         self.library.stop().await;
         self.topics.hub.stop().await;
@@ -123,16 +123,16 @@ impl Doors {
 }
 
 impl Core {
-    pub(super) fn on_door_input(&mut self, input: DoorInput) {
+    pub(super) fn on_subsystem_input(&mut self, input: SubsystemInput) {
         match input {
-            DoorInput::Library(request) => self.on_library_request(request),
-            DoorInput::Topics(request) => self.on_topics_request(request),
-            DoorInput::Streams(input) => self.on_session_input(input),
+            SubsystemInput::Library(request) => self.on_library_request(request),
+            SubsystemInput::Topics(request) => self.on_topics_request(request),
+            SubsystemInput::Streams(input) => self.on_session_input(input),
         }
     }
 
     /// Handles up to [`REQUESTS_MAX`] inputs from each queue, without waiting.
-    pub(super) fn poll_door_queues(&mut self, queues: &mut DoorQueues) {
+    pub(super) fn poll_subsystem_queues(&mut self, queues: &mut SubsystemQueues) {
         for _ in 0..REQUESTS_MAX {
             let Ok(request) = queues.library.try_recv() else { break };
             self.on_library_request(request);
@@ -144,24 +144,24 @@ impl Core {
     }
 
     /// Starts the streams that have waited for the link to `peer`.
-    pub(super) fn doors_link_up(&mut self, peer: PeerId) {
+    pub(super) fn subsystems_link_up(&mut self, peer: PeerId) {
         self.on_streams_link_up(peer);
         self.answer_link_requests(peer);
     }
 
     /// Passes on the node's new tags.
-    pub(super) fn doors_tags_changed(&mut self, now: Instant) {
+    pub(super) fn subsystems_tags_changed(&mut self, now: Instant) {
         self.update_topics_peers(now);
     }
 
-    /// When [`Core::tend_doors`] next has work.
-    pub(super) fn doors_due(&self) -> Option<Instant> {
-        [self.doors.sessions.next_tick, self.topics_due()].into_iter().flatten().min()
+    /// When [`Core::tend_subsystems`] next has work.
+    pub(super) fn subsystems_due(&self) -> Option<Instant> {
+        [self.subsystems.sessions.next_tick, self.topics_due()].into_iter().flatten().min()
     }
 
-    /// Handles the doors' timers that are due.
-    pub(super) fn tend_doors(&mut self, now: Instant) {
-        if self.doors.sessions.next_tick.is_some_and(|at| at <= now) {
+    /// Handles the subsystems' timers that are due.
+    pub(super) fn tend_subsystems(&mut self, now: Instant) {
+        if self.subsystems.sessions.next_tick.is_some_and(|at| at <= now) {
             self.tend_sessions(now);
         }
         if self.topics_due().is_some_and(|at| at <= now) {

@@ -19,20 +19,20 @@ const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
 
 /// The core task's state for topics: their view of the peer table.
 #[derive(Debug)]
-pub(super) struct TopicsDoor {
+pub(super) struct TopicsSubsystem {
     pub(super) hub: Arc<Hub>,
     /// The revision of the peer table that was last passed to the topics.
     revision: Option<u64>,
     next_scan: Instant,
 }
 
-impl TopicsDoor {
+impl TopicsSubsystem {
     pub(super) fn new(hub: Arc<Hub>) -> Self {
         Self { hub, revision: None, next_scan: Instant::now() }
     }
 }
 
-impl Drop for TopicsDoor {
+impl Drop for TopicsSubsystem {
     fn drop(&mut self) {
         self.hub.stopped.cancel();
     }
@@ -52,7 +52,7 @@ impl Core {
     pub(in crate::core) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
         match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
             Some((link, row)) => {
-                self.doors.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity))
+                self.subsystems.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity))
             }
             None => logging::debug!(%peer, "refused a topics stream"),
         }
@@ -60,18 +60,19 @@ impl Core {
 
     /// Tells the topics which members are gone for good.
     pub(in crate::core) fn share_forgotten(&self) {
-        self.doors.topics.hub.set_forgotten(self.mesh.forgotten().iter().map(|verdict| verdict.peer).collect());
+        self.subsystems.topics.hub.set_forgotten(self.mesh.forgotten().iter().map(|verdict| verdict.peer).collect());
     }
 
     /// When to pass the changed peer table to the topics; `None` if it has not changed.
     pub(super) fn topics_due(&self) -> Option<Instant> {
-        (self.doors.topics.revision != Some(self.mesh.table().revision())).then_some(self.doors.topics.next_scan)
+        (self.subsystems.topics.revision != Some(self.mesh.table().revision()))
+            .then_some(self.subsystems.topics.next_scan)
     }
 
     pub(super) fn update_topics_peers(&mut self, now: Instant) {
         let table = self.mesh.table();
-        self.doors.topics.hub.set_peers(&self.mesh.config().tags, table);
-        self.doors.topics.revision = Some(table.revision());
-        self.doors.topics.next_scan = now + SCAN_INTERVAL_PER_ROW * u32::try_from(table.len()).unwrap_or(u32::MAX);
+        self.subsystems.topics.hub.set_peers(&self.mesh.config().tags, table);
+        self.subsystems.topics.revision = Some(table.revision());
+        self.subsystems.topics.next_scan = now + SCAN_INTERVAL_PER_ROW * u32::try_from(table.len()).unwrap_or(u32::MAX);
     }
 }
