@@ -145,16 +145,16 @@ impl Core {
     }
 
     pub(super) fn advertise_addresses(&mut self, now: Instant) {
-        let ways = host::Ways::read();
-        let addresses = self.own_addresses.advertised(&ways.likeliest(), &ways.dormant());
+        let network_paths = host::NetworkPaths::read();
+        let addresses = self.own_addresses.advertised(&network_paths.likeliest(), &network_paths.dormant());
         let first = addresses.first().and_then(|first| first.parse().ok());
-        self.site.subnet = first.as_ref().and_then(|first| ways.subnet_of(first));
-        if let Some(network) = first.as_ref().and_then(|first| ways.network_of(first))
+        self.site.subnet = first.as_ref().and_then(|first| network_paths.subnet_of(first));
+        if let Some(network) = first.as_ref().and_then(|first| network_paths.network_of(first))
             && self.uplinks.enter(network)
         {
             self.mesh.recall_uplink(now, self.uplinks.here());
         }
-        self.mesh.set_card(now, first.and_then(|first| ways.card_of(&first)).unwrap_or_default());
+        self.mesh.set_card(now, first.and_then(|first| network_paths.card_of(&first)).unwrap_or_default());
         self.declare_site(now);
         self.mesh.handle_input(now, mesh::Input::Addresses(addresses));
     }

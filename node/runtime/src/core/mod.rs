@@ -21,6 +21,7 @@ mod keys;
 mod lag;
 mod links;
 mod mismatches;
+mod network_paths;
 mod prefixes;
 mod probes;
 mod repairs;
@@ -34,7 +35,6 @@ mod successors;
 pub(crate) mod tracks;
 mod unreached;
 mod user_events;
-mod ways;
 
 use std::{
     collections::BTreeMap,

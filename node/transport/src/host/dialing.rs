@@ -75,7 +75,7 @@ impl Driver {
         }
         if matches!(dial.purpose, Purpose::Data { .. } | Purpose::Move(_)) {
             let choice = dial.attempts.iter_mut().filter(|attempt| attempt.addresses.len() > 1);
-            choice.for_each(|attempt| self.ways.sort(&mut attempt.addresses));
+            choice.for_each(|attempt| self.network_paths.sort(&mut attempt.addresses));
             dial.give_head_start(Instant::now());
         }
         self.dial_next(id);
@@ -164,7 +164,7 @@ impl Driver {
             Decision::Open(connection, reply) => {
                 self.open_on(peer, connection, reply);
                 if addresses.len() > 1 {
-                    self.seek_better_way(Instant::now(), peer, &addresses);
+                    self.seek_better_path(Instant::now(), peer, &addresses);
                 }
             }
             Decision::Done => {}

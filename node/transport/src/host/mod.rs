@@ -20,6 +20,7 @@ mod listen;
 mod mdns;
 mod moving;
 mod neighbours;
+mod network_paths;
 mod outflow;
 mod rechecks;
 pub mod redeem;
@@ -32,7 +33,6 @@ mod swarm;
 mod tcp;
 mod tls;
 mod transport;
-mod ways;
 mod yamux;
 
 #[cfg(test)]
@@ -56,12 +56,12 @@ pub use authenticator::{Authenticator, Refusals};
 pub use circuit::{Circuit, forwarder_of};
 pub use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
+pub use network_paths::NetworkPaths;
 pub use redeem::{RedeemError, is_admitted, redeem};
 pub use resolve::resolve_all;
 pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_address};
 pub use strangers::Stranger;
 pub use stream::Stream;
-pub use ways::Ways;
 
 use handler::{Bulk, Reply};
 
@@ -311,7 +311,7 @@ enum Command {
     AcceptCircuit { circuit: Circuit },
     Identify { address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>> },
     OpenData { peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply },
-    SeekBetterWay { peer: PeerId, addresses: Vec<Multiaddr> },
+    SeekBetterPath { peer: PeerId, addresses: Vec<Multiaddr> },
     CloseLink { connection: ConnectionId },
     Disconnect { peer: PeerId },
     Provide { key: [u8; 32] },
@@ -443,8 +443,8 @@ impl Host {
 
     /// Replaces the data connections to `peer` if one of its `addresses` offers a better network path; see
     /// [`HostEvent::Moved`]. Does nothing while the command queue is full.
-    pub fn seek_better_way(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
-        let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
+    pub fn seek_better_path(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
+        let _ = self.commands.try_send(Command::SeekBetterPath { peer, addresses });
     }
 
     /// Closes one connection, within 1 s. Returns `false` if the command queue is full.

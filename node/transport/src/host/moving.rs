@@ -1,4 +1,4 @@
-//! Moving data connections to a better [network path](super::ways) when one appears.
+//! Moving data connections to a better [network path](super::network_paths) when one appears.
 //!
 //! The better address is dialled while the old connection stays in use. Once the peer has accepted the new connection,
 //! new streams use it. The users of the old connection are told to reopen their streams. The old connection closes
@@ -10,7 +10,7 @@ use banyan_gossip::{Backoff, PeerId};
 use banyan_system::logging;
 use libp2p::{Multiaddr, swarm::ConnectionId};
 
-use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
+use super::{HostEvent, dial::Purpose, handler::Bulk, network_paths::NetworkPaths, swarm::Driver};
 
 /// Initial and maximum backoff before the same better addresses are dialled again.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
@@ -36,27 +36,29 @@ pub(super) struct Successor {
 
 impl Driver {
     /// Reads the interfaces again if that is due.
-    pub(super) fn read_ways_if_due(&mut self, now: Instant) {
-        if self.ways.has_choice() && now.saturating_duration_since(self.ways_read_at) >= INTERFACE_SCAN_INTERVAL {
-            self.read_ways(now);
+    pub(super) fn read_paths_if_due(&mut self, now: Instant) {
+        if self.network_paths.has_choice()
+            && now.saturating_duration_since(self.paths_read_at) >= INTERFACE_SCAN_INTERVAL
+        {
+            self.read_paths(now);
         }
     }
 
-    pub(super) fn read_ways(&mut self, now: Instant) {
-        let ways = Ways::read();
-        self.ways_read_at = now;
-        if ways != self.ways {
-            self.ways = ways;
+    pub(super) fn read_paths(&mut self, now: Instant) {
+        let network_paths = NetworkPaths::read();
+        self.paths_read_at = now;
+        if network_paths != self.network_paths {
+            self.network_paths = network_paths;
             self.outbox.push_back(HostEvent::InterfacesChanged);
         }
     }
 
     /// Dials those `addresses` of `peer` that offer a better network path than its current data connections.
-    pub(super) fn seek_better_way(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr]) {
+    pub(super) fn seek_better_path(&mut self, now: Instant, peer: PeerId, addresses: &[Multiaddr]) {
         for carrier in 0..Bulk::CARRIERS {
             let Some(connection) = self.data[carrier].open(&peer) else { continue };
             let Some(used) = self.remotes.get(&connection) else { continue };
-            let better = self.ways.better(addresses, used);
+            let better = self.network_paths.better(addresses, used);
             let mut backoff = match self.moves.get(&connection).filter(|attempts| attempts.better == better) {
                 _ if better.is_empty() => continue,
                 Some(attempts) if now < attempts.next => continue,

@@ -17,7 +17,7 @@ use libp2p::{
     core::transport::{DialOpts, ListenerId, TransportError, TransportEvent},
 };
 
-use super::{interfaces::is_link_local_v6, resolve::ip_of, ways::Ways};
+use super::{interfaces::is_link_local_v6, network_paths::NetworkPaths, resolve::ip_of};
 
 /// Maximum number of reported addresses of one listener. Those of four listeners fit into the 4 KiB of an identify
 /// message.
@@ -68,8 +68,11 @@ impl<T: Transport> Shortlist<T> {
             if !std::mem::take(has_changed) {
                 continue;
             }
-            let chosen =
-                if all.len() <= REPORTED_MAX { all.clone() } else { best(all, &Ways::read().ips_by_interface()) };
+            let chosen = if all.len() <= REPORTED_MAX {
+                all.clone()
+            } else {
+                best(all, &NetworkPaths::read().ips_by_interface())
+            };
             let added = chosen.iter().filter(|address| !reported.contains(address));
             self.changes.extend(added.map(|address| Change::Added(*listener, address.clone())));
             let removed = reported.iter().filter(|address| !chosen.contains(address));

@@ -40,10 +40,10 @@ use super::{
     listen,
     mdns::Mdns,
     moving::{Attempts, Successor},
+    network_paths::NetworkPaths,
     resolve,
     revocation::Revocation,
     transport,
-    ways::Ways,
 };
 
 /// Maximum number of queued events, in addition to those in the channel.
@@ -82,9 +82,9 @@ pub(super) struct Driver {
     identified: BTreeSet<ConnectionId>,
     /// The remote address of each connection. For an outgoing connection, this is the dialled address.
     pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
-    pub(super) ways: Ways,
+    pub(super) network_paths: NetworkPaths,
     /// When the interfaces in `ways` were last read.
-    pub(super) ways_read_at: Instant,
+    pub(super) paths_read_at: Instant,
     /// The backoff state of each data connection for which a better network path was dialled.
     pub(super) moves: BTreeMap<ConnectionId, Attempts>,
     /// Replacement connections on a better network path. Each stays here until the peer has accepted it.
@@ -142,8 +142,8 @@ impl Driver {
             carriers: BTreeMap::new(),
             identified: BTreeSet::new(),
             remotes: BTreeMap::new(),
-            ways: Ways::read(),
-            ways_read_at: now,
+            network_paths: NetworkPaths::read(),
+            paths_read_at: now,
             moves: BTreeMap::new(),
             successors: BTreeMap::new(),
             reached: BTreeMap::new(),
@@ -202,7 +202,7 @@ impl Driver {
                 }
                 _ = tick.tick(), if room => {
                     self.warn_of_refusals();
-                    self.read_ways_if_due(Instant::now());
+                    self.read_paths_if_due(Instant::now());
                     let events = self.discovery.on_tick(Instant::now(), &mut self.swarm);
                     self.outbox.extend(events);
                 }
@@ -262,7 +262,7 @@ impl Driver {
             Command::AcceptCircuit { circuit } => self.accept_circuit(circuit),
             Command::Identify { address, reply } => self.identify(address, reply),
             Command::OpenData { peer, addresses, reply } => self.open_data(peer, addresses, reply),
-            Command::SeekBetterWay { peer, addresses } => self.seek_better_way(now, peer, &addresses),
+            Command::SeekBetterPath { peer, addresses } => self.seek_better_path(now, peer, &addresses),
             Command::CloseLink { connection, .. } => {
                 self.swarm.close_connection(connection);
             }
@@ -310,7 +310,7 @@ impl Driver {
                 self.outbox.extend(events);
             }
             SwarmEvent::NewListenAddr { address, .. } => {
-                self.read_ways(Instant::now());
+                self.read_paths(Instant::now());
                 self.own.listen(address.clone());
                 self.discovery.on_listen(address.clone());
                 if resolve::dialable(&address).is_ok() {
@@ -351,7 +351,7 @@ impl Driver {
     }
 
     fn on_listen_closed(&mut self, address: Multiaddr) {
-        self.read_ways(Instant::now());
+        self.read_paths(Instant::now());
         self.discovery.on_listen_closed(&address);
         if self.own.unlisten(&address) && resolve::dialable(&address).is_ok() {
             self.outbox.push_back(HostEvent::ListenClosed { address });

@@ -14,7 +14,7 @@ use std::{
 use banyan_gossip::{Label, PeerId, table::Status as PeerStatus};
 use banyan_proto::mesh::inspect;
 use banyan_system::{now_ms, problems::RESTART};
-use banyan_transport::host::{DialFailure, Protocol, Stranger, Ways};
+use banyan_transport::host::{DialFailure, NetworkPaths, Protocol, Stranger};
 
 use super::{Core, links::DialFor};
 use crate::state::members::{self, SavedMembers};
@@ -166,8 +166,8 @@ impl Core {
             }
         }
         let main = |ips: &[IpAddr]| {
-            let ways = Ways::read();
-            ips.iter().copied().find(|ip| ways.has_carrier(*ip))
+            let network_paths = NetworkPaths::read();
+            ips.iter().copied().find(|ip| network_paths.has_carrier(*ip))
         };
         if self.evidence.place.observe(now, ips, self.links.values().any(|link| !link.is_local), main) {
             self.roster.mark_unsaved();
@@ -242,10 +242,10 @@ impl Core {
         if self.mesh.table().iter().all(|(_, row)| row.peer == self.mesh.me()) && self.roster.last_gone().0.is_empty() {
             return None;
         }
-        let ways = Ways::read();
-        if ways.has_carrier(ip) {
+        let network_paths = NetworkPaths::read();
+        if network_paths.has_carrier(ip) {
             None
-        } else if ways.has_address(ip) {
+        } else if network_paths.has_address(ip) {
             Some(Cable::NoCarrier(ip))
         } else {
             Some(Cable::NoAddress(ip))

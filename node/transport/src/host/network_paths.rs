@@ -1,4 +1,4 @@
-//! Ranking the network paths (*ways*) to a peer with several addresses, and finding the subnet that is a node's site.
+//! Ranking the network paths to a peer with several addresses, and finding the subnet that is a node's site.
 //!
 //! A path is ranked by the local interface that it leaves through. Wired ranks before wireless, and wireless before a
 //! tunnel. Ties go to the faster interface, then to the interface with the default route. Each node advertises its
@@ -34,7 +34,7 @@ struct Quality {
 
 /// The interfaces of this machine at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ways {
+pub struct NetworkPaths {
     /// The interfaces, best first.
     interfaces: Vec<(Quality, Interface)>,
     /// The indexes of the interfaces that other machines are likely to reach: those of the default route, and physical cards.
@@ -43,7 +43,7 @@ pub struct Ways {
     down: BTreeSet<u32>,
 }
 
-impl Ways {
+impl NetworkPaths {
     /// Reads the interfaces from the system.
     pub fn read() -> Self {
         let defaults = default_sources();
@@ -215,7 +215,7 @@ mod tests {
     use super::{super::interfaces::Subnet, *};
 
     /// A machine whose interfaces have a medium, a speed and subnets. The first has the default route.
-    fn machine(interfaces: &[(Medium, Option<u64>, &[&str])]) -> Ways {
+    fn machine(interfaces: &[(Medium, Option<u64>, &[&str])]) -> NetworkPaths {
         let subnet = |text: &&str| {
             let (ip, bits) = text.split_once('/').expect("a subnet");
             Subnet { ip: ip.parse().expect("an address"), prefix_bits: bits.parse().expect("a number") }
@@ -224,53 +224,53 @@ mod tests {
             let quality = Quality { medium: *medium, speed_mbit: Reverse(*speed), lacks_default_route: index > 0 };
             (quality, Interface { name: index.to_string(), index, subnets: subnets.iter().map(subnet).collect() })
         });
-        Ways::of(interfaces.collect(), |_| true)
+        NetworkPaths::of(interfaces.collect(), |_| true)
     }
 
     fn tcp(ip: &str) -> Multiaddr {
         format!("/{}/{ip}/tcp/1", if ip.contains(':') { "ip6" } else { "ip4" }).parse().expect("an address")
     }
 
-    fn better(ways: &Ways, row: &[&str], used: &str) -> Vec<Multiaddr> {
-        let all = || ways.interfaces.iter().map(|(_, interface)| interface);
+    fn better(network_paths: &NetworkPaths, row: &[&str], used: &str) -> Vec<Multiaddr> {
+        let all = || network_paths.interfaces.iter().map(|(_, interface)| interface);
         let route = |to| all().find(|it| it.is_on_link(to)).or_else(|| all().find(|it| it.index == 0))?.ips().next();
-        ways.better_by(&row.iter().map(|ip| tcp(ip)).collect::<Vec<_>>(), &tcp(used), route)
+        network_paths.better_by(&row.iter().map(|ip| tcp(ip)).collect::<Vec<_>>(), &tcp(used), route)
     }
 
     #[test]
     fn a_cable_beats_the_air_a_faster_cable_a_slower_and_both_a_tunnel() {
-        let ways = machine(&[
+        let network_paths = machine(&[
             (Medium::Tunnel, None, &["10.0.0.1/24"]),
             (Medium::Wireless, None, &["10.0.1.1/24"]),
             (Medium::Wired, Some(100), &["10.0.2.1/24"]),
             (Medium::Wired, Some(1000), &["10.0.3.1/24"]),
         ]);
         let row = ["10.0.0.2", "10.0.1.2", "10.0.2.2", "10.0.3.2"];
-        assert_eq!(better(&ways, &row, "10.0.0.2"), [row[3], row[2], row[1]].map(tcp));
-        assert_eq!(better(&ways, &row, "10.0.3.2"), []);
-        assert_eq!(ways.likeliest()[0].to_string(), "10.0.3.1");
+        assert_eq!(better(&network_paths, &row, "10.0.0.2"), [row[3], row[2], row[1]].map(tcp));
+        assert_eq!(better(&network_paths, &row, "10.0.3.2"), []);
+        assert_eq!(network_paths.likeliest()[0].to_string(), "10.0.3.1");
     }
 
     #[test]
     fn the_default_route_decides_where_speeds_are_equal_or_unknown() {
         for speed in [Some(100), None] {
-            let ways =
+            let network_paths =
                 machine(&[(Medium::Wired, speed, &["10.0.0.1/24"]), (Medium::Wired, Some(100), &["10.0.1.1/24"])]);
-            assert_eq!(better(&ways, &["10.0.1.2", "10.0.0.2"], "10.0.1.2"), [tcp("10.0.0.2")]);
+            assert_eq!(better(&network_paths, &["10.0.1.2", "10.0.0.2"], "10.0.1.2"), [tcp("10.0.0.2")]);
         }
     }
 
     #[test]
     fn with_one_interface_the_order_of_the_peer_decides_within_an_address_family() {
-        let ways = machine(&[(Medium::Wired, None, &["10.0.0.1/24", "fd00::1/64"])]);
+        let network_paths = machine(&[(Medium::Wired, None, &["10.0.0.1/24", "fd00::1/64"])]);
         let row = ["10.9.0.2", "fd00::2", "10.0.0.2", "10.0.0.3"];
-        assert_eq!(better(&ways, &row, "10.0.0.3"), [tcp("10.0.0.2")]);
-        assert_eq!(better(&ways, &row, "10.0.0.2"), []);
+        assert_eq!(better(&network_paths, &row, "10.0.0.3"), [tcp("10.0.0.2")]);
+        assert_eq!(better(&network_paths, &row, "10.0.0.2"), []);
     }
 
     #[test]
     fn only_a_wired_card_has_a_speed() {
-        let ways =
+        let network_paths =
             machine(&[(Medium::Wired, Some(100), &["10.0.0.1/24"]), (Medium::Wireless, Some(866), &["10.0.1.1/24"])]);
         let [cable, air] = [(false, Some(12_500_000)), (true, None)].map(|(is_unwired, speed)| Card {
             is_unwired,
@@ -278,21 +278,21 @@ mod tests {
             speed,
         });
         assert_eq!(
-            ["10.0.0.1", "10.0.1.1", "192.0.2.1"].map(|ip| ways.card_of(&tcp(ip))),
+            ["10.0.0.1", "10.0.1.1", "192.0.2.1"].map(|ip| network_paths.card_of(&tcp(ip))),
             [Some(cable), Some(air), None]
         );
     }
 
     #[test]
     fn only_a_wired_subnet_with_room_for_others_is_a_site() {
-        let ways = machine(&[
+        let network_paths = machine(&[
             (Medium::Wired, None, &["fd00::7/64", "10.1.6.7/22"]),
             (Medium::Wired, None, &["fe80::1/64", "fd01:0:0:5::7/64"]),
             (Medium::Wired, None, &["10.2.0.7/32"]),
             (Medium::Wireless, None, &["10.3.0.7/24"]),
             (Medium::Tunnel, None, &["10.4.0.7/24"]),
         ]);
-        let site = |ip| ways.subnet_of(&tcp(ip));
+        let site = |ip| network_paths.subnet_of(&tcp(ip));
         assert_eq!([site("10.1.6.7"), site("fd00::7")], [(); 2].map(|()| Some("10.1.4.0/22".to_owned())));
         assert_eq!(site("fd01:0:0:5::7").as_deref(), Some("fd01:0:0:5::/64"));
         for ip in ["10.2.0.7", "10.3.0.7", "10.4.0.7", "127.0.0.1", "192.0.2.1"] {

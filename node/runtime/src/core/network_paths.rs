@@ -24,7 +24,7 @@ impl Core {
         for peer in peers {
             let row = self.mesh.table().live(&peer);
             if row.is_some_and(|row| row.addresses.iter().filter(|address| address.contains("/tcp/")).count() > 1) {
-                self.host.seek_better_way(peer, self.addresses_of(&peer));
+                self.host.seek_better_path(peer, self.addresses_of(&peer));
             }
         }
     }
