@@ -76,8 +76,8 @@ impl NoticeKind {
     /// The node's verdict: whether objects are known to be missing, may be missing, or neither.
     pub const fn severity(self) -> Option<Severity> {
         match self {
-            Self::Gap { .. } | Self::PassedOver => Some(Severity::Harm),
-            Self::BrokenOff | Self::Forgotten | Self::OriginLost => Some(Severity::Doubt),
+            Self::Gap { .. } | Self::PassedOver => Some(Severity::Error),
+            Self::BrokenOff | Self::Forgotten | Self::OriginLost => Some(Severity::Warning),
             Self::Start
             | Self::Publication
             | Self::Repeats { .. }

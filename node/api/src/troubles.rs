@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use super::{error::ApiError, json_view, query, streaming};
 
 /// A file of the feed cannot be read or written. A rotation may cause that for a moment.
-pub const FEED_STUCK: Kind = Kind::harm("feed_stuck").after(Duration::from_secs(5));
+pub const FEED_STUCK: Kind = Kind::error("feed_stuck").after(Duration::from_secs(5));
 /// The log has never been there.
-pub const LOG_MISSING: Kind = Kind::doubt("log_missing").after(RESTART);
+pub const LOG_MISSING: Kind = Kind::warning("log_missing").after(RESTART);
 /// Lines may be missing, or may have come twice.
-pub const FEED_MISHAP: Kind = Kind::doubt("feed_mishap").past();
+pub const FEED_MISHAP: Kind = Kind::warning("feed_mishap").past();
 /// The remedy of [`FEED_MISHAP`].
 pub const MISHAP_REMEDY: &str = "compare the collected lines with the log";
 /// Lines of a log were lost before they were read.

@@ -14,9 +14,9 @@ use tokio::time::sleep;
 use super::port::Port;
 
 const SESSION_GAP: Kind = Kind::loss("session_gap");
-const GAP_IN_DOUBT: Kind = Kind::doubt("session_gap").past();
-const SESSION_REPEATS: Kind = Kind::doubt("session_repeats").past();
-const SESSION_ABANDONED: Kind = Kind::doubt("session_abandoned");
+const GAP_IN_DOUBT: Kind = Kind::warning("session_gap").past();
+const SESSION_REPEATS: Kind = Kind::warning("session_repeats").past();
+const SESSION_ABANDONED: Kind = Kind::warning("session_abandoned");
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Each report of a violation is a line in the log, and a slow client loses all the time.

@@ -14,7 +14,7 @@ use banyan_system::{
 };
 
 /// A source needs a moment to connect and send, and its silence has taken up to 7 s to show.
-pub(crate) const CAMERA_DOWN: Kind = Kind::harm("camera_down").after(Duration::from_secs(10)).remote();
+pub(crate) const CAMERA_DOWN: Kind = Kind::error("camera_down").after(Duration::from_secs(10)).remote();
 
 /// A handle on the permanent sources of a node.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use banyan_system::problems::{Kind, Problems, RESTART, Report};
 
 /// The edit may have revoked a right, and the node's next start will fail.
-const NOT_IN_FORCE: Kind = Kind::harm("not_in_force");
+const NOT_IN_FORCE: Kind = Kind::error("not_in_force");
 
 /// Notes the outcome of reading the file that `setting` names. An `error` is a sentence that quotes no secret.
 pub fn note_reading(problems: &Problems, setting: &str, error: Option<&str>) {

@@ -20,14 +20,14 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-pub(crate) const NOT_RECORDING: Kind = Kind::harm("not_recording");
-pub(crate) const STREAM_LEFT_OUT: Kind = Kind::harm("stream_left_out");
+pub(crate) const NOT_RECORDING: Kind = Kind::error("not_recording");
+pub(crate) const STREAM_LEFT_OUT: Kind = Kind::error("stream_left_out");
 pub(crate) const RECORDING_GAP: Kind = Kind::loss("recording_gap");
-pub(crate) const END_IN_DOUBT: Kind = Kind::doubt("recording_gap").past();
-pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_mishap").past();
+pub(crate) const END_IN_DOUBT: Kind = Kind::warning("recording_gap").past();
+pub(crate) const RECORDING_MISHAP: Kind = Kind::warning("recording_mishap").past();
 
-pub(crate) const SOURCE_AWAY: Kind = Kind::harm("source_away").after(SHORT_OUTAGE).remote();
-pub(crate) const RECORDINGS_OVERDUE: Kind = Kind::doubt("recordings_overdue");
+pub(crate) const SOURCE_AWAY: Kind = Kind::error("source_away").after(SHORT_OUTAGE).remote();
+pub(crate) const RECORDINGS_OVERDUE: Kind = Kind::warning("recordings_overdue");
 
 /// An outage of a recorded source is short if it ends within this time, as a reboot does. The sharing page tries as long.
 pub const SHORT_OUTAGE: Duration = Duration::from_secs(120);

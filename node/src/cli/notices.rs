@@ -19,7 +19,7 @@ pub(super) struct Notices {
     /// The number of missing objects so far.
     missing: u64,
     /// Whether the node knows of a loss, of which it may not know the size.
-    is_harmed: bool,
+    has_error: bool,
     /// Whether further objects may be missing.
     pub(super) is_in_doubt: bool,
     /// Whether the last notice was that the publisher is gone.
@@ -41,7 +41,7 @@ impl Notices {
         Self {
             track,
             missing: 0,
-            is_harmed: false,
+            has_error: false,
             is_in_doubt: false,
             is_origin_lost: false,
             unsaid: None,
@@ -53,10 +53,10 @@ impl Notices {
         let track = &self.track;
         self.is_origin_lost = notice == NoticeKind::OriginLost;
         match notice.severity() {
-            Some(Severity::Harm) => self.is_harmed = true,
+            Some(Severity::Error) => self.has_error = true,
             // That doubt ends when the publisher returns.
-            Some(Severity::Doubt) if !self.is_origin_lost => self.is_in_doubt = true,
-            Some(Severity::Doubt) | None => {}
+            Some(Severity::Warning) if !self.is_origin_lost => self.is_in_doubt = true,
+            Some(Severity::Warning) | None => {}
         }
         match notice {
             NoticeKind::Gap { from, to } => self.on_gap(from, to),
@@ -98,7 +98,7 @@ impl Notices {
         const WARNINGS: &str = "the warnings above say where";
         let track = &self.track;
         let (message, hint) = match self.missing {
-            0 if self.is_harmed => (format!("an unknown number of objects of {track} is missing"), WARNINGS),
+            0 if self.has_error => (format!("an unknown number of objects of {track} is missing"), WARNINGS),
             0 if self.is_in_doubt && is_strict => (format!("objects of {track} may be missing"), WARNINGS),
             0 => return Ok(()),
             1 => (format!("an object of {track} is missing"), KEEP),

@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn any_subject_is_a_valid_label() {
         let (problems, mut registry) = (Problems::default(), Registry::with_prefix("banyan"));
-        problems.raise(Kind::harm("test_full"), Report::new("C:\\\"a\"\n", "", ""));
+        problems.raise(Kind::error("test_full"), Report::new("C:\\\"a\"\n", "", ""));
         register_problems(&mut registry, &problems.list());
         let text = encoded(&registry);
         assert!(text.contains(r#"banyan_problem{kind="test_full",subject="C:\\\"a\"?",severity="harm"} 1"#), "{text}");

@@ -51,19 +51,20 @@ pub struct Problem {
 impl Problem {
     /// Whether the problem is known, and not only possible.
     #[must_use]
-    pub fn is_harm(&self) -> bool {
-        self.severity == Severity::Harm
+    pub fn is_error(&self) -> bool {
+        self.severity == Severity::Error
     }
 }
 
 /// How certain a problem is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Something is missing, or something that should run does not.
-    Harm,
+    #[serde(rename = "harm")]
+    Error,
     /// A warning: something may be wrong, but there is no evidence of it.
-    Doubt,
+    #[serde(rename = "doubt")]
+    Warning,
 }
 
 impl Severity {
@@ -71,8 +72,8 @@ impl Severity {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Harm => "harm",
-            Self::Doubt => "doubt",
+            Self::Error => "harm",
+            Self::Warning => "doubt",
         }
     }
 }

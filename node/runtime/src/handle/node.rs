@@ -168,7 +168,7 @@ impl Node {
         let status = self.standing().await?.status;
         let problem_list = self.problems().list();
         Ok(Status {
-            problems: problem_list.iter().filter(|it| it.is_harm()).map(|it| it.text.clone()).collect(),
+            problems: problem_list.iter().filter(|it| it.is_error()).map(|it| it.text.clone()).collect(),
             problem_list,
             cameras: self.cameras.states(),
             viewers: self.video.viewers(),

@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use super::{Hub, State};
 
-pub(crate) const WRITER_ABSENT: Kind = Kind::doubt("writer_absent").after(RESTART).remote();
+pub(crate) const WRITER_ABSENT: Kind = Kind::warning("writer_absent").after(RESTART).remote();
 /// The subject is the writer, or empty for the node's own last values.
 const MESSAGES_MISSING: Kind = Kind::loss("messages_missing");
-const MESSAGES_IN_DOUBT: Kind = Kind::doubt("messages_missing").past();
+const MESSAGES_IN_DOUBT: Kind = Kind::warning("messages_missing").past();
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Each report of a loss is a line in the log, and a slow listener loses all the time.

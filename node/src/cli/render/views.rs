@@ -44,7 +44,7 @@ pub(crate) fn status(style: Style, status: &Status) -> String {
     // A line that is cut at the terminal's edge would hide what to do.
     let style = Style { width: None, ..style };
     for Problem { kind, severity, text: what, remedy, since_s, .. } in &status.problem_list {
-        let word = if *severity == Severity::Harm { "problem" } else { "doubt" };
+        let word = if *severity == Severity::Error { "problem" } else { "doubt" };
         let lines = [
             (Paint::Yellow, format!("{word:NAME_COLUMNS$}{what}")),
             (Paint::Cyan, format!("{:NAME_COLUMNS$}{kind} for {} → {remedy}", "", seconds(*since_s))),

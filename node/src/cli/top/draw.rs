@@ -165,7 +165,7 @@ impl Canvas<'_, '_> {
 
     /// The mark and the colour of a problem's level.
     fn level(&self, problem: &Problem) -> (&'static str, Style) {
-        if problem.is_harm() { ("✗", self.colour(Color::Red)) } else { ("?", self.colour(Color::Yellow)) }
+        if problem.is_error() { ("✗", self.colour(Color::Red)) } else { ("?", self.colour(Color::Yellow)) }
     }
 
     fn problems(&mut self, area: Rect) {

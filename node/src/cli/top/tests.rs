@@ -190,14 +190,14 @@ fn problems_come_first_and_leave_room_for_the_rest() {
         since_s: 90,
     };
     let snapshot = app.snapshot.as_mut().expect("it has started");
-    snapshot.status.problem_list = vec![problem(Severity::Harm, 0), problem(Severity::Doubt, 1)];
+    snapshot.status.problem_list = vec![problem(Severity::Error, 0), problem(Severity::Warning, 1)];
     snapshot.status.cameras = [("cam/front".to_owned(), true), ("cam/yard".to_owned(), false)].into();
     snapshot.status.viewers = [("cam/front".to_owned(), 3)].into();
     let text = screen(&mut app, now, 80, 24);
     let expected = " ✗ text 0\n   1m → plug it in\n ? text 1\n   1m → plug it in\n   video   1 of 2 cameras sending · 3 watching\n";
     assert!(text.starts_with(" ✗ hall") && text.contains(expected), "{text}");
     app.snapshot.as_mut().expect("it has started").status.problem_list =
-        (0..40).map(|at| problem(Severity::Harm, at)).collect();
+        (0..40).map(|at| problem(Severity::Error, at)).collect();
     let text = screen(&mut app, now, 80, 24);
     assert!(text.contains(" ✗ text 4\n   and 35 more") && text.contains("◉ attic"), "{text}");
 }

@@ -225,8 +225,8 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const DOWN: Kind = Kind::harm("test_down").after(Duration::from_secs(10));
-    const MAYBE: Kind = Kind::doubt("test_maybe");
+    const DOWN: Kind = Kind::error("test_down").after(Duration::from_secs(10));
+    const MAYBE: Kind = Kind::warning("test_maybe");
     const LOST: Kind = Kind::loss("test_lost");
 
     fn report(subject: impl std::fmt::Display) -> Report {
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn the_last_listed_problems_are_remembered_after_their_end() {
         let (start, mut list, second) = (Instant::now(), List::default(), Duration::from_secs(1));
-        for kind in [Kind::harm("test_listed"), Kind::harm("test_brief").after(9 * second)] {
+        for kind in [Kind::error("test_listed"), Kind::error("test_brief").after(9 * second)] {
             for _ in 0..=ENDED_MAX {
                 list.raise(start, kind, Report::new("", "", ""));
                 list.clear(start + 2 * second, kind, "");
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_cause_hides_what_begins_after_it_until_it_has_ended_or_is_dismissed() {
-        const CUT: Kind = Kind::harm("test_cut");
+        const CUT: Kind = Kind::error("test_cut");
         for is_dismissed in [false, true] {
             let (start, mut list) = (Instant::now(), List::default());
             let at = |seconds: u32| start + SECOND * seconds;
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_dismissed_doubt_is_listed_again_as_harm() {
-        const WORSE: Kind = Kind::harm("test_maybe");
+        const WORSE: Kind = Kind::error("test_maybe");
         let (now, mut list) = (Instant::now(), List::default());
         list.raise(now, MAYBE, report("a"));
         list.dismiss(now, "test_maybe", None);

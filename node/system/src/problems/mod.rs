@@ -26,7 +26,7 @@ pub const RESTART: Duration = Duration::from_secs(20);
 /// Maximum length of a text and of a remedy, in characters.
 const TEXT_CHARS_MAX: usize = 600;
 
-/// A kind of problem, at one level. Harm and doubt of the same matter share a name.
+/// A kind of problem, at one level. An error and a warning about the same matter share a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
     name: &'static str,
@@ -41,18 +41,18 @@ pub struct Kind {
 
 impl Kind {
     /// Something that should run does not. It ends with its cause.
-    pub const fn harm(name: &'static str) -> Self {
-        Self { name, severity: Severity::Harm, is_past: false, is_remote: false, delay: Duration::ZERO }
+    pub const fn error(name: &'static str) -> Self {
+        Self { name, severity: Severity::Error, is_past: false, is_remote: false, delay: Duration::ZERO }
     }
 
-    /// Harm is possible, but there is no evidence of it. It ends with its cause.
-    pub const fn doubt(name: &'static str) -> Self {
-        Self { severity: Severity::Doubt, ..Self::harm(name) }
+    /// A warning: something may be wrong, but there is no evidence of it. It ends with its cause.
+    pub const fn warning(name: &'static str) -> Self {
+        Self { severity: Severity::Warning, ..Self::error(name) }
     }
 
-    /// Harm that has [happened](Self::past).
+    /// An error that has [happened](Self::past).
     pub const fn loss(name: &'static str) -> Self {
-        Self::harm(name).past()
+        Self::error(name).past()
     }
 
     /// The same kind, for what has happened: it is logged whenever it is raised, and listed until it is dismissed, or for a day.
@@ -188,7 +188,7 @@ impl Problems {
         dismissed
     }
 
-    /// The problems: harm before doubt, and then the oldest first.
+    /// The problems: errors before warnings, and then the oldest first.
     pub fn list(&self) -> Vec<Problem> {
         self.change(|list, now| {
             list.handle_time(now);
@@ -224,7 +224,7 @@ impl Problems {
 
 fn log(news: &News) {
     match news {
-        News::Begun(Problem { kind, severity: Severity::Harm, text, remedy, .. }) => {
+        News::Begun(Problem { kind, severity: Severity::Error, text, remedy, .. }) => {
             logging::warn!(problem = kind, remedy, "{text}");
         }
         News::Begun(Problem { kind, text, remedy, .. }) => logging::info!(problem = kind, remedy, "{text}"),
@@ -269,7 +269,7 @@ impl Drop for Alarm {
 mod tests {
     use super::*;
 
-    const DOWN: Kind = Kind::harm("test_down");
+    const DOWN: Kind = Kind::error("test_down");
 
     #[test]
     fn a_guard_ends_its_problem_and_texts_are_fit_for_terminals() {
@@ -296,7 +296,8 @@ mod tests {
     fn a_hook_hears_what_was_dismissed_and_may_use_the_list() {
         let problems = Problems::default();
         let inner = problems.clone();
-        problems.on_dismiss(DOWN, move |subject| inner.raise(Kind::doubt("test_heard"), Report::new(subject, "", "")));
+        problems
+            .on_dismiss(DOWN, move |subject| inner.raise(Kind::warning("test_heard"), Report::new(subject, "", "")));
         problems.replace(DOWN, ["a", "b"].map(|subject| Report::new(subject, "", "")));
         assert_eq!(problems.dismiss("test_down", Some("a")).len(), 1);
         let listed: Vec<String> = problems.list().iter().map(|it| format!("{} {}", it.kind, it.subject)).collect();

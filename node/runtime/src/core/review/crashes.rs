@@ -9,8 +9,8 @@ use banyan_system::problems::{Kind, Report};
 
 use crate::state::members::SavedMembers;
 
-pub(crate) const CRASHING: Kind = Kind::harm("crashing");
-pub(crate) const PEER_CRASHING: Kind = Kind::doubt("crashing");
+pub(crate) const CRASHING: Kind = Kind::error("crashing");
+pub(crate) const PEER_CRASHING: Kind = Kind::warning("crashing");
 
 /// This many crashes within [`SPAN_MS`] are a problem, until the node has run for [`CALM_MS`].
 const CRASHES_MIN: usize = 4;

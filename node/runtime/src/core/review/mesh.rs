@@ -11,19 +11,19 @@ use banyan_system::{
     text::some_of,
 };
 
-pub(crate) const NOT_LISTENING: Kind = Kind::harm("not_listening").after(RESTART);
-pub(crate) const CUT_OFF: Kind = Kind::harm("cut_off").after(RESTART);
-pub(crate) const ALONE: Kind = Kind::doubt("cut_off").after(RESTART);
+pub(crate) const NOT_LISTENING: Kind = Kind::error("not_listening").after(RESTART);
+pub(crate) const CUT_OFF: Kind = Kind::error("cut_off").after(RESTART);
+pub(crate) const ALONE: Kind = Kind::warning("cut_off").after(RESTART);
 /// The deaths have taken up to 15 s to show, so this delay is less than a restart.
-pub(crate) const PARTITIONED: Kind = Kind::harm("partitioned").after(Duration::from_secs(10));
-pub(crate) const NEVER_JOINED: Kind = Kind::harm("not_joined").after(RESTART);
-pub(crate) const NOT_REJOINED: Kind = Kind::doubt("not_joined").after(RESTART);
+pub(crate) const PARTITIONED: Kind = Kind::error("partitioned").after(Duration::from_secs(10));
+pub(crate) const NEVER_JOINED: Kind = Kind::error("not_joined").after(RESTART);
+pub(crate) const NOT_REJOINED: Kind = Kind::warning("not_joined").after(RESTART);
 /// A machine's replacement may start before the machine is declared dead.
-pub(crate) const LABEL_SHARED: Kind = Kind::doubt("label_shared").after(RESTART);
-pub(crate) const NOT_ADMITTED: Kind = Kind::harm("not_admitted");
+pub(crate) const LABEL_SHARED: Kind = Kind::warning("label_shared").after(RESTART);
+pub(crate) const NOT_ADMITTED: Kind = Kind::error("not_admitted");
 /// A new neighbour may dial this node before multicast DNS has announced it.
-pub(crate) const NODES_REFUSED: Kind = Kind::doubt("not_admitted").after(Duration::from_secs(5));
-pub(crate) const IDENTITY_COPIED: Kind = Kind::harm("identity_copied");
+pub(crate) const NODES_REFUSED: Kind = Kind::warning("not_admitted").after(Duration::from_secs(5));
+pub(crate) const IDENTITY_COPIED: Kind = Kind::error("identity_copied");
 
 /// Maximum number of peers that a text names.
 pub(crate) const NAMES_MAX: usize = 5;

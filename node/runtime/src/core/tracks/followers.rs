@@ -25,8 +25,8 @@ use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
 
 /// A follower that returns, or comes for the oldest objects, is far behind for a moment.
 const CATCHING_UP: Duration = Duration::from_secs(5);
-pub(crate) const FOLLOWER_AWAY: Kind = Kind::doubt("follower_away").after(CATCHING_UP).remote();
-pub(crate) const FOLLOWER_BEHIND: Kind = Kind::harm("follower_behind").after(CATCHING_UP);
+pub(crate) const FOLLOWER_AWAY: Kind = Kind::warning("follower_away").after(CATCHING_UP).remote();
+pub(crate) const FOLLOWER_BEHIND: Kind = Kind::error("follower_behind").after(CATCHING_UP);
 
 /// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A
 /// machine reboots in less.

@@ -20,16 +20,16 @@ use super::LocalTrack;
 use crate::core::{Core, standing::TrackFault};
 
 /// A supervisor restarts a publisher sooner. The death of its node has taken some seconds to show, so this is less than a restart.
-pub(crate) const PUBLISHER_LOST: Kind = Kind::harm("publisher_lost").after(Duration::from_secs(10)).remote();
-pub(crate) const NOT_FED: Kind = Kind::harm("not_fed").after(RESTART).remote();
-pub(crate) const FOLLOWER_WAITS: Kind = Kind::doubt("follower_waits").after(RESTART).remote();
+pub(crate) const PUBLISHER_LOST: Kind = Kind::error("publisher_lost").after(Duration::from_secs(10)).remote();
+pub(crate) const NOT_FED: Kind = Kind::error("not_fed").after(RESTART).remote();
+pub(crate) const FOLLOWER_WAITS: Kind = Kind::warning("follower_waits").after(RESTART).remote();
 pub(crate) const OBJECTS_MISSING: Kind = Kind::loss("objects_missing");
-pub(crate) const SKIPPING: Kind = Kind::harm("skipping");
-pub(crate) const TOO_MUCH: Kind = Kind::harm("too_much");
+pub(crate) const SKIPPING: Kind = Kind::error("skipping");
+pub(crate) const TOO_MUCH: Kind = Kind::error("too_much");
 /// With the 3 s that a holdup takes to be found, these two leave 20 s to act before a reader is cut off.
-pub(crate) const HELD_UP: Kind = Kind::harm("held_up").after(Duration::from_secs(5)).remote();
-pub(crate) const READER_STALLED: Kind = Kind::harm("reader_stalled").after(Duration::from_secs(8));
-pub(crate) const SLOWED_DOWN: Kind = Kind::doubt("held_up").after(RESTART);
+pub(crate) const HELD_UP: Kind = Kind::error("held_up").after(Duration::from_secs(5)).remote();
+pub(crate) const READER_STALLED: Kind = Kind::error("reader_stalled").after(Duration::from_secs(8));
+pub(crate) const SLOWED_DOWN: Kind = Kind::warning("held_up").after(RESTART);
 
 /// A live track counts as skipping for this long after its last gap: longer than the usual interval between scrapes.
 const SKIPPING_FOR: Duration = Duration::from_secs(20);

@@ -16,14 +16,14 @@ use banyan_system::{
     state_file::{self, Loss},
 };
 
-pub(super) const DISK_FULL: Kind = Kind::harm("disk_full");
-pub(super) const DISK_LOW: Kind = Kind::doubt("disk_full");
+pub(super) const DISK_FULL: Kind = Kind::error("disk_full");
+pub(super) const DISK_LOW: Kind = Kind::warning("disk_full");
 /// A disk may be mounted after the node has started.
-pub(super) const FOLDER_GONE: Kind = Kind::harm("folder_gone").after(RESTART);
-pub(super) const STATE_LOST: Kind = Kind::harm("file_damaged");
-pub(super) const FILE_DAMAGED: Kind = Kind::doubt("file_damaged");
-pub(super) const FILES_OUT: Kind = Kind::harm("files_out");
-pub(super) const FILES_LOW: Kind = Kind::doubt("files_out");
+pub(super) const FOLDER_GONE: Kind = Kind::error("folder_gone").after(RESTART);
+pub(super) const STATE_LOST: Kind = Kind::error("file_damaged");
+pub(super) const FILE_DAMAGED: Kind = Kind::warning("file_damaged");
+pub(super) const FILES_OUT: Kind = Kind::error("files_out");
+pub(super) const FILES_LOW: Kind = Kind::warning("files_out");
 
 /// The folders of the data directory that have state files. Others may be the user's.
 const STATE_FOLDERS: [&str; 2] = ["sendings", "sent-hashes"];

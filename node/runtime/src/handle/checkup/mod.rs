@@ -178,7 +178,7 @@ async fn watch_probes(node: &WeakNode) {
 }
 
 fn listed(problem: Problem) -> Finding {
-    let level = if problem.is_harm() { Level::Fail } else { Level::Warn };
+    let level = if problem.is_error() { Level::Fail } else { Level::Warn };
     let check = CHECKS.iter().find(|(_, kinds)| kinds.iter().any(|kind| kind.name() == problem.kind));
     Finding::new(check.map_or(problem.kind.as_str(), |(check, _)| *check), level, problem.text, problem.remedy)
 }

@@ -22,12 +22,12 @@ use crate::{
     types::NodeError,
 };
 
-pub(super) const PEER_SILENT: Kind = Kind::doubt("peer_silent");
-pub(super) const CLOCK_OFF: Kind = Kind::doubt("clock_off");
-pub(super) const OTHER_VERSION: Kind = Kind::doubt("other_version");
+pub(super) const PEER_SILENT: Kind = Kind::warning("peer_silent");
+pub(super) const CLOCK_OFF: Kind = Kind::warning("clock_off");
+pub(super) const OTHER_VERSION: Kind = Kind::warning("other_version");
 /// The probe uses UDP, and tracks mostly TCP. If they stall as well, that is a problem of its own.
-pub(super) const PACKETS_LOST: Kind = Kind::doubt("packets_lost");
-pub(super) const MEMBER_LOSES: Kind = Kind::harm("member_loses");
+pub(super) const PACKETS_LOST: Kind = Kind::warning("packets_lost");
+pub(super) const MEMBER_LOSES: Kind = Kind::error("member_loses");
 pub(super) const KINDS: [Kind; 5] = [PEER_SILENT, CLOCK_OFF, OTHER_VERSION, PACKETS_LOST, MEMBER_LOSES];
 
 /// Maximum number of linked peers that are probed.

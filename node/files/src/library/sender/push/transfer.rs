@@ -26,7 +26,7 @@ use crate::library::{
     sender::{Sender, Transfer},
 };
 
-const OFFER_STALLED: Kind = Kind::harm("offer_stalled");
+const OFFER_STALLED: Kind = Kind::error("offer_stalled");
 /// Maximum number of skipped paths that a job lists.
 const SKIPPED_LISTED_MAX: usize = 1000;
 /// The reason given for a target whose identity two machines have.

@@ -26,11 +26,11 @@ use crate::library::{
     receiver::Receiver,
 };
 
-const FAILED: Kind = Kind::harm("transfer_failed");
+const FAILED: Kind = Kind::error("transfer_failed");
 /// The sources may just be restarting.
-const NO_SOURCE: Kind = Kind::harm("transfer_no_source").after(RESTART).remote();
+const NO_SOURCE: Kind = Kind::error("transfer_no_source").after(RESTART).remote();
 /// The node's user may mean to refuse.
-const REFUSED: Kind = Kind::doubt("transfer_refused");
+const REFUSED: Kind = Kind::warning("transfer_refused");
 
 /// The interval between checks for changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
