@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use banyan_proto::views::Health;
-use banyan_runtime::core::standing::Standing;
+use banyan_runtime::core::readiness::Readiness;
 use tokio::time::timeout;
 
 use super::{Shared, error::ApiError, json_view, query};
@@ -25,12 +25,12 @@ pub(super) async fn livez(State(shared): State<Shared>, uri: Uri) -> Result<Resp
 /// Readiness check: succeeds if the node is listening, is not leaving, and at least `min_peers` peers are alive.
 pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let min_peers = query::min_peers(&uri)?;
-    let (health, standing) = probe(&shared).await?;
-    if let Some(reason) = standing.unready() {
+    let (health, readiness) = probe(&shared).await?;
+    if let Some(reason) = readiness.unready() {
         return Err(not_ready(reason.to_owned(), "wait a moment, then check the node's log"));
     }
-    if standing.alive() < min_peers {
-        let message = format!("{} live peers are known, {min_peers} are required", standing.alive());
+    if readiness.alive() < min_peers {
+        let message = format!("{} live peers are known, {min_peers} are required", readiness.alive());
         return Err(not_ready(
             message,
             "see `banyan peers`; do the nodes have the same key, and a --bootstrap address or multicast?",
@@ -39,13 +39,13 @@ pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Res
     Ok(json_view(health))
 }
 
-async fn probe(shared: &Shared) -> Result<(Health, Standing), ApiError> {
+async fn probe(shared: &Shared) -> Result<(Health, Readiness), ApiError> {
     let asked = Instant::now();
     // The main loop serves this request, so any response proves that the loop is running.
-    let standing = timeout(LOOP_TIMEOUT, shared.node.standing()).await.map_err(|_| stuck_error())??;
+    let readiness = timeout(LOOP_TIMEOUT, shared.node.readiness()).await.map_err(|_| stuck_error())??;
     let turn_ms = (asked.elapsed().as_secs_f64() * 1e6).round() / 1e3;
-    let status = &standing.status;
-    Ok((Health { turn_ms, peers: status.peers, listening: !status.addresses.is_empty() }, standing))
+    let status = &readiness.status;
+    Ok((Health { turn_ms, peers: status.peers, listening: !status.addresses.is_empty() }, readiness))
 }
 
 fn stuck_error() -> ApiError {

@@ -61,7 +61,7 @@ pub use records::{
 };
 pub use transfer::{
     Heading, Sender, Subject,
-    audience::{Audience, Known, Names, Standing},
+    audience::{Audience, Known, Names, Availability},
     reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
     recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
     roll::{Roll, Signal, TARGETS_MAX},

@@ -8,7 +8,7 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Audience, Body, DutyState, Known, Location, Query, Report, SignedRecord, Standing, Task, Withdrawal,
+    Audience, Availability, Body, DutyState, Known, Location, Query, Report, SignedRecord, Task, Withdrawal,
 };
 use banyan_proto::views::transfers::{HolderView, TransferView, TransfersView};
 use futures::{StreamExt, stream};
@@ -204,10 +204,10 @@ impl Survey {
                 (None, _) if withdrawal.is_some() && !deletes => continue,
                 // It is the sender, or it follows a later record.
                 (None, _) if reports.is_some() => continue,
-                (None, Standing::Gone) => ("offline", None),
-                (None, Standing::NoLibrary) if !audience.includes(&peer, names) => continue,
-                (None, Standing::NoLibrary) => ("failed", Some("it has no library".to_owned())),
-                (None, Standing::Able) => ("unknown", Some("it does not answer".to_owned())),
+                (None, Availability::Gone) => ("offline", None),
+                (None, Availability::NoLibrary) if !audience.includes(&peer, names) => continue,
+                (None, Availability::NoLibrary) => ("failed", Some("it has no library".to_owned())),
+                (None, Availability::Able) => ("unknown", Some("it does not answer".to_owned())),
             };
             let bytes = report.map(|report| report.bytes).filter(|_| state == "fetching");
             nodes.push(HolderView {

@@ -29,7 +29,7 @@ pub struct Names {
 
 /// Whether a node can be sent something now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum Availability {
     /// It is on, and has a library.
     Able,
     /// It is on, and has none.
@@ -39,7 +39,7 @@ pub enum Standing {
 }
 
 /// The nodes that this one knows or remembers.
-pub type Known = BTreeMap<PeerId, (Names, Standing)>;
+pub type Known = BTreeMap<PeerId, (Names, Availability)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Choice {
@@ -129,13 +129,13 @@ impl Audience {
 
     /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
     /// the machine was set up anew. That does not hold for twins.
-    pub fn select<'a>(&'a self, known: &'a Known) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {
-        let live = known.values().filter(|(_, standing)| *standing != Standing::Gone);
+    pub fn select<'a>(&'a self, known: &'a Known) -> impl Iterator<Item = (PeerId, &'a Names, Availability)> {
+        let live = known.values().filter(|(_, availability)| *availability != Availability::Gone);
         let live: BTreeSet<&String> = live.filter_map(|(names, _)| names.label.as_ref()).collect();
         let chosen: BTreeSet<PeerId> = self.0.iter().flat_map(|choice| choice.selects(known)).collect();
-        known.iter().map(|(peer, (names, standing))| (*peer, names, *standing)).filter(
-            move |(peer, names, standing)| {
-                let has_successor = *standing == Standing::Gone
+        known.iter().map(|(peer, (names, availability))| (*peer, names, *availability)).filter(
+            move |(peer, names, availability)| {
+                let has_successor = *availability == Availability::Gone
                     && !names.has_twin
                     && names.label.as_ref().is_some_and(|it| live.contains(it));
                 let is_by_id = self.0.contains(&Choice::Nodes(Target::Peer(*peer)));
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn nodes_are_meant_by_names_patterns_tags_and_sites_also_when_they_are_off() {
         let peer = |number| PeerId::from_key_bytes([number; 32]);
-        let node = |number, label: &str, room: &str, site: &str, standing| {
+        let node = |number, label: &str, room: &str, site: &str, availability| {
             let tags = [("room".to_owned(), room.to_owned())].into();
             (
                 peer(number),
@@ -176,16 +176,16 @@ mod tests {
                         has_taken: number == 5,
                         lacks_library: number >= 4,
                     },
-                    standing,
+                    availability,
                 ),
             )
         };
         let known = Known::from([
-            node(1, "pc1", "a", "north", Standing::Able),
-            node(2, "pc2", "b", "north~7", Standing::Gone),
-            node(3, "pc1", "a", "north", Standing::Gone),
-            node(4, "desk", "b", "south", Standing::NoLibrary),
-            node(5, "desk", "c", "south", Standing::Gone),
+            node(1, "pc1", "a", "north", Availability::Able),
+            node(2, "pc2", "b", "north~7", Availability::Gone),
+            node(3, "pc1", "a", "north", Availability::Gone),
+            node(4, "desk", "b", "south", Availability::NoLibrary),
+            node(5, "desk", "c", "south", Availability::Gone),
         ]);
         let audience = |to: &str| Audience::new(&to.split(',').map(str::to_owned).collect::<Vec<_>>());
         for (to, meant) in [

@@ -5,7 +5,7 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
-use super::audience::Standing;
+use super::audience::Availability;
 use crate::{
     changes::{Change, Changes},
     wire::{Place, PushState},
@@ -67,11 +67,11 @@ pub(super) enum State {
 }
 
 impl Recipient {
-    pub(super) fn new(standing: Standing, label: Option<String>) -> Self {
-        let state = match standing {
-            Standing::Able => State::Offered,
-            Standing::NoLibrary => State::Reported(PushState::Refused(NO_LIBRARY.to_owned())),
-            Standing::Gone => State::Lost,
+    pub(super) fn new(availability: Availability, label: Option<String>) -> Self {
+        let state = match availability {
+            Availability::Able => State::Offered,
+            Availability::NoLibrary => State::Reported(PushState::Refused(NO_LIBRARY.to_owned())),
+            Availability::Gone => State::Lost,
         };
         Self {
             state,

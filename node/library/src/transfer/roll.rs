@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{
-    audience::Standing,
+    audience::Availability,
     recipient::{Recipient, State},
 };
 use crate::wire::PushState;
@@ -61,14 +61,14 @@ impl Roll {
     }
 
     /// Adds a target, or begins anew with it.
-    pub fn add(&mut self, peer: PeerId, standing: Standing, label: Option<String>) {
-        self.recipients.insert(peer, Recipient::new(standing, label));
+    pub fn add(&mut self, peer: PeerId, availability: Availability, label: Option<String>) {
+        self.recipients.insert(peer, Recipient::new(availability, label));
     }
 
     /// Adds a target that has got the package before a restart.
     pub fn add_done(&mut self, peer: PeerId) {
         let state = State::Reported(PushState::Done);
-        self.recipients.insert(peer, Recipient { state, ..Recipient::new(Standing::Able, None) });
+        self.recipients.insert(peer, Recipient { state, ..Recipient::new(Availability::Able, None) });
     }
 
     /// The target `peer`, to note what it has told.

@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{
-    audience::{Audience, Known, Standing},
+    audience::{Audience, Availability, Known},
     recipient::Recipient,
     roll::Roll,
 };
@@ -126,9 +126,9 @@ impl<E> Rounds<E> {
     pub fn handle_known(&mut self, roll: &mut Roll, known: Known, condition: Condition) -> Step<E> {
         self.known = known;
         self.drop_unmeant(roll);
-        for (peer, names, standing) in self.audience.select(&self.known) {
+        for (peer, names, availability) in self.audience.select(&self.known) {
             if roll.get(&peer).is_none_or(Recipient::is_absent) {
-                roll.add(peer, standing, names.label.clone());
+                roll.add(peer, availability, names.label.clone());
             }
         }
         roll.unknown = self.audience.unmatched(&self.known);
@@ -179,7 +179,7 @@ impl<E> Rounds<E> {
         self.confirmations_left -= 1;
         for peer in unconfirmed {
             let label = roll.get(&peer).and_then(|target| target.label.clone());
-            roll.add(peer, Standing::Able, label);
+            roll.add(peer, Availability::Able, label);
         }
         Step::Offer
     }
@@ -209,7 +209,7 @@ impl<E> Rounds<E> {
     /// Ends the transfer, unless further nodes may come on while it is offered.
     fn conclude(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
         for (peer, target) in roll.iter() {
-            if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Standing::Able) {
+            if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Availability::Able) {
                 self.desks.insert(*peer);
             }
         }
@@ -243,10 +243,10 @@ impl<E> Rounds<E> {
     /// Drops the absent targets that are no longer meant: a successor has their label, or they have no library.
     fn drop_unmeant(&mut self, roll: &mut Roll) {
         for peer in &self.desks {
-            if let Some((names, standing)) = self.known.get_mut(peer) {
+            if let Some((names, availability)) = self.known.get_mut(peer) {
                 names.lacks_library = true;
-                if *standing == Standing::Able {
-                    *standing = Standing::NoLibrary;
+                if *availability == Availability::Able {
+                    *availability = Availability::NoLibrary;
                 }
             }
         }

@@ -43,7 +43,7 @@ impl Core {
         let peers = [
             ("alive", count(PeerStatus::Alive)),
             ("suspect", count(PeerStatus::Suspect)),
-            ("dead", self.standing().lost.len()),
+            ("dead", self.readiness().lost.len()),
             ("left", count(PeerStatus::Left)),
         ];
         let tracks = self.track_views().tracks.into_iter().filter(|track| track.here.is_some());

@@ -16,7 +16,7 @@ use banyan_proto::{
     },
 };
 
-use super::{Core, standing::Standing, unreached::FailedDials};
+use super::{Core, readiness::Readiness, unreached::FailedDials};
 use crate::types::NodeError;
 
 /// Number of recent events shown in the details of a peer.
@@ -25,7 +25,7 @@ const EVENTS_SHOWN: usize = 16;
 /// The core task's input to a checkup.
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
-    pub(crate) standing: Standing,
+    pub(crate) readiness: Readiness,
     /// The linked peers, those on other machines first.
     pub(crate) linked: Vec<PeerName>,
     /// The number of linked peers on other machines.
@@ -92,7 +92,7 @@ impl Core {
     pub(super) fn facts(&self) -> Facts {
         let (local, remote): (Vec<_>, Vec<_>) = self.links.iter().partition(|(_, link)| link.is_local);
         Facts {
-            standing: self.standing(),
+            readiness: self.readiness(),
             linked: remote.iter().chain(&local).map(|(peer, _)| inspect::name(&self.mesh, peer)).collect(),
             remote: remote.len(),
             unreachable: self.unreachable(),

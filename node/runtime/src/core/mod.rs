@@ -24,12 +24,12 @@ mod mismatches;
 mod network_paths;
 mod prefixes;
 mod probes;
+pub mod readiness;
 mod repairs;
 pub(crate) mod review;
 mod roster;
 mod sites;
 mod spares;
-pub mod standing;
 mod subsystems;
 mod successors;
 pub(crate) mod tracks;
@@ -98,11 +98,11 @@ use links::{LinkHandle, Setup};
 use mismatches::Mismatches;
 pub(crate) use probes::Answer;
 use probes::{Probes, Reply};
+use readiness::{Readiness, TrackReadiness};
 use roster::Roster;
 use sites::OwnSite;
 pub use sites::check_site;
 use spares::Spares;
-use standing::{Standing, TrackStanding};
 pub(crate) use subsystems::{SessionInput, SubsystemInput, SubsystemQueues, Subsystems};
 use successors::Successors;
 pub(super) use tracks::REPUBLISH_WAIT_MAX;
@@ -124,8 +124,8 @@ pub(crate) enum Request {
     WatchPrefix(TrackName, oneshot::Sender<Option<mpsc::Receiver<TrackName>>>),
     /// Asks for the limits of this node's rings.
     TrackConfig(oneshot::Sender<TrackConfig>),
-    Standing(oneshot::Sender<Standing>),
-    TrackStandings(oneshot::Sender<Vec<TrackStanding>>),
+    Readiness(oneshot::Sender<Readiness>),
+    TrackReadiness(oneshot::Sender<Vec<TrackReadiness>>),
     Peers(oneshot::Sender<Peers>),
     PeerList(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
@@ -580,8 +580,8 @@ impl Core {
             Request::Follow(track, from, reply) => drop(reply.send(self.follow(track, from))),
             Request::WatchPrefix(prefix, reply) => drop(reply.send(self.watch_prefix(prefix))),
             Request::TrackConfig(reply) => drop(reply.send(self.track_config)),
-            Request::Standing(reply) => drop(reply.send(self.standing())),
-            Request::TrackStandings(reply) => drop(reply.send(self.track_standings())),
+            Request::Readiness(reply) => drop(reply.send(self.readiness())),
+            Request::TrackReadiness(reply) => drop(reply.send(self.track_readiness())),
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::PeerList(reply) => drop(reply.send(self.peer_list())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),

@@ -32,7 +32,7 @@ use crate::{
     cameras::Cameras,
     core::{
         Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, figures::Figures, insight::Facts,
-        standing::Standing,
+        readiness::Readiness,
     },
     event_log::{EventLog, Since},
     meters::Meters,
@@ -165,7 +165,7 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn status(&self) -> Result<Status, NodeError> {
-        let status = self.standing().await?.status;
+        let status = self.readiness().await?.status;
         let problem_list = self.problems().list();
         Ok(Status {
             problems: problem_list.iter().filter(|it| it.is_error()).map(|it| it.text.clone()).collect(),
@@ -179,8 +179,8 @@ impl Node {
     }
 
     /// Whether the node is ready, and which peers it has lost.
-    pub async fn standing(&self) -> Result<Standing, NodeError> {
-        self.ask(Request::Standing).await
+    pub async fn readiness(&self) -> Result<Readiness, NodeError> {
+        self.ask(Request::Readiness).await
     }
 
     /// All known peers, excluding this node. A dead peer stays for a day.

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::node::Node;
 use crate::{
-    core::{Request, standing::TrackFault},
+    core::{Request, readiness::TrackFault},
     delivery::canvass::{Round, Watch},
     types::NodeError,
 };
@@ -86,11 +86,11 @@ impl Node {
     /// A description of the unmet part of `condition`; `None` if the condition is met.
     pub async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
         Ok(match condition {
-            Condition::Ready => self.standing().await?.unready().map(str::to_owned),
+            Condition::Ready => self.readiness().await?.unready().map(str::to_owned),
             Condition::Peers(wanted) => {
-                let standing = self.standing().await?;
-                let alive = standing.alive();
-                let doubtful = standing.status.peers - alive + standing.lost.len();
+                let readiness = self.readiness().await?;
+                let alive = readiness.alive();
+                let doubtful = readiness.status.peers - alive + readiness.lost.len();
                 match doubtful {
                     _ if alive >= *wanted => None,
                     0 => Some(format!("{alive} of {wanted} peers are known")),
@@ -105,7 +105,7 @@ impl Node {
             }
             Condition::Track(name) => {
                 self.look_for(name).await?;
-                let tracks = self.ask(Request::TrackStandings).await?;
+                let tracks = self.ask(Request::TrackReadiness).await?;
                 match tracks.into_iter().find(|track| track.track == name.as_str()).map(|track| track.fault) {
                     None => Some(format!("{name} has no publisher or subscriber")),
                     Some(Some(TrackFault::Unpublished)) => Some(format!("nobody publishes {name}")),

@@ -19,7 +19,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Audience, Removal, Sender as SenderId, Standing, Subject, Terms, TransferOptions,
+    Audience, Availability, Removal, Sender as SenderId, Subject, Terms, TransferOptions,
     catalog::{Entry, Holding},
     manifest::PackageId,
 };
@@ -204,8 +204,7 @@ impl Sender {
         if known.contains_key(&self.cx.me) {
             self.receiver.source_in_place(&order.listing, order.options.into.as_deref()).await?;
         }
-        let able =
-            audience.select(&known).filter(|(peer, _, standing)| *standing == Standing::Able && *peer != self.cx.me);
+        let able = audience.select(&known).filter(|(peer, _, it)| *it == Availability::Able && *peer != self.cx.me);
         let able: Vec<PeerId> = able.map(|(peer, ..)| peer).collect();
         if !audience.is_everybody() {
             order.options.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();

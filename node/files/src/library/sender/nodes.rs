@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{Audience, Known, Names, Platform, Query, Standing};
+use banyan_library::{Audience, Availability, Known, Names, Platform, Query};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -30,21 +30,21 @@ impl Sender {
             .table
             .receivers(now_s())
             .into_iter()
-            .map(|it| (it.peer, (Names { has_taken: true, ..it.names.clone() }, Standing::Gone)))
+            .map(|it| (it.peer, (Names { has_taken: true, ..it.names.clone() }, Availability::Gone)))
             .collect();
         for view in peers {
             if let Ok(peer) = view.peer_id.parse() {
-                let (names, _) = known.entry(peer).or_insert((Names::default(), Standing::Gone));
+                let (names, _) = known.entry(peer).or_insert((Names::default(), Availability::Gone));
                 (names.label, names.tags) = (view.label, view.tags);
             }
         }
         let mut bearers: BTreeMap<Option<String>, usize> = BTreeMap::new();
         live.iter().for_each(|row| *bearers.entry(row.label.clone()).or_default() += 1);
         for row in live {
-            let (names, standing) = known.entry(row.peer).or_insert((Names::default(), Standing::Gone));
+            let (names, availability) = known.entry(row.peer).or_insert((Names::default(), Availability::Gone));
             names.has_twin |= bearers.get(&row.label).is_some_and(|count| *count > 1);
             (names.label, names.site) = (row.label, row.site);
-            *standing = if row.library.is_some() { Standing::Able } else { Standing::NoLibrary };
+            *availability = if row.library.is_some() { Availability::Able } else { Availability::NoLibrary };
         }
         for peer in without_library {
             if let Some((names, _)) = known.get_mut(&peer) {
@@ -53,7 +53,7 @@ impl Sender {
         }
         known.remove(&self.cx.me);
         let forgotten = BTreeSet::from_iter(forgotten);
-        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !forgotten.contains(peer));
+        known.retain(|peer, (_, availability)| *availability != Availability::Gone || !forgotten.contains(peer));
         Ok(known)
     }
 
@@ -61,9 +61,9 @@ impl Sender {
     /// `is_standing`, and only if it would follow the record of that.
     pub(super) async fn candidates(&self, audience: &Audience, is_standing: bool) -> Result<Known, LibraryError> {
         let (me, mut known) = (self.cx.me, self.known_nodes().await?);
-        let (names, standing) = self.own_entry().await?;
-        let follows = is_standing && standing == Standing::Able && self.receiver.accepts(&me);
-        known.insert(me, (names, standing));
+        let (names, availability) = self.own_entry().await?;
+        let follows = is_standing && availability == Availability::Able && self.receiver.accepts(&me);
+        known.insert(me, (names, availability));
         if !(audience.names(&me, &known) || (follows && audience.is_everybody())) {
             known.remove(&me);
         }
@@ -71,10 +71,10 @@ impl Sender {
     }
 
     /// This node as others know it.
-    pub(crate) async fn own_entry(&self) -> Result<(Names, Standing), LibraryError> {
+    pub(crate) async fn own_entry(&self) -> Result<(Names, Availability), LibraryError> {
         let own = self.cx.port.rows(None).await.ok_or(LibraryError::Unavailable)?.own;
         let lacks_library = !self.packages.has_folders();
-        Ok((Names { lacks_library, ..own }, if lacks_library { Standing::NoLibrary } else { Standing::Able }))
+        Ok((Names { lacks_library, ..own }, if lacks_library { Availability::NoLibrary } else { Availability::Able }))
     }
 
     /// Lets a node that has just started wait briefly for a peer with a library.
@@ -87,7 +87,7 @@ impl Sender {
     pub(super) async fn meet(&self, audience: &Audience, is_standing: bool) -> Result<(), LibraryError> {
         loop {
             let known = self.candidates(audience, is_standing).await?;
-            let meant: Vec<(PeerId, Standing)> = audience.select(&known).map(|(peer, _, it)| (peer, it)).collect();
+            let meant: Vec<(PeerId, Availability)> = audience.select(&known).map(|(peer, _, it)| (peer, it)).collect();
             let is_new = self.started.elapsed() < MEETING_TIME;
             if meant.is_empty() && !is_new {
                 let which = match audience.is_everybody() {
@@ -96,7 +96,9 @@ impl Sender {
                 };
                 return Err(LibraryError::NoTarget(which));
             }
-            if !is_new || meant.iter().any(|(peer, standing)| *peer != self.cx.me && *standing == Standing::Able) {
+            if !is_new
+                || meant.iter().any(|(peer, availability)| *peer != self.cx.me && *availability == Availability::Able)
+            {
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
@@ -144,7 +146,7 @@ impl Sender {
     ) -> Result<Vec<(PeerId, Option<String>)>, LibraryError> {
         self.records.catch_up().await;
         let mut gone = self.known_nodes().await?;
-        gone.retain(|_, (_, standing)| *standing == Standing::Gone);
+        gone.retain(|_, (_, availability)| *availability == Availability::Gone);
         if choices.is_empty() {
             return Ok(gone.into_iter().map(|(peer, (names, _))| (peer, names.label)).collect());
         }

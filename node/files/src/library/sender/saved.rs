@@ -11,7 +11,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::Standing;
+use banyan_library::Availability;
 use banyan_system::{lock, logging, platform::files::make_private_dir, state_file::StateFile};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
@@ -166,7 +166,7 @@ impl Sender {
         while !order.awaited.is_empty() && Instant::now() < until {
             sleep(POLL_INTERVAL).await;
             let known = self.known_nodes().await?;
-            order.awaited.retain(|peer| known.get(peer).is_none_or(|(_, standing)| *standing != Standing::Able));
+            order.awaited.retain(|peer| known.get(peer).is_none_or(|(_, it)| *it != Availability::Able));
         }
         let late = LibraryError::TimedOut(format!("the time for {} is up", order.order.listing.name));
         // Some saved orders have only the seconds: see `legacy`.

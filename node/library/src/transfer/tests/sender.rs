@@ -11,7 +11,7 @@ use fastrand::Rng;
 
 use crate::{
     transfer::{
-        audience::{Audience, Names, Standing},
+        audience::{Audience, Availability, Names},
         recipient::{NO_LIBRARY, Outcome, Recipient},
         roll::{LOST_AFTER, Roll, Signal},
         rounds::{CONFIRMATIONS_MAX, Condition, Ending, Rounds, Step},
@@ -97,9 +97,12 @@ impl World {
             step = match step {
                 Step::Look => {
                     let known = self.machines.iter().map(|(peer, machine)| {
-                        let standing =
-                            if machine.off_s.contains(&self.second()) { Standing::Gone } else { Standing::Able };
-                        (*peer, (Names { label: Some(machine.label.clone()), ..Names::default() }, standing))
+                        let availability = if machine.off_s.contains(&self.second()) {
+                            Availability::Gone
+                        } else {
+                            Availability::Able
+                        };
+                        (*peer, (Names { label: Some(machine.label.clone()), ..Names::default() }, availability))
                     });
                     rounds.handle_known(roll, known.collect(), self.condition())
                 }
@@ -234,7 +237,7 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
         rng.shuffle(&mut peers);
         let mut roll = Roll::new(Some(percent));
         for peer in &peers {
-            roll.add(*peer, Standing::Able, None);
+            roll.add(*peer, Availability::Able, None);
         }
         let (mut ready, mut installed, mut result) = (0, 0, None);
         for peer in peers {
@@ -258,7 +261,7 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
 fn a_thousand_targets_are_served_in_waves_and_none_is_lost_while_it_waits() {
     let (mut roll, mut now) = (Roll::new(None), Instant::now());
     for number in 0..1000_u32 {
-        roll.add(PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes()), Standing::Able, None);
+        roll.add(PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes()), Availability::Able, None);
     }
     let mut waves = Vec::new();
     while roll.pending().next().is_some() {

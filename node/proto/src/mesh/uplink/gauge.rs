@@ -47,9 +47,9 @@ pub(super) struct SlowPath {
     pub(super) lasted: Duration,
 }
 
-/// The standing of a child, which decides whether its lag is evidence about the uplink.
+/// The situation of a child, which decides whether its lag is evidence about the uplink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Standing {
+pub(super) enum LagContext {
     /// The child is in this site, and its lag is evidence.
     #[default]
     Near,
@@ -107,7 +107,7 @@ impl Gauge {
         now: Instant,
         traffic: &Traffic,
         need: impl Fn(&TrackName) -> Option<u64>,
-        standing: impl Fn(&TrackName, &PeerId) -> Standing,
+        lag_context: impl Fn(&TrackName, &PeerId) -> LagContext,
         heard: impl Fn(&PeerId) -> Instant,
     ) {
         let since = std::mem::replace(&mut self.sampled_at, now);
@@ -128,18 +128,18 @@ impl Gauge {
                     unpaced += flow.bytes;
                     continue;
                 };
-                let standing = standing(&carried.track, &flow.child);
+                let lag_context = lag_context(&carried.track, &flow.child);
                 // After a pause of this node, every child is behind.
-                if standing == Standing::Deferred || now > since + PAUSED_AFTER {
+                if lag_context == LagContext::Deferred || now > since + PAUSED_AFTER {
                     bytes += flow.bytes;
                     continue;
                 }
                 let key = (carried.track.clone(), flow.child);
                 let mut lag = self.lags.remove(&key).unwrap_or_default();
-                lag.standing = standing;
+                lag.lag_context = lag_context;
                 bytes += lag.note(now, flow, need, heard(&flow.child));
                 lags.insert(key, lag);
-                if standing == Standing::Near {
+                if lag_context == LagContext::Near {
                     demand = demand.saturating_add(need);
                 }
             }
@@ -200,7 +200,7 @@ impl Gauge {
 
     /// The lags that are evidence about the uplink.
     fn near(&self) -> impl Iterator<Item = (&(TrackName, PeerId), &Lag)> {
-        self.lags.iter().filter(|(_, lag)| lag.standing == Standing::Near)
+        self.lags.iter().filter(|(_, lag)| lag.lag_context == LagContext::Near)
     }
 
     /// What holds up the children. The uplink is `known` to carry so many bytes a second. `is_uplink` decides for a child whose
@@ -249,7 +249,7 @@ impl Gauge {
             .map(|((track, child), lag)| SlowPath {
                 track: track.clone(),
                 child: *child,
-                is_far: lag.standing == Standing::Far,
+                is_far: lag.lag_context == LagContext::Far,
                 rate: lag.rate(),
                 lasted: lag.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
             })

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Flow, gauge::Standing, recent::Recent};
+use super::{Flow, gauge::LagContext, recent::Recent};
 use crate::relay::allowance::Allowance;
 
 /// A child that is this far behind is late. A key frame or a retransmission causes less delay than this.
@@ -36,7 +36,7 @@ pub(super) struct Lag {
     sent: Recent<u64, 1_000>,
     /// The time since which the child has been late without catching up.
     pub(super) since: Option<Instant>,
-    pub(super) standing: Standing,
+    pub(super) lag_context: LagContext,
     /// The time since which objects wait for the connection, and the bytes that it has taken since.
     blocked: Option<(Instant, u64)>,
     /// Whether the child is [starved](STARVED_AFTER).

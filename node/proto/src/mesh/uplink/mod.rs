@@ -48,7 +48,7 @@ use context::{Action, Context};
 use egress::Egress;
 use estimate::Capacity;
 pub use estimate::Card;
-use gauge::{Gauge, Standing, Verdict};
+use gauge::{Gauge, LagContext, Verdict};
 use probe::{Prober, Step};
 use share::Use;
 use surge::Surges;
@@ -240,7 +240,7 @@ impl Uplink {
             now,
             traffic,
             |track| paced_rate(cx, track),
-            |track, child| standing(cx, track, child),
+            |track, child| lag_context(cx, track, child),
             |child| cx.links.link(child).map_or(now, Link::heard),
         );
         if traffic.tracks.iter().any(|carried| has_unpaced_backlog(cx, carried))
@@ -315,13 +315,13 @@ fn paced_rate(cx: &Context<'_>, track: &TrackName) -> Option<u64> {
 }
 
 /// How the lag of `child` on `track` counts.
-fn standing(cx: &Context<'_>, track: &TrackName, child: &PeerId) -> Standing {
+fn lag_context(cx: &Context<'_>, track: &TrackName, child: &PeerId) -> LagContext {
     match cx.trees.get(track) {
-        Some(tree) if cx.is_waiting(tree, child) => Standing::Deferred,
-        _ if cx.paths.is_far(child) => Standing::Far,
-        _ if cx.table.is_station(child) => Standing::Excused,
-        Some(tree) if tree.load().exceeds(cx.table.downlink(child)) => Standing::Excused,
-        _ => Standing::Near,
+        Some(tree) if cx.is_waiting(tree, child) => LagContext::Deferred,
+        _ if cx.paths.is_far(child) => LagContext::Far,
+        _ if cx.table.is_station(child) => LagContext::Excused,
+        Some(tree) if tree.load().exceeds(cx.table.downlink(child)) => LagContext::Excused,
+        _ => LagContext::Near,
     }
 }
 

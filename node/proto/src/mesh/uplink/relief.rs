@@ -6,8 +6,8 @@ use banyan_tree::{Input, Tree};
 
 use super::{
     Action, Context, Uplink,
-    gauge::{SlowPath, Standing},
-    standing,
+    gauge::{LagContext, SlowPath},
+    lag_context,
 };
 use crate::mesh::Event;
 
@@ -28,7 +28,7 @@ impl Uplink {
         if path.is_far {
             return self.actions.push(Action::Redirect(path));
         }
-        if standing(cx, track, &peer) == Standing::Near && !self.gauge.has_several_near_children() {
+        if lag_context(cx, track, &peer) == LagContext::Near && !self.gauge.has_several_near_children() {
             self.congestion.on_slow_child(now, peer);
         }
         if !tree.is_slow(now, &peer) {

@@ -68,13 +68,13 @@ impl Star {
             let light = self.has_light_track.then(|| Carried { track: track("log"), arrived: 0, flows, ..carried });
             let traffic = Traffic { tracks: [carried].into_iter().chain(light).collect(), packages: 0 };
             let heard = |child: &PeerId| if self.silent == Some(*child) { begun } else { self.now };
-            let standing = |_: &TrackName, child: &PeerId| match *child {
-                child if child < peer(self.far) => Standing::Far,
-                child if self.deferred == Some(child) => Standing::Deferred,
-                child if child < peer(self.excused) => Standing::Excused,
-                _ => Standing::Near,
+            let lag_context = |_: &TrackName, child: &PeerId| match *child {
+                child if child < peer(self.far) => LagContext::Far,
+                child if self.deferred == Some(child) => LagContext::Deferred,
+                child if child < peer(self.excused) => LagContext::Excused,
+                _ => LagContext::Near,
             };
-            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing, heard);
+            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), lag_context, heard);
             match self.gauge.judge(self.now, self.known * MBIT, |_| false) {
                 Verdict::Clear => {}
                 verdict => return Some((verdict, self.now - begun)),
@@ -217,7 +217,7 @@ fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
         star.now,
         &Traffic { tracks: vec![carried], packages: 0 },
         |_| Some(0),
-        |_, _| Standing::Near,
+        |_, _| LagContext::Near,
         |_| now,
     );
     assert!(!estimate::refutes(star.gauge.carried(star.now), uplink * MBIT));

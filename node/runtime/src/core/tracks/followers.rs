@@ -245,9 +245,9 @@ impl Core {
             self.followers.set_needed(now, track, line);
             for reached in self.followers.reached(now, track, line) {
                 match judge(now, line, reached.next, reached.idle) {
-                    Standing::Well => {}
-                    Standing::Away => away.entry(reached.name).or_default().push(track.to_string()),
-                    Standing::Behind => behind.entry(reached.name).or_default().push(track.to_string()),
+                    SubscriberHealth::Well => {}
+                    SubscriberHealth::Away => away.entry(reached.name).or_default().push(track.to_string()),
+                    SubscriberHealth::Behind => behind.entry(reached.name).or_default().push(track.to_string()),
                 }
             }
         }
@@ -303,28 +303,28 @@ impl Core {
     }
 }
 
-enum Standing {
+enum SubscriberHealth {
     Well,
     Away,
     Behind,
 }
 
 /// Judges a follower that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
-fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> Standing {
+fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> SubscriberHealth {
     let track = line.lock();
     if track.keep().is_none() || next >= track.newest() && !line.is_unread() {
-        return Standing::Well;
+        return SubscriberHealth::Well;
     }
     let is_away = idle >= RESTART;
     // A publisher with a store waits for a follower that makes progress, or serves it, however far behind that is.
     let is_expiring = track.is_half_expired(now, next) && (is_away || !track.is_stored());
     let is_in_store = line.is_unread() || is_expiring && track.has_store();
     if is_expiring && !track.has_store() || is_in_store && idle >= STORE_PATIENCE {
-        Standing::Behind
+        SubscriberHealth::Behind
     } else if is_away {
-        Standing::Away
+        SubscriberHealth::Away
     } else {
-        Standing::Well
+        SubscriberHealth::Well
     }
 }
 

@@ -17,7 +17,7 @@ use banyan_system::{
 use banyan_tree::State;
 
 use super::LocalTrack;
-use crate::core::{Core, standing::TrackFault};
+use crate::core::{Core, readiness::TrackFault};
 
 /// A supervisor restarts a publisher sooner. The death of its node has taken some seconds to show, so this is less than a restart.
 pub(crate) const PUBLISHER_LOST: Kind = Kind::error("publisher_lost").after(Duration::from_secs(10)).remote();
@@ -165,13 +165,13 @@ impl Core {
     /// The problems of the tracks that have a subscriber here, and do not come in.
     fn supply_problems(&mut self) -> Vec<(Kind, Report)> {
         let mut found = Vec::new();
-        // The standings take a walk through all rows.
+        // That takes a walk through all rows.
         if self.tracks.iter().all(|(track, local)| self.is_plainly_supplied(track, local)) {
             return found;
         }
-        for standing in self.track_standings() {
+        for readiness in self.track_readiness() {
             let (true, Some(fault), Ok(track)) =
-                (standing.is_followed, standing.fault, TrackName::new(&standing.track))
+                (readiness.is_followed, readiness.fault, TrackName::new(&readiness.track))
             else {
                 continue;
             };

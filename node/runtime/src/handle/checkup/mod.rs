@@ -97,7 +97,7 @@ impl Node {
         self.review_mesh().await?;
         let facts = self.facts().await?;
         passed.extend([node(&facts), peers(&facts), self.tracks_finding().await?]);
-        let mesh = &facts.standing.status.mesh;
+        let mesh = &facts.readiness.status.mesh;
         passed.push(Finding::ok("mesh", format!("no node was rejected when joining {mesh}")));
         passed.push(Finding::ok("identity", "no duplicate peer id was seen"));
         let mut findings: Vec<Finding> = self.problems().list().into_iter().map(listed).collect();
@@ -136,8 +136,8 @@ impl Node {
     }
 
     async fn tracks_finding(&self) -> Result<Finding, NodeError> {
-        let standings = self.ask(Request::TrackStandings).await?;
-        let awaited = standings.into_iter().filter(|track| track.is_followed && track.fault.is_some());
+        let all = self.ask(Request::TrackReadiness).await?;
+        let awaited = all.into_iter().filter(|track| track.is_followed && track.fault.is_some());
         let awaited: Vec<String> = awaited.map(|track| track.track).collect();
         if awaited.is_empty() {
             return Ok(Finding::ok("tracks", "every track that this node subscribes to is arriving"));
@@ -188,9 +188,9 @@ fn unlisted(problem: Problem) -> Finding {
     Finding { level: Level::Skipped, ..listed(problem) }
 }
 
-fn node(Facts { standing, .. }: &Facts) -> Finding {
-    let status = &standing.status;
-    if standing.is_leaving {
+fn node(Facts { readiness, .. }: &Facts) -> Finding {
+    let status = &readiness.status;
+    if readiness.is_leaving {
         return Finding::new(
             "node",
             Level::Skipped,
@@ -206,18 +206,18 @@ fn node(Facts { standing, .. }: &Facts) -> Finding {
     Finding::ok("node", seen)
 }
 
-fn peers(Facts { standing, linked, .. }: &Facts) -> Finding {
-    if standing.status.peers == 0 {
+fn peers(Facts { readiness, linked, .. }: &Facts) -> Finding {
+    if readiness.status.peers == 0 {
         let next = "run `banyan invite` on one machine, and `banyan join INVITATION` on the others; nodes that share \
                     a key file need multicast or --bootstrap HOST";
         return Finding::new("peers", Level::Skipped, "no other node is known", next);
     }
-    let mut seen = format!("{} other nodes are known, {} linked", standing.status.peers, linked.len());
-    if standing.status.peers_suspect > 0 {
-        seen += &format!("; {} not responding", standing.status.peers_suspect);
+    let mut seen = format!("{} other nodes are known, {} linked", readiness.status.peers, linked.len());
+    if readiness.status.peers_suspect > 0 {
+        seen += &format!("; {} not responding", readiness.status.peers_suspect);
     }
-    if !standing.lost.is_empty() {
-        let lost: Vec<String> = standing.lost.iter().map(probes::display_name).collect();
+    if !readiness.lost.is_empty() {
+        let lost: Vec<String> = readiness.lost.iter().map(probes::display_name).collect();
         seen += &format!("; {} lost: {}", lost.len(), some_of(&lost, mesh::NAMES_MAX, ", "));
     }
     Finding::ok("peers", seen)

@@ -13,7 +13,7 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Recipient, Roll, Signal, Standing, Subject, Surroundings, TARGETS_MAX,
+    Availability, Recipient, Roll, Signal, Subject, Surroundings, TARGETS_MAX,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::Manifest,
@@ -88,10 +88,14 @@ impl Sender {
         job.set_bytes(0, manifest.bytes() * peers.len() as u64);
         let mut targets = Roll::new(activate_when);
         for peer in peers {
-            targets.add(peer, Standing::Able, None);
+            targets.add(peer, Availability::Able, None);
         }
         for Absent { peer, label, why } in absent {
-            targets.add(peer, if why == Absence::NoLibrary { Standing::NoLibrary } else { Standing::Gone }, label);
+            targets.add(
+                peer,
+                if why == Absence::NoLibrary { Availability::NoLibrary } else { Availability::Gone },
+                label,
+            );
         }
         let (sender, job_running) = (Arc::clone(self), Arc::clone(&job));
         let push = Push {

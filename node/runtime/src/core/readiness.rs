@@ -12,7 +12,7 @@ use super::Core;
 
 /// The node's place in its mesh.
 #[derive(Debug, Clone)]
-pub struct Standing {
+pub struct Readiness {
     /// The node's status, without what [`Node::status`](crate::Node::status) adds: its problems, its key and its video.
     pub status: Status,
     /// Whether the shutdown has begun.
@@ -21,7 +21,7 @@ pub struct Standing {
     pub lost: Vec<PeerName>,
 }
 
-impl Standing {
+impl Readiness {
     /// The number of peers that are known to be alive. Without a link, the node's table may be outdated, and none counts.
     pub const fn alive(&self) -> usize {
         if self.status.links == 0 { 0 } else { self.status.peers.saturating_sub(self.status.peers_suspect) }
@@ -73,7 +73,7 @@ impl fmt::Display for TrackFault {
 
 /// A known track, as this node judges it.
 #[derive(Debug, Clone)]
-pub(crate) struct TrackStanding {
+pub(crate) struct TrackReadiness {
     pub(crate) track: String,
     /// Whether the track has a subscriber at this node.
     pub(crate) is_followed: bool,
@@ -81,7 +81,7 @@ pub(crate) struct TrackStanding {
 }
 
 impl Core {
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn readiness(&self) -> Readiness {
         let table = self.mesh.table();
         let mut suspect = 0;
         let mut lost = Vec::new();
@@ -96,7 +96,7 @@ impl Core {
             lost.push(PeerName { peer_id: peer.peer_id.clone(), label: peer.label.clone() });
         }
         let status = Status { peers_suspect: suspect, peers_lost: lost.len(), ..self.status() };
-        Standing { status, is_leaving: self.stopping, lost }
+        Readiness { status, is_leaving: self.stopping, lost }
     }
 
     /// The peers of the table, and the dead peers that the table has dropped.
@@ -115,8 +115,8 @@ impl Core {
     }
 
     /// Every track that this node knows without asking.
-    pub(super) fn track_standings(&mut self) -> Vec<TrackStanding> {
-        let mut standings = Vec::new();
+    pub(super) fn track_readiness(&mut self) -> Vec<TrackReadiness> {
+        let mut all = Vec::new();
         for track in self.track_views().tracks {
             let fault = if TrackName::new(&track.track).is_ok_and(|name| self.awaits_holder(&name)) {
                 Some(TrackFault::AwaitsHolder)
@@ -128,9 +128,9 @@ impl Core {
                 track_fault(&track, self.is_origin_suspect(&track))
             };
             let is_followed = track.here.is_some_and(|here| here.subscribers > 0);
-            standings.push(TrackStanding { track: track.track, is_followed, fault });
+            all.push(TrackReadiness { track: track.track, is_followed, fault });
         }
-        standings
+        all
     }
 
     fn is_broken_off_here(&self, track: &Track) -> bool {
