@@ -103,13 +103,13 @@ pub struct FollowRequest {
     /// The request's query, such as `position=7:100`.
     #[serde(default)]
     pub query: String,
-    /// Whether the follower has a name, as with `POST`.
+    /// Whether the durable subscriber has a name, as with `POST`.
     #[serde(default)]
     pub durable: bool,
     /// The value of the header `banyan-digest`.
     #[serde(default)]
     pub digest: Option<String>,
-    /// Whether a durable follower begins in a log's files, as with the header `banyan-store`.
+    /// Whether a durable durable subscriber begins in a log's files, as with the header `banyan-store`.
     #[serde(default)]
     pub store: bool,
 }

@@ -4,7 +4,7 @@
 //!
 //! While the request's body is open, a publication counts as delivered only when the client has answered its end with a chunk.
 //! A chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written.
-//! A named follower has come only that far. Its node also reports a digest of what it was given, so that a fork is detected.
+//! A named subscriber has come only that far. Its node also reports a digest of what it was given, so that a fork is detected.
 
 use std::sync::{Arc, Mutex};
 
@@ -35,13 +35,13 @@ use super::{
     unwritten::Unwritten,
 };
 
-/// The format in which a follower gets objects and notices.
+/// The format in which a durable subscriber gets objects and notices.
 pub(super) trait Format: Send + 'static {
     /// Whether the format is for browsers. No publisher waits for them, and they restore no byte stream.
     const IS_FOR_BROWSERS: bool = false;
 
     fn put_object(&mut self, batch: &mut Batch, id: u64, payload: Rope);
-    /// `position` is the follower's position after the notice.
+    /// `position` is the durable subscriber's position after the notice.
     fn put_notice(&mut self, batch: &mut Batch, kind: NoticeKind, position: Position);
 }
 
@@ -59,7 +59,7 @@ impl Format for Records {
     }
 }
 
-/// Whether a follower has a name. That leaves a trace in the mesh, so reading alone gives no right to it.
+/// Whether a durable subscriber has a name. That leaves a trace in the mesh, so reading alone gives no right to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Naming {
     Nameless,
@@ -119,7 +119,7 @@ pub(super) async fn chunks<F: Format>(
     Ok(chunks.take_until(gone.cancelled_owned()))
 }
 
-/// The name of a follower whose client gives none.
+/// The name of a durable subscriber whose client gives none.
 pub(super) async fn default_name(node: &Node) -> Result<Label, ApiError> {
     let status = node.status().await?;
     Ok(Label::new(&status.label.unwrap_or(status.peer_id))?)
@@ -163,7 +163,7 @@ impl Receipts {
     }
 }
 
-/// How far the client of a named follower has written.
+/// How far the client of a named subscriber has written.
 struct Progress {
     unwritten: Mutex<Unwritten>,
     position: WrittenPosition,
@@ -188,14 +188,14 @@ impl Progress {
     }
 }
 
-/// The output for one follower.
+/// The output for one durable subscriber.
 pub(super) struct Feed<F> {
     format: F,
     pub(super) batch: Batch,
     follower: Follower,
     pace: Pace,
     progress: Option<Arc<Progress>>,
-    /// The digest of what a named follower was given.
+    /// The digest of what a named subscriber was given.
     digest: Digest,
     /// Closed if the client confirms nothing.
     confirmations: mpsc::Receiver<()>,
@@ -212,7 +212,7 @@ pub(super) struct Feed<F> {
 }
 
 impl<F: Format> Feed<F> {
-    /// A feed whose batch has the start. `digest` covers what a follower with a `name` has got in earlier requests.
+    /// A feed whose batch has the start. `digest` covers what a durable subscriber with a `name` has got in earlier requests.
     pub(super) fn new(
         mut format: F,
         mut follower: Follower,
@@ -257,7 +257,7 @@ impl<F: Format> Feed<F> {
         self.given
     }
 
-    /// Whether the follower skips objects if it falls behind.
+    /// Whether the durable subscriber skips objects if it falls behind.
     pub(super) fn may_skip(&self) -> bool {
         self.follower.max_delay().is_some()
     }

@@ -206,7 +206,7 @@ fn parse_arguments(uri: &Uri, headers: &HeaderMap) -> Result<query::Publish, Api
     Ok(arguments)
 }
 
-/// The first object of the publication `epoch` that a named follower may lack. The node has taken those below `taken`.
+/// The first object of the publication `epoch` that a named subscriber may lack. The node has taken those below `taken`.
 async fn first_to_repeat(node: &Node, track: &TrackName, epoch: u64, taken: u64) -> u64 {
     match node.confirmed_objects(track, epoch).await {
         Ok(confirmed) => confirmed.unwrap_or(taken).min(taken),

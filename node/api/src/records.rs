@@ -23,7 +23,7 @@ pub struct Notice {
     /// What has happened.
     #[serde(flatten)]
     pub kind: NoticeKind,
-    /// For a follower: the position after this notice.
+    /// For a durable subscriber: the position after this notice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<String>,
 }
@@ -32,7 +32,7 @@ pub struct Notice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
 pub enum NoticeKind {
-    /// The position at which the follower begins.
+    /// The position at which the durable subscriber begins.
     Start,
     /// The next objects belong to the publication that the position names.
     Publication,
@@ -61,7 +61,7 @@ pub enum NoticeKind {
     BrokenOff,
     /// No member knows the position, and objects or whole publications may be missing.
     Forgotten,
-    /// The follower has passed over a publication, or a part of one, whose members were out of reach.
+    /// The durable subscriber has passed over a publication, or a part of one, whose members were out of reach.
     PassedOver,
     /// The publisher's node is gone.
     OriginLost,

@@ -45,7 +45,7 @@ use super::{
     streaming::{self, Heartbeat},
 };
 
-/// The request header with the digest of what a named follower has got in earlier requests.
+/// The request header with the digest of what a named subscriber has got in earlier requests.
 pub const DIGEST_HEADER: HeaderName = HeaderName::from_static("banyan-digest");
 
 /// The trailer that says how a subscription ended.

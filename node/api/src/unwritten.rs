@@ -1,4 +1,4 @@
-//! The objects that a follower's client was given and has not confirmed, which turn a count of written objects into a position.
+//! The objects that a durable subscriber's client was given and has not confirmed, which turn a count of written objects into a position.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ impl Unwritten {
         Self { runs: VecDeque::new(), given: 0, written: 0, end: start }
     }
 
-    /// Notes an item after which the follower is at `end`. `object` is its id, if it is an object.
+    /// Notes an item after which the durable subscriber is at `end`. `object` is its id, if it is an object.
     pub(super) fn give(&mut self, object: Option<u64>, end: Position) {
         self.end = end;
         let Some(id) = object else { return };

@@ -200,7 +200,7 @@ impl Follower {
         self.account.written()
     }
 
-    /// A handle by which a named follower tells how far it has written.
+    /// A handle by which a named subscriber tells how far it has written.
     pub fn written_position(&self) -> WrittenPosition {
         WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.place() }
     }
@@ -275,7 +275,7 @@ impl Follower {
     }
 }
 
-/// Tells how far a named follower has written. The origin then hears of that, and not of what the follower was given.
+/// Tells how far a named subscriber has written. The origin then hears of that, and not of what the follower was given.
 #[derive(Debug)]
 pub struct WrittenPosition {
     shared: Arc<SharedTrack>,

@@ -1,6 +1,6 @@
 //! `banyan subscribe PREFIX/`: all tracks below a prefix, into a folder or into one stream.
 //!
-//! Each track has a [follower](super::follow) of its own, so none holds up another. They share one [connection](Below) to the
+//! Each track has a [durable subscriber](super::follow) of its own, so none holds up another. They share one [connection](Below) to the
 //! node, and a fixed number of [threads](Pool).
 
 use std::{
@@ -85,7 +85,7 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
     }
 }
 
-/// What the followers of all tracks share.
+/// What the durable subscribers of all tracks share.
 struct Shared<'a> {
     args: &'a Subscribe,
     client: &'a Client,
@@ -98,7 +98,7 @@ struct Shared<'a> {
     end: CancellationToken,
 }
 
-/// Starts a follower for each track that is found.
+/// Starts a durable subscriber for each track that is found.
 struct Collector<'a> {
     shared: &'a Shared<'a>,
     /// The tracks that are being opened or followed.
@@ -122,7 +122,7 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Returns when a signal has come, or one follower has ended.
+    /// Returns when a signal has come, or one durable subscriber has ended.
     async fn run(&mut self, mut news: mpsc::Receiver<News>, mut stops: Stops) -> Outcome {
         let Shared { args, prefix, .. } = *self.shared;
         let mut remembered = remembered(args, prefix);

@@ -64,7 +64,7 @@ pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName)
     troubles.verdict(args.strict)
 }
 
-/// What ends a follower: a signal, or the end of the other followers of its command.
+/// What ends a durable subscriber: a signal, or the end of the other durable subscribers of its command.
 pub(super) struct Stops {
     signals: Signals,
     end: CancellationToken,
@@ -76,7 +76,7 @@ impl Stops {
         Ok(Self { signals, end: end.clone() })
     }
 
-    /// Waits for the next reason to end. SIGHUP is none for a follower that owns its output. Cancel-safe.
+    /// Waits for the next reason to end. SIGHUP is none for a durable subscriber that owns its output. Cancel-safe.
     pub(super) async fn next(&mut self, output: Option<&Reopener>) {
         loop {
             let signal = tokio::select! {
@@ -142,7 +142,7 @@ pub(super) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    /// A follower that begins at `position`, or else where the arguments say. [`Position::FIRST`] means the oldest object.
+    /// A durable subscriber that begins at `position`, or else where the arguments say. [`Position::FIRST`] means the oldest object.
     pub(super) fn new(
         args: &'a Subscribe,
         client: &'a Client,
@@ -175,7 +175,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// The same follower, as one of the tracks of `below`. Its command tells by itself when the node is away.
+    /// The same durable subscriber, as one of the tracks of `below`. Its command tells by itself when the node is away.
     pub(super) fn one_of(self, below: &'a Below) -> Self {
         Self { below: Some(below), absence: Absence::silent(), ..self }
     }

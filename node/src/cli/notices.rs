@@ -91,7 +91,7 @@ impl Notices {
         }
     }
 
-    /// The outcome of a follower, by what its node has told. Doubt is a failure only if it `is_strict`.
+    /// The outcome of a durable subscriber, by what its node has told. Doubt is a failure only if it `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
         const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable. Only running nodes retain a \
              track; after a reboot, a log can be recovered only from its remaining rotated files";

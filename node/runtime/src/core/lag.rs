@@ -33,9 +33,9 @@ pub(crate) enum LagRequest {
     Members(TrackName, Reply),
     /// Asks nobody: the members that were last found to hold up this node's publication.
     Holders(TrackName, Reply),
-    /// Pauses a stored publication of so many objects, and tells what its named followers lack.
+    /// Pauses a stored publication of so many objects, and tells what its named subscribers lack.
     Pause { track: TrackName, epoch: u64, objects: u64, reply: Reply },
-    /// The id below which all named followers are known to have a publication.
+    /// The id below which all named subscribers are known to have a publication.
     Confirmed { track: TrackName, epoch: u64, reply: oneshot::Sender<Option<u64>> },
     /// Connects the publisher's store to its publication.
     Store { track: TrackName, epoch: u64, reply: oneshot::Sender<Result<Store, NodeError>> },

@@ -303,7 +303,7 @@ pub(crate) struct Core {
     ledger: Arc<Ledger>,
     retained: Retained,
     publications: Publications,
-    followers: tracks::followers::Followers,
+    followers: tracks::named_subscribers::Followers,
     user_events: UserEvents,
     mismatches: Mismatches,
     unreached: Unreached,
@@ -362,7 +362,7 @@ pub(crate) async fn run(parts: Parts) {
     let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
     let user_events = UserEvents::load(data_dir.as_ref());
     let publications = Publications::load(data_dir.as_ref());
-    let followers = tracks::followers::Followers::load(data_dir.as_ref(), &problems);
+    let followers = tracks::named_subscribers::Followers::load(data_dir.as_ref(), &problems);
     let uplinks = Uplinks::load(data_dir.as_ref());
     let (saved, members_saver) = members::open_members(data_dir.as_ref(), &mesh.config().mesh);
     let (verdicts, forgotten_saver) = members::open_forgotten(data_dir.as_ref(), &mesh.config().mesh);

@@ -11,7 +11,7 @@ use crate::{
     core::{
         ControlRequest, Request,
         forgetting::{Member, MemberState},
-        tracks::followers::{FOLLOWER_AWAY, FOLLOWER_BEHIND},
+        tracks::named_subscribers::{FOLLOWER_AWAY, FOLLOWER_BEHIND},
     },
     topics::WRITER_ABSENT,
     types::NodeError,

@@ -22,7 +22,7 @@ impl Node {
         self.ask(|reply| Request::Lag(LagRequest::Holders(track.clone(), reply))).await?
     }
 
-    /// The id below which all named followers are known to have this node's publication `epoch`; `None` without any.
+    /// The id below which all named subscribers are known to have this node's publication `epoch`; `None` without any.
     pub async fn confirmed_objects(&self, track: &TrackName, epoch: u64) -> Result<Option<u64>, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Confirmed { track: track.clone(), epoch, reply })).await
     }
@@ -32,7 +32,7 @@ impl Node {
         self.ask(|reply| Request::Lag(LagRequest::Store { track: track.clone(), epoch, reply })).await?
     }
 
-    /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named followers lack of them.
+    /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named subscribers lack of them.
     pub async fn pause_stored(&self, track: &TrackName, epoch: u64, objects: u64) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Pause { track: track.clone(), epoch, objects, reply })).await?
     }

@@ -1,4 +1,4 @@
-//! The files at the two ends of a feed: the log that a publisher follows, and the output that a follower owns.
+//! The files at the two ends of a feed: the log that a publisher follows, and the output that a durable subscriber owns.
 //!
 //! | type | promise |
 //! |---|---|

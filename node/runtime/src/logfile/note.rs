@@ -35,7 +35,7 @@ struct Line<T> {
 pub(super) enum Found<T> {
     Nothing,
     Note(T),
-    /// The line of a follower that has written to standard output so far.
+    /// The line of a durable subscriber that has written to standard output so far.
     Plain(Position),
     /// No slot is whole. Holds the path of the copy that has the file's content.
     Damage(String),

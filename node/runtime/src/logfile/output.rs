@@ -1,4 +1,4 @@
-//! A follower's own output file.
+//! A durable subscriber's own output file.
 //!
 //! The position file ties a position in the track to a length of the output, and is written only when that much is on the disk.
 //! After a restart the output may be longer, and the feed brings these lines again. They are compared instead of written.
@@ -212,7 +212,7 @@ impl<D: Folder> OutputFile<D> {
         if self.drift.take().is_some() { self.note() } else { Ok(()) }
     }
 
-    /// Appends whole objects, after which the follower is at `position`. After an error the call may be repeated.
+    /// Appends whole objects, after which the durable subscriber is at `position`. After an error the call may be repeated.
     pub fn append(&mut self, bytes: &[u8], position: Option<Position>) -> io::Result<()> {
         let (same, next_line) = match &self.drift {
             Some(drift) => drift.compare(bytes),

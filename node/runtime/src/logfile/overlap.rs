@@ -6,7 +6,7 @@ use super::hash;
 
 /// Finds the lines that an output has with the same text under the same id of the forked publication.
 ///
-/// These are the lines before the fork, and those that the follower received past the reused ids before the fork was detected.
+/// These are the lines before the fork, and those that the durable subscriber received past the reused ids before the fork was detected.
 /// Between the two, a frequent line such as an empty one may be equal by chance. So after the first difference, only a text that
 /// the output has once identifies a line.
 #[derive(Debug)]

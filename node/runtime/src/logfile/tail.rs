@@ -1,10 +1,10 @@
 //! Following a log file.
 //!
 //! One rule ties each line to its id for good: **a line leaves only when it is on the disk, and so is the position after it.**
-//! So no follower can have more than the position says, and whatever a follower lacks can be read again. Lines are read at
+//! So no durable subscriber can have more than the position says, and whatever a durable subscriber lacks can be read again. Lines are read at
 //! once, before a truncation can take them, but they are synced and given out in batches.
 //!
-//! A restore from a snapshot breaks that rule, and leaves no trace in the files. The node detects it by the followers' digests,
+//! A restore from a snapshot breaks that rule, and leaves no trace in the files. The node detects it by the durable subscribers' digests,
 //! and [`Tail::give_up`] goes back to the last line that they are known to have.
 
 use std::{
@@ -185,7 +185,7 @@ impl<D: Folder> Tail<D> {
         self.save()
     }
 
-    /// Gives up the publication, whose followers have the lines below the id `taken`. The next one begins with that line, or
+    /// Gives up the publication, whose durable subscribers have the lines below the id `taken`. The next one begins with that line, or
     /// else with the oldest that can be read again.
     pub fn give_up(&mut self, now: Instant, taken: u64) -> io::Result<()> {
         let taken = taken.clamp(self.history(now)?.first, self.journal.next);

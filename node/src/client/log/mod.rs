@@ -266,7 +266,7 @@ impl Log {
         }
     }
 
-    /// Pauses the publication, and waits until the named followers have all lines. Returns what they lack, if they do not.
+    /// Pauses the publication, and waits until the named subscribers have all lines. Returns what they lack, if they do not.
     async fn farewell(&self) -> Option<String> {
         let Plan { track, is_standby, .. } = &self.plan;
         let mut lacking =

@@ -48,7 +48,7 @@ pub(crate) enum Layout {
     Lines,
 }
 
-/// A follower's position, and how much of the output precedes it.
+/// A durable subscriber's position, and how much of the output precedes it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reached {
     pub(crate) position: Position,
@@ -68,9 +68,9 @@ pub(crate) struct Batch {
     /// The same in the units that a reader sees: lines if objects are written as lines, and otherwise objects. An object's own
     /// newlines count only if the writes are [atomic](Writes::Atomic).
     pub(crate) records: u64,
-    /// The follower's positions within the batch.
+    /// The durable subscriber's positions within the batch.
     pub(crate) positions: Vec<Reached>,
-    /// The follower's digest at the last of these positions.
+    /// The durable subscriber's digest at the last of these positions.
     pub(crate) digest: Digest,
 }
 

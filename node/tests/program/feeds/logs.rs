@@ -290,7 +290,7 @@ fn problem(node: &Process, kind: &str) -> Option<String> {
     found["text"].as_str().map(str::to_owned)
 }
 
-/// How many lines the node's first named follower lacks.
+/// How many lines the node's first named subscriber lacks.
 fn behind(node: &Process) -> Option<u64> {
     node.json(&["tree", "logs/web/app", "--lag"])?["followers"][0]["behind_objects"].as_u64()
 }

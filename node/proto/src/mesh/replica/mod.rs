@@ -29,7 +29,7 @@ use super::{Control, Mesh, explain::inspect};
 use crate::relay::{
     Epochs, Track, TrackConfig,
     epochs::{Line, YOUNG},
-    history::{Fetch, FollowerReport, HistoryMessage, Holdings, Keep, Need, Position, Register, without},
+    history::{Fetch, HistoryMessage, Holdings, Keep, Need, Position, Register, SubscriberReport, without},
 };
 
 /// How long a fetch waits for further answers, which may name a better holder.
@@ -116,7 +116,7 @@ impl Replica {
                 self.reports.takers.insert(from);
             }
             HistoryMessage::Reached { name: follower, position: (epoch, id), digest } => {
-                let report = FollowerReport { name: follower, position: Position::new(epoch, id), digest };
+                let report = SubscriberReport { name: follower, position: Position::new(epoch, id), digest };
                 self.on_report(mesh, name, from, report);
             }
             HistoryMessage::Ask => {

@@ -1,4 +1,4 @@
-//! The reports by which [named followers](crate::relay::history::NamedFollowers) tell the origin how far they have come.
+//! The reports by which [named subscribers](crate::relay::history::NamedSubscribers) tell the origin how far they have come.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use crate::{
     relay::{
         Epochs,
         epochs::Line,
-        history::{FollowerReport, HistoryMessage, Position},
+        history::{HistoryMessage, Position, SubscriberReport},
     },
 };
 
@@ -32,16 +32,16 @@ pub(super) struct Reports {
     /// The last report of each local follower, and its time.
     sent: BTreeMap<Label, (Position, Instant)>,
     /// At the origin: the newest reports, until the driver takes them.
-    arrived: Vec<FollowerReport>,
+    arrived: Vec<SubscriberReport>,
 }
 
 impl Replica {
     /// The reports that have reached this node as the origin. Take them after each message and each tending.
-    pub fn take_reports(&mut self) -> Vec<FollowerReport> {
+    pub fn take_reports(&mut self) -> Vec<SubscriberReport> {
         std::mem::take(&mut self.reports.arrived)
     }
 
-    /// Reports the positions of the local named followers that are due.
+    /// Reports the positions of the local named subscribers that are due.
     pub(super) fn tend_reports<L: Line>(
         &mut self,
         now: Instant,
@@ -66,7 +66,7 @@ impl Replica {
     }
 
     /// Handles the report that the peer `from` has sent.
-    pub(super) fn on_report(&mut self, mesh: &mut Mesh, name: &TrackName, from: PeerId, report: FollowerReport) {
+    pub(super) fn on_report(&mut self, mesh: &mut Mesh, name: &TrackName, from: PeerId, report: SubscriberReport) {
         // Only a child reports, so no report goes round in circles for longer than a loop in the tree lasts.
         if mesh.tree(name).into_iter().flat_map(Tree::children).any(|(child, _)| child == from) {
             self.pass_report(mesh, name, report);
@@ -74,7 +74,7 @@ impl Replica {
     }
 
     /// Passes a report on towards the origin. Returns `false` if there is no way.
-    fn pass_report(&mut self, mesh: &mut Mesh, name: &TrackName, report: FollowerReport) -> bool {
+    fn pass_report(&mut self, mesh: &mut Mesh, name: &TrackName, report: SubscriberReport) -> bool {
         if mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin) {
             self.reports.arrived.push(report);
             return true;

@@ -19,7 +19,7 @@ use banyan_gossip::Label;
 pub use self::shared::SharedLine;
 use super::{
     Mode, Start, Track,
-    history::{Archive, Digest, FollowerReport, Position},
+    history::{Archive, Digest, Position, SubscriberReport},
     memory::RINGS_BYTES_MAX,
     ring::RingConfig,
     track::ReaderId,
@@ -431,28 +431,28 @@ impl<L: Line> Epochs<L> {
         self.names.insert(id, Named { name, written: None, digest: None });
     }
 
-    /// Sets how far a named follower has written. That is reported to the origin, in place of what it was given.
+    /// Sets how far a named subscriber has written. That is reported to the origin, in place of what it was given.
     pub fn set_written(&mut self, id: PlaceId, position: Position) {
         if let Some(named) = self.names.get_mut(&id) {
             named.written = Some(position);
         }
     }
 
-    /// Sets the digest of what a named follower was given, which is reported with its position.
+    /// Sets the digest of what a named subscriber was given, which is reported with its position.
     pub fn set_digest(&mut self, id: PlaceId, digest: Digest) {
         if let Some(named) = self.names.get_mut(&id) {
             named.digest = Some(digest);
         }
     }
 
-    /// The report of each named follower. Of several with one name, the one that is furthest behind counts.
-    pub(crate) fn named_reports(&self) -> BTreeMap<Label, FollowerReport> {
-        let mut reports = BTreeMap::<Label, FollowerReport>::new();
+    /// The report of each named subscriber. Of several with one name, the one that is furthest behind counts.
+    pub(crate) fn named_reports(&self) -> BTreeMap<Label, SubscriberReport> {
+        let mut reports = BTreeMap::<Label, SubscriberReport>::new();
         for (id, Named { name, written, digest }) in &self.names {
             if let Some(position) = written.or(self.archive.position(*id))
                 && reports.get(name).is_none_or(|other| position < other.position)
             {
-                reports.insert(name.clone(), FollowerReport { name: name.clone(), position, digest: *digest });
+                reports.insert(name.clone(), SubscriberReport { name: name.clone(), position, digest: *digest });
             }
         }
         reports

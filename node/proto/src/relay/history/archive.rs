@@ -1,5 +1,5 @@
 //! What a node remembers of a track besides its current ring: the order of its publications, the rings of earlier ones, and
-//! where its followers wait.
+//! where its durable subscribers wait.
 //!
 //! Epochs order publications only as well as the clocks agree: an origin that has not heard of the previous publication goes
 //! by its own clock. So each node keeps the publications in the order in which it saw them begin, and takes
@@ -25,10 +25,10 @@ use crate::relay::{
 /// The memory that an empty ring and its state take, roughly.
 const LINE_BYTES: usize = 2 * 1024;
 
-/// The reason why a follower waits, from the weakest to the strongest.
+/// The reason why a durable subscriber waits, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
-    /// The follower has read everything that this node knows of.
+    /// The durable subscriber has read everything that this node knows of.
     Newer,
     /// A later publication is known. Other members may know of publications before it.
     Successor,
@@ -36,17 +36,17 @@ pub(crate) enum Need {
     Hole,
 }
 
-/// A follower's position and wait, and the answers to its earlier waits.
+/// A durable subscriber's position and wait, and the answers to its earlier waits.
 #[derive(Debug, Default)]
 struct Waiter {
-    /// The follower's position after its last step.
+    /// The durable subscriber's position after its last step.
     position: Option<Position>,
     wait: Option<(Need, Position)>,
-    /// Whether the follower wants only what members hold, and nothing from the publisher's store.
+    /// Whether the durable subscriber wants only what members hold, and nothing from the publisher's store.
     skips_store: bool,
     /// In this publication, no member in reach holds an object below this id that this node lacks.
     searched: Option<Position>,
-    /// The position at which the follower waited when the last search ended.
+    /// The position at which the durable subscriber waited when the last search ended.
     answered: Option<Position>,
     /// When that search asked the origin of the position's publication, and the origin's next id then.
     origin_next: Option<(Instant, u64)>,
@@ -96,11 +96,11 @@ pub(crate) struct Archive<L> {
     /// The epochs that rows have named at the last search, the rows of dead peers too.
     pub(crate) in_rows: BTreeSet<u64>,
     waiters: BTreeMap<PlaceId, Waiter>,
-    /// The position from which a ring is protected for a waiting follower.
+    /// The position from which a ring is protected for a waiting durable subscriber.
     pub(crate) wanted: Option<Position>,
     /// The publication that the tree follows, if its origin is alive and has not ended it.
     pub(crate) live: Option<u64>,
-    /// Whether a follower waits for a member that is out of reach.
+    /// Whether a durable subscriber waits for a member that is out of reach.
     pub(crate) awaits_holder: bool,
     /// The memory of the rings in `publications`, as of the last [`Archive::trim`].
     memory: usize,
@@ -350,9 +350,9 @@ impl<L: Line> Archive<L> {
         Holdings(all)
     }
 
-    // --- Followers ---------------------------------------------------------------------------
+    // --- Durable subscribers ---------------------------------------------------------------------------
 
-    /// Records what a follower waits for. Returns whether other members must now be asked.
+    /// Records what a durable subscriber waits for. Returns whether other members must now be asked.
     pub(super) fn set_wait(&mut self, place: PlaceId, wait: Option<(Need, Position)>) -> bool {
         let before = std::mem::replace(&mut self.waiters.entry(place).or_default().wait, wait);
         before != wait && wait.is_some_and(|(need, _)| need > Need::Newer)
@@ -367,13 +367,13 @@ impl<L: Line> Archive<L> {
         (waiter.position, waiter.skips_store) = (Some(position), skips_store);
     }
 
-    /// The holes at which followers wait that would take objects from the publisher's store.
+    /// The holes at which durable subscribers wait that would take objects from the publisher's store.
     pub(crate) fn holes_for_store(&self) -> impl Iterator<Item = Position> {
         let waits = self.waiters.values().filter(|waiter| !waiter.skips_store).filter_map(|waiter| waiter.wait);
         waits.filter(|(need, _)| *need == Need::Hole).map(|(_, at)| at)
     }
 
-    /// For each follower that has no reader in the publication `current`, because it is in an earlier one or at a hole: the
+    /// For each durable subscriber that has no reader in the publication `current`, because it is in an earlier one or at a hole: the
     /// objects that it has yet to read before `current`, and its next id in `current`.
     pub(crate) fn backlogs(&self, current: u64) -> Vec<(u64, u64)> {
         let Some(end) = self.index_of(current) else { return Vec::new() };
@@ -397,13 +397,13 @@ impl<L: Line> Archive<L> {
         backlogs
     }
 
-    /// Whether other members were searched, for this follower, for the objects of a publication up to `position`.
+    /// Whether other members were searched, for this durable subscriber, for the objects of a publication up to `position`.
     pub(super) fn is_searched(&self, place: PlaceId, position: Position) -> bool {
         let searched = self.waiters.get(&place).and_then(|waiter| waiter.searched);
         searched.is_some_and(|searched| searched.epoch == position.epoch && searched.id >= position.id)
     }
 
-    /// Whether other members were asked what follows at `position`, while this follower waited there.
+    /// Whether other members were asked what follows at `position`, while this durable subscriber waited there.
     pub(super) fn is_answered(&self, place: PlaceId, position: Position) -> bool {
         self.waiters.get(&place).is_some_and(|waiter| waiter.answered == Some(position))
     }
@@ -415,17 +415,17 @@ impl<L: Line> Archive<L> {
         (waiter.answered == Some(position) && asked >= since).then_some(next)
     }
 
-    /// Whether a follower waits within a publication, for its next object or its end.
+    /// Whether a durable subscriber waits within a publication, for its next object or its end.
     pub(crate) fn is_object_awaited(&self) -> bool {
         self.waiters.values().any(|waiter| waiter.wait.is_some_and(|(_, at)| at.id().is_some()))
     }
 
-    /// Forgets a follower's wait and searches.
+    /// Forgets a durable subscriber's wait and searches.
     pub(crate) fn remove_waiter(&mut self, place: PlaceId) {
         self.waiters.remove(&place);
     }
 
-    /// The distinct waits of the followers, the earliest position first.
+    /// The distinct waits of the durable subscribers, the earliest position first.
     pub(crate) fn waits(&self) -> Vec<(Need, Position)> {
         let mut waits: Vec<_> = self.waiters.values().filter_map(|waiter| waiter.wait).collect();
         sort::by_key(&mut waits, |(need, at)| (self.index_of(at.epoch), *at, *need));
@@ -433,7 +433,7 @@ impl<L: Line> Archive<L> {
         waits
     }
 
-    /// Ends the `wait` of every follower that has it. The search has covered that publication's objects below `searched_to`.
+    /// Ends the `wait` of every durable subscriber that has it. The search has covered that publication's objects below `searched_to`.
     pub(crate) fn answer(&mut self, wait: (Need, Position), searched_to: u64, origin_next: Option<(Instant, u64)>) {
         let (need, at) = wait;
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.wait == Some(wait)) {

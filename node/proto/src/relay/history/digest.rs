@@ -1,7 +1,7 @@
-//! A running hash of the objects that a follower has received, by which the origin detects a fork.
+//! A running hash of the objects that a durable subscriber has received, by which the origin detects a fork.
 //!
 //! A publisher that is restored from a snapshot gives used ids to new objects, and rings drop those as duplicates. A hash of only
-//! the last object would match again once the follower is past the reused ids, so the digest covers everything since its start.
+//! the last object would match again once the durable subscriber is past the reused ids, so the digest covers everything since its start.
 
 use std::{fmt, str::FromStr};
 
@@ -29,7 +29,7 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// The digest of a follower that begins at `position`, and knows nothing of the objects before it.
+    /// The digest of a durable subscriber that begins at `position`, and knows nothing of the objects before it.
     #[must_use]
     pub fn at(position: Position) -> Self {
         position.id().map(|id| Self::empty(position.epoch, id)).unwrap_or_default()
@@ -47,8 +47,8 @@ impl Digest {
 
     /// Adds a received object. The digest starts again after a gap, and in the next publication.
     ///
-    /// It stays as it is if the follower is moved back to a smaller id or into the middle of an earlier publication. That is
-    /// what a fork does to a follower, and the origin must still get the evidence.
+    /// It stays as it is if the durable subscriber is moved back to a smaller id or into the middle of an earlier publication. That is
+    /// what a fork does to a durable subscriber, and the origin must still get the evidence.
     pub fn add(&mut self, epoch: u64, id: u64, payload: &[u8]) {
         self.add_pieces(epoch, id, [payload]);
     }
@@ -89,7 +89,7 @@ impl Digest {
             Some(verified) if (verified.epoch, verified.first) == (self.epoch, self.first) => verified,
             _ => Self::empty(self.epoch, self.first),
         };
-        // A follower goes back after a power cut.
+        // A durable subscriber goes back after a power cut.
         let (mut shorter, longer) = if base.next <= self.next { (base, self) } else { (self, base) };
         let mut assembler = Assembler::default();
         while shorter.next < longer.next {

@@ -10,7 +10,7 @@ use crate::relay::{
     Frame, OBJECT_BYTES_MAX, Opening, OpeningFrom, Track, frame::Chunk, pull::PullError, track::StoredObjects,
 };
 
-/// A holder ends a fetch after this many bytes. A follower reads one slice while the next one arrives.
+/// A holder ends a fetch after this many bytes. A durable subscriber reads one slice while the next one arrives.
 const SLICE_BYTES: usize = 4 * 1024 * 1024;
 /// The most that an honest holder sends: a slice, and a last object with its frame headers.
 const FETCH_BYTES_MAX: usize = SLICE_BYTES + 2 * OBJECT_BYTES_MAX;

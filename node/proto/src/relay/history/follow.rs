@@ -1,6 +1,6 @@
-//! A follower: a subscriber that has a [`Position`], and reads on from there through all publications of a track.
+//! A durable subscriber: a subscriber that has a [`Position`], and reads on from there through all publications of a track.
 //!
-//! While the follower reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
+//! While the durable subscriber reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
 //! anew. It reports objects as missing, and passes to the next publication, only after other members were searched.
 
 use std::{
@@ -16,13 +16,13 @@ use crate::relay::{
     track::{Assembler, Read, ReaderId},
 };
 
-/// Number of publications for which a follower remembers where it left them.
+/// Number of publications for which a durable subscriber remembers where it left them.
 const LEFT_MAX: usize = 16;
 
-/// What a follower gets.
+/// What a durable subscriber gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Followed {
-    /// The follower is in this publication from now on.
+    /// The durable subscriber is in this publication from now on.
     Publication(u64),
     /// An object, with its id.
     Object(u64, Rope),
@@ -33,23 +33,23 @@ pub enum Followed {
     /// The publisher was interrupted, or its node vanished and the track was published anew. An unknown number of objects
     /// may be missing.
     BrokenOff,
-    /// No member knows the follower's position: its publication is forgotten, or has never come that far. Objects or whole
+    /// No member knows the durable subscriber's position: its publication is forgotten, or has never come that far. Objects or whole
     /// publications may be missing.
     Forgotten,
-    /// The follower has passed over a publication, or a part of one, whose members were out of reach.
+    /// The durable subscriber has passed over a publication, or a part of one, whose members were out of reach.
     PassedOver,
-    /// The follower begins after a publication that had ended before it came. Only its position has changed.
+    /// The durable subscriber begins after a publication that had ended before it came. Only its position has changed.
     Placed,
 }
 
-/// The result of one step of a follower.
+/// The result of one step of a durable subscriber.
 enum Step {
     Give(Followed),
     Again,
     Wait(Option<Need>),
 }
 
-/// Which publication is a follower's first. Every one that has begun since the follower came is owed to it in any case.
+/// Which publication is a durable subscriber's first. Every one that has begun since the durable subscriber came is owed to it in any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum First {
     /// The one in which a subscriber with this start would begin.
@@ -60,27 +60,27 @@ enum First {
     Held,
 }
 
-/// The state of one follower. Pass the same [`Epochs`] to every call.
+/// The state of one durable subscriber. Pass the same [`Epochs`] to every call.
 #[derive(Debug)]
 pub struct Follow<L> {
     place: PlaceId,
     joined: Instant,
-    /// When the follower first came, maybe to an earlier node; `None` if that is longer ago than an `Instant` reaches.
+    /// When the durable subscriber first came, maybe to an earlier node; `None` if that is longer ago than an `Instant` reaches.
     came: Option<Instant>,
     first: First,
     /// The next object to give.
     next: Position,
     /// The publication that was last announced by [`Followed::Publication`].
     announced: Option<u64>,
-    /// Whether the follower wants the oldest object that is kept. Earlier objects are then no gap.
+    /// Whether the durable subscriber wants the oldest object that is kept. Earlier objects are then no gap.
     wants_oldest: bool,
     /// Whether the oldest object is the oldest one in the publisher's store, rather than the oldest that members hold.
     begins_in_store: bool,
-    /// Where the follower left recent publications. The tree returns to one if the origin of a greater epoch dies.
+    /// Where the durable subscriber left recent publications. The tree returns to one if the origin of a greater epoch dies.
     left: VecDeque<Position>,
-    /// The publication from which on the follower was given everything that this node then knew of.
+    /// The publication from which on the durable subscriber was given everything that this node then knew of.
     anchor: u64,
-    /// The number of publications that this node had heard of when the follower last looked for one that it has passed over.
+    /// The number of publications that this node had heard of when the durable subscriber last looked for one that it has passed over.
     heard: u64,
     reading: Option<(L, ReaderId)>,
     /// The generation of the current ring when `reading` was looked up. After a change, the tree may fill another ring.
@@ -88,12 +88,12 @@ pub struct Follow<L> {
     assembler: Assembler,
     /// Objects that were taken from the ring, and not given yet.
     ahead: VecDeque<(u64, Rope)>,
-    /// Whether the follower has begun a wait that needs other members.
+    /// Whether the durable subscriber has begun a wait that needs other members.
     needs_search: bool,
 }
 
 impl<L: Line> Follow<L> {
-    /// Adds a follower that begins at `position`, or else as a subscriber with `start` does. `wall_ms` is the Unix time.
+    /// Adds a durable subscriber that begins at `position`, or else as a subscriber with `start` does. `wall_ms` is the Unix time.
     pub fn join(now: Instant, wall_ms: u64, epochs: &mut Epochs<L>, position: Option<Position>, start: Start) -> Self {
         let wants_oldest = position.is_none() && start == Start::Oldest;
         let first = if position.is_some() || wants_oldest { First::Held } else { First::AsSubscriber(start) };
@@ -132,12 +132,12 @@ impl<L: Line> Follow<L> {
         self.wants_oldest && !self.begins_in_store
     }
 
-    /// The first object from `id` on that this node can give to the follower.
+    /// The first object from `id` on that this node can give to the durable subscriber.
     fn first_readable(&self, line: &L, id: u64) -> Option<u64> {
         line.with(|track| if self.skips_store() { track.first_held(id) } else { track.first_readable(id) })
     }
 
-    /// The follower's id among the local subscribers.
+    /// The durable subscriber's id among the local subscribers.
     #[must_use]
     pub const fn place(&self) -> PlaceId {
         self.place
@@ -149,18 +149,18 @@ impl<L: Line> Follow<L> {
         self.next
     }
 
-    /// The ring that the follower reads, and whose new objects it waits for.
+    /// The ring that the durable subscriber reads, and whose new objects it waits for.
     #[must_use]
     pub fn line(&self) -> Option<&L> {
         self.reading.as_ref().map(|(line, _)| line)
     }
 
-    /// Returns and clears whether the [`Replica`](crate::mesh::Replica) has new work for this follower.
+    /// Returns and clears whether the [`Replica`](crate::mesh::Replica) has new work for this durable subscriber.
     pub fn take_needs_search(&mut self) -> bool {
         std::mem::take(&mut self.needs_search)
     }
 
-    /// Removes the follower.
+    /// Removes the durable subscriber.
     pub fn part(&mut self, now: Instant, epochs: &mut Epochs<L>) {
         self.close_reader(now);
         epochs.part(now, self.place);
@@ -174,7 +174,7 @@ impl<L: Line> Follow<L> {
         Some(Followed::Object(id, payload))
     }
 
-    /// The next item; `None` if the follower must wait. Everything that was given before counts as consumed.
+    /// The next item; `None` if the durable subscriber must wait. Everything that was given before counts as consumed.
     pub fn next(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Option<Followed> {
         loop {
             let step = match self.next_ahead() {
@@ -216,7 +216,7 @@ impl<L: Line> Follow<L> {
         }
     }
 
-    /// Whether this node has just heard of a publication that belongs before the follower's present one. The follower does not
+    /// Whether this node has just heard of a publication that belongs before the durable subscriber's present one. The durable subscriber does not
     /// go back for it, since a position could not say which publications it has had.
     fn has_passed_over(&mut self, epochs: &Epochs<L>) -> bool {
         let archive = &epochs.archive;
@@ -232,10 +232,10 @@ impl<L: Line> Follow<L> {
             && news.any(|epoch| archive.precedes(self.anchor, epoch) || archive.has_begun_since(epoch, self.came))
     }
 
-    /// Finds the first position of a follower that started without one.
+    /// Finds the first position of a durable subscriber that started without one.
     fn begin(&mut self, epochs: &mut Epochs<L>, start: Start) -> Step {
         let step = if !matches!(start, Start::Id(_)) && self.is_at_new_beginning(epochs) {
-            // This node may have missed publications before that one, so the follower passes to it as from any other.
+            // This node may have missed publications before that one, so the durable subscriber passes to it as from any other.
             Step::Again
         } else if let Some((line, reader)) = epochs.take_reader(self.place) {
             self.next = Position::new(line.epoch(), line.with(|track| track.reader_id(reader)));
@@ -253,7 +253,7 @@ impl<L: Line> Follow<L> {
         step
     }
 
-    /// Whether the follower's first reader waits at the beginning of a publication that has begun since the follower came.
+    /// Whether the durable subscriber's first reader waits at the beginning of a publication that has begun since the durable subscriber came.
     fn is_at_new_beginning(&self, epochs: &Epochs<L>) -> bool {
         let Some((line, reader)) = epochs.current(self.place) else { return false };
         epochs.archive.has_begun_since(line.epoch(), self.came) && line.with(|track| track.reader_id(*reader)) == 0
@@ -265,7 +265,7 @@ impl<L: Line> Follow<L> {
             line.with(|track| (track.read(reader), track.mode() == Mode::Live && track.keep().is_none()));
         match read {
             Read::Frame(Frame::Chunk(chunk)) => self.ahead.extend(self.assembler.take_ropes(&chunk)),
-            // On a plain live track a follower skips as every subscriber does.
+            // On a plain live track a durable subscriber skips as every subscriber does.
             Read::Frame(Frame::Gap { from, to }) if skips && line.with(|track| track.end() != Some(to)) => {
                 self.advance(to);
                 return Step::Give(Followed::Gap(from, to));
@@ -387,7 +387,7 @@ impl<L: Line> Follow<L> {
             return Step::Wait(Some(Need::Successor));
         }
         epochs.archive.remove_waiter(self.place);
-        // A publication that began after the follower had come is owed whole.
+        // A publication that began after the durable subscriber had come is owed whole.
         if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.came) {
             self.wants_oldest = false;
         }
@@ -403,7 +403,7 @@ impl<L: Line> Follow<L> {
         Step::Again
     }
 
-    /// Where the follower continues after the publication `epoch`, as far as this node knows.
+    /// Where the durable subscriber continues after the publication `epoch`, as far as this node knows.
     fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Option<Position> {
         let has_begun = !self.next.is_before_all() && !self.wants_oldest;
         for later in epochs.archive.after(epoch) {
@@ -411,7 +411,7 @@ impl<L: Line> Follow<L> {
                 return Some(Position::new(later, 0));
             }
         }
-        // Whatever its place in the order, a publication comes next if it is running, or began while this follower was there.
+        // Whatever its place in the order, a publication comes next if it is running, or began while this durable subscriber was there.
         let line = epochs.line().filter(|line| line.epoch() != epoch)?;
         let current = line.epoch();
         let is_new = epochs.has_reader(self.place, current);
@@ -420,7 +420,7 @@ impl<L: Line> Follow<L> {
         }
         let entry = match self.left_at(current) {
             Some(left) => left,
-            // The follower may have had any part of that publication before its restart.
+            // The durable subscriber may have had any part of that publication before its restart.
             None if !is_new && epochs.archive.precedes(current, epoch) => {
                 Position::new(current, line.with(|track| track.ring().newest()))
             }
@@ -434,12 +434,12 @@ impl<L: Line> Follow<L> {
         epochs.archive.has_begun_since(epoch, self.came) || self.first == First::Held && is_held
     }
 
-    /// The position at which this follower has left the publication `epoch`.
+    /// The position at which this durable subscriber has left the publication `epoch`.
     fn left_at(&self, epoch: u64) -> Option<Position> {
         self.left.iter().find(|left| left.epoch == epoch).copied()
     }
 
-    /// Leaves a publication. If the follower had gone back to it, the position returns to the furthest one.
+    /// Leaves a publication. If the durable subscriber had gone back to it, the position returns to the furthest one.
     fn leave(&mut self, epochs: &Epochs<L>, at: Position) {
         let mut furthest = at.epoch;
         for left in &self.left {

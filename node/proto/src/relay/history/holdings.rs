@@ -31,16 +31,16 @@ pub enum HistoryMessage {
     /// The answer to [`HistoryMessage::Take`].
     #[serde(rename = "g")]
     Taking(Taking),
-    /// Child to parent, and on to the origin: how far a named follower of a kept publication has come.
+    /// Child to parent, and on to the origin: how far a named subscriber of a kept publication has come.
     #[serde(rename = "p")]
     Reached {
-        /// The follower.
+        /// The durable subscriber.
         #[serde(rename = "n")]
         name: Label,
-        /// The epoch and the id of the follower's next object.
+        /// The epoch and the id of the durable subscriber's next object.
         #[serde(rename = "p")]
         position: (u64, u64),
-        /// The digest of the objects that the follower was given, if it keeps one.
+        /// The digest of the objects that the durable subscriber was given, if it keeps one.
         #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
         digest: Option<Digest>,
     },

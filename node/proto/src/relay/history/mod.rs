@@ -10,7 +10,7 @@
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
 //! | [`Resume`] | decides what such a publisher does when a request fails |
 //! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
-//! | [`NamedFollowers`] | lets an origin know how far its followers have come, also while they are away, and detect a fork by their [`Digest`]s |
+//! | [`NamedSubscribers`] | lets an origin know how far its durable subscribers have come, also while they are away, and detect a fork by their [`Digest`]s |
 
 mod archive;
 mod digest;
@@ -39,7 +39,7 @@ pub use self::{
     follow::{Follow, Followed},
     holdings::{HistoryMessage, Holdings, Taking},
     losses::Losses,
-    named::{AbsentFollowers, FollowerReport, NamedFollowers, Reached},
+    named::{AbsentSubscribers, NamedSubscribers, Reached, SubscriberReport},
     register::{REGISTERED_MAX, Register},
     replay::Replay,
     resume::{Fault, Resume, Step},
@@ -148,7 +148,7 @@ impl Keep {
 }
 
 /// A place in a track: a publication, and the next object to read in it. Its text is `EPOCH:ID`, or `EPOCH:end` after the
-/// publication's last object. A follower that has not been in any publication is at `0:MS`, with the Unix time since which it
+/// publication's last object. A durable subscriber that has not been in any publication is at `0:MS`, with the Unix time since which it
 /// has waited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {

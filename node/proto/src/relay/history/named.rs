@@ -1,6 +1,6 @@
-//! The followers that have a name, as the origin of their tracks remembers them.
+//! The durable subscribers that have a name, as the origin of their tracks remembers them.
 //!
-//! A named follower's node reports its position up the tree. The origin keeps the last report while the follower is away, so
+//! A named subscriber's node reports its position up the tree. The origin keeps the last report while the durable subscriber is away, so
 //! it can say who is about to lose objects, and can make a publisher with a [store](super::Keep::is_stored) wait instead.
 //!
 //! The reports also reveal a *fork*: a store that has gone back to an earlier state, and reuses ids. A report that contradicts
@@ -17,15 +17,15 @@ use banyan_gossip::{Label, TrackName};
 use super::{Digest, Position};
 use crate::relay::Track;
 
-/// Maximum number of names that a node remembers: of one track, and in all. Further followers count as nameless.
+/// Maximum number of names that a node remembers: of one track, and in all. Further durable subscribers count as nameless.
 const OF_TRACK_MAX: usize = 64;
 const NAMES_MAX: usize = 8192;
-/// How long a follower without progress holds up those that have some. A reliable track waits as long for any reader.
+/// How long a durable subscriber without progress holds up those that have some. A reliable track waits as long for any reader.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The named followers of a node's publications. The text has a line `TRACK NAME POSITION [DIGEST]` for each.
+/// The named subscribers of a node's publications. The text has a line `TRACK NAME POSITION [DIGEST]` for each.
 #[derive(Debug, Default)]
-pub struct NamedFollowers {
+pub struct NamedSubscribers {
     tracks: BTreeMap<TrackName, BTreeMap<Label, Entry>>,
     /// The number of all entries.
     count: usize,
@@ -36,21 +36,21 @@ struct Entry {
     position: Position,
     /// The last digest that the publication did not contradict.
     digest: Option<Digest>,
-    /// When the follower last advanced, or reported that it has everything.
+    /// When the durable subscriber last advanced, or reported that it has everything.
     progress_at: Instant,
 }
 
 impl Entry {
-    /// The first object of the publication `epoch` that the follower has not written.
+    /// The first object of the publication `epoch` that the durable subscriber has not written.
     const fn next_in(&self, epoch: u64) -> u64 {
         if self.position.epoch == epoch { self.position.id } else { 0 }
     }
 }
 
-/// What a named follower's node tells the origin.
+/// What a named subscriber's node tells the origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FollowerReport {
-    /// The follower's name.
+pub struct SubscriberReport {
+    /// The durable subscriber's name.
     pub name: Label,
     /// How far it has written.
     pub position: Position,
@@ -58,26 +58,26 @@ pub struct FollowerReport {
     pub digest: Option<Digest>,
 }
 
-/// How far a named follower has come in one publication.
+/// How far a named subscriber has come in one publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reached {
-    /// The follower's name.
+    /// The durable subscriber's name.
     pub name: Label,
-    /// The first object that the follower lacks.
+    /// The first object that the durable subscriber lacks.
     pub next: u64,
     /// The time since it last advanced, or reported that it has everything.
     pub idle: Duration,
 }
 
-/// The followers that are away from all tracks of a machine, such as `logs/web/…`, each with the time for which it has been.
+/// The durable subscribers that are away from all tracks of a machine, such as `logs/web/…`, each with the time for which it has been.
 ///
 /// A collector follows a prefix, which the origin is not told. So it counts for the machine's other tracks too while it cannot
 /// report on them: a log may have begun in its absence.
 #[derive(Debug, Default)]
-pub struct AbsentFollowers(BTreeMap<String, BTreeMap<Label, Duration>>);
+pub struct AbsentSubscribers(BTreeMap<String, BTreeMap<Label, Duration>>);
 
-impl AbsentFollowers {
-    /// Adds those that are not among the followers that have `reached` some point of `track`.
+impl AbsentSubscribers {
+    /// Adds those that are not among the durable subscribers that have `reached` some point of `track`.
     pub fn add_to(&self, track: &TrackName, reached: &mut Vec<Reached>) {
         for (name, idle) in machine_of(track).and_then(|machine| self.0.get(machine)).into_iter().flatten() {
             if reached.iter().all(|known| known.name != *name) {
@@ -93,14 +93,14 @@ fn machine_of(track: &TrackName) -> Option<&str> {
     name.match_indices('/').nth(1).map(|(end, _)| &name[..end])
 }
 
-impl NamedFollowers {
-    /// The followers of the published `tracks` that have made no progress on any track of their machine for `away`.
+impl NamedSubscribers {
+    /// The durable subscribers of the published `tracks` that have made no progress on any track of their machine for `away`.
     pub fn absent<'a>(
         &self,
         now: Instant,
         tracks: impl IntoIterator<Item = &'a TrackName>,
         away: Duration,
-    ) -> AbsentFollowers {
+    ) -> AbsentSubscribers {
         let mut idles: BTreeMap<(&str, &Label), Duration> = BTreeMap::new();
         for track in tracks {
             let Some((machine, names)) = machine_of(track).zip(self.tracks.get(track)) else { continue };
@@ -109,14 +109,14 @@ impl NamedFollowers {
                 *idle = now.saturating_duration_since(entry.progress_at).min(*idle);
             }
         }
-        let mut absent = AbsentFollowers::default();
+        let mut absent = AbsentSubscribers::default();
         for ((machine, name), idle) in idles.into_iter().filter(|(_, idle)| *idle >= away) {
             absent.0.entry(machine.to_owned()).or_default().insert(name.clone(), idle);
         }
         absent
     }
 
-    /// Reads the text; `None` if a line is malformed. Every follower has its full time to report again.
+    /// Reads the text; `None` if a line is malformed. Every durable subscriber has its full time to report again.
     #[must_use]
     pub fn parse(now: Instant, text: &str) -> Option<Self> {
         let mut followers = Self::default();
@@ -128,7 +128,7 @@ impl NamedFollowers {
                 _ => return None,
             };
             let position = position.parse().ok()?;
-            let report = FollowerReport { name: name.parse().ok()?, position, digest };
+            let report = SubscriberReport { name: name.parse().ok()?, position, digest };
             followers.note(now, &track.parse().ok()?, report, position);
         }
         Some(followers)
@@ -139,7 +139,7 @@ impl NamedFollowers {
         &mut self,
         now: Instant,
         track: &TrackName,
-        report: &FollowerReport,
+        report: &SubscriberReport,
         (epoch, ring): (u64, &mut Track),
     ) -> bool {
         let entry = self.tracks.get(track).and_then(|names| names.get(&report.name));
@@ -151,14 +151,14 @@ impl NamedFollowers {
                 || digest.epoch == epoch && digest.contradicts(verified, ring);
         }
         if has_forked && entry.is_none() {
-            // The follower has come after the snapshot, so nothing that it has is verified.
-            let nothing = FollowerReport { name: report.name.clone(), position: Position::FIRST, digest: None };
+            // The durable subscriber has come after the snapshot, so nothing that it has is verified.
+            let nothing = SubscriberReport { name: report.name.clone(), position: Position::FIRST, digest: None };
             self.note(now, track, nothing, newest);
         }
         has_forked
     }
 
-    /// Whether a follower has had objects of a publication from `end` on. A store that ends there has gone back.
+    /// Whether a durable subscriber has had objects of a publication from `end` on. A store that ends there has gone back.
     #[must_use]
     pub fn is_any_beyond(&self, track: &TrackName, end: Position) -> bool {
         self.entries(track).any(|entry| {
@@ -166,7 +166,7 @@ impl NamedFollowers {
         })
     }
 
-    /// The id below which every follower is known to have the objects of the publication `epoch`; `None` without followers.
+    /// The id below which every durable subscriber is known to have the objects of the publication `epoch`; `None` without durable subscribers.
     #[must_use]
     pub fn confirmed(&self, track: &TrackName, epoch: u64) -> Option<u64> {
         let confirmed = |entry: &Entry| match entry.digest {
@@ -181,10 +181,10 @@ impl NamedFollowers {
         self.tracks.get(track).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Enters a follower's report. `newest` is the position after the track's newest object. Returns whether the follower is
+    /// Enters a durable subscriber's report. `newest` is the position after the track's newest object. Returns whether the durable subscriber is
     /// new, or new in its publication.
-    pub fn note(&mut self, now: Instant, track: &TrackName, report: FollowerReport, newest: Position) -> bool {
-        let FollowerReport { name, position, digest } = report;
+    pub fn note(&mut self, now: Instant, track: &TrackName, report: SubscriberReport, newest: Position) -> bool {
+        let SubscriberReport { name, position, digest } = report;
         if let Some(entry) = self.tracks.get_mut(track).and_then(|names| names.get_mut(&name)) {
             let has_all = position.epoch == newest.epoch && position.id >= newest.id;
             if has_all || entry.position != position {
@@ -203,13 +203,13 @@ impl NamedFollowers {
         true
     }
 
-    /// Whether any track has a follower of this name.
+    /// Whether any track has a durable subscriber of this name.
     #[must_use]
     pub fn contains(&self, name: &Label) -> bool {
         self.tracks.values().any(|names| names.contains_key(name))
     }
 
-    /// Forgets a follower on all tracks.
+    /// Forgets a durable subscriber on all tracks.
     pub fn forget(&mut self, name: &Label) {
         self.tracks.retain(|_, names| {
             self.count -= usize::from(names.remove(name).is_some());
@@ -217,7 +217,7 @@ impl NamedFollowers {
         });
     }
 
-    /// How far each follower of `track` has come in the publication `epoch`. One that is in another publication lacks all of it.
+    /// How far each durable subscriber of `track` has come in the publication `epoch`. One that is in another publication lacks all of it.
     #[must_use]
     pub fn reached(&self, now: Instant, track: &TrackName, epoch: u64) -> Vec<Reached> {
         let mut all = Vec::new();
@@ -228,14 +228,14 @@ impl NamedFollowers {
         all
     }
 
-    /// The first object that the foremost follower lacks. A store that serves the others need wait only for this one.
+    /// The first object that the foremost durable subscriber lacks. A store that serves the others need wait only for this one.
     #[must_use]
     pub fn foremost(&self, track: &TrackName, epoch: u64) -> Option<u64> {
         self.entries(track).map(|entry| entry.next_in(epoch)).max()
     }
 
-    /// The first object that a publisher with a store must not let expire: that of the last follower that makes progress, or
-    /// else that of the foremost one. So a dead follower stops the publisher only if there is no other.
+    /// The first object that a publisher with a store must not let expire: that of the last durable subscriber that makes progress, or
+    /// else that of the foremost one. So a dead durable subscriber stops the publisher only if there is no other.
     #[must_use]
     pub fn needed(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<u64> {
         let all = self.reached(now, track, epoch);
@@ -251,14 +251,14 @@ fn is_beyond(position: Position, end: Position) -> bool {
     position.epoch == end.epoch && position.id().is_some_and(|id| id > end.id)
 }
 
-/// Whether a follower that has moved from `former` to `position` has objects that its origin, which is at `newest`, cannot have
+/// Whether a durable subscriber that has moved from `former` to `position` has objects that its origin, which is at `newest`, cannot have
 /// sent. It has left for a later publication if the same snapshot was restored before.
 fn has_overtaken(former: Option<Position>, position: Position, newest: Position) -> bool {
     let has_left = position.epoch > newest.epoch && former.is_some_and(|former| former.epoch == newest.epoch);
     has_left || is_beyond(position, newest)
 }
 
-impl fmt::Display for NamedFollowers {
+impl fmt::Display for NamedSubscribers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (track, names) in &self.tracks {
             for (name, entry) in names {
@@ -281,10 +281,10 @@ mod tests {
         let (start, away) = (Instant::now(), Duration::from_secs(25));
         let [old, new, other] = ["logs/web/a", "logs/web/b", "logs/db/a"].map(|name| name.parse().expect("valid"));
         let position = Position::new(1, 3);
-        let report = FollowerReport { name: "store".parse().expect("valid"), position, digest: None };
-        let mut followers = NamedFollowers::default();
+        let report = SubscriberReport { name: "store".parse().expect("valid"), position, digest: None };
+        let mut followers = NamedSubscribers::default();
         followers.note(start, &old, report.clone(), position);
-        let nexts = |followers: &NamedFollowers, now: Instant, track: &TrackName| {
+        let nexts = |followers: &NamedSubscribers, now: Instant, track: &TrackName| {
             let mut reached = followers.reached(now, track, 1);
             followers.absent(now, [&old, &new, &other], away).add_to(track, &mut reached);
             reached.iter().map(|reached| reached.next).collect::<Vec<_>>()
@@ -300,14 +300,14 @@ mod tests {
         Label::new(text).expect("valid")
     }
 
-    fn report(name: &str, position: Position) -> FollowerReport {
-        FollowerReport { name: label(name), position, digest: None }
+    fn report(name: &str, position: Position) -> SubscriberReport {
+        SubscriberReport { name: label(name), position, digest: None }
     }
 
     #[test]
     fn a_dead_follower_is_waited_for_only_while_no_other_goes_on() {
         let (start, track) = (Instant::now(), TrackName::new("log").expect("valid"));
-        let mut followers = NamedFollowers::default();
+        let mut followers = NamedSubscribers::default();
         assert_eq!(followers.needed(start, &track, 7), None);
         let at = |id| Position::new(7, id);
         assert!(followers.note(start, &track, report("dead", at(10)), at(50)));
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(followers.needed(start, &track, 7), Some(10));
 
         let later = start + PATIENCE;
-        // A report without progress is that of a follower whose disk is full.
+        // A report without progress is that of a durable subscriber whose disk is full.
         followers.note(later, &track, report("dead", at(10)), at(50));
         followers.note(later, &track, report("well", at(30)), at(50));
         assert_eq!(followers.needed(later, &track, 7), Some(30));
@@ -323,8 +323,8 @@ mod tests {
         assert_eq!(followers.needed(later, &track, 8), Some(0));
 
         let text = followers.to_string();
-        assert_eq!(NamedFollowers::parse(later, &text).map(|read| read.to_string()), Some(text));
-        assert!(NamedFollowers::parse(later, "log dead\n").is_none());
+        assert_eq!(NamedSubscribers::parse(later, &text).map(|read| read.to_string()), Some(text));
+        assert!(NamedSubscribers::parse(later, "log dead\n").is_none());
         followers.forget(&label("well"));
         assert_eq!(followers.needed(later, &track, 7), Some(10));
     }
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn names_are_bounded() {
         let (now, track) = (Instant::now(), TrackName::new("log").expect("valid"));
-        let mut followers = NamedFollowers::default();
+        let mut followers = NamedSubscribers::default();
         for number in 0..2 * OF_TRACK_MAX {
             followers.note(now, &track, report(&number.to_string(), Position::FIRST), Position::FIRST);
         }
@@ -346,7 +346,7 @@ mod tests {
         track: TrackName,
         objects: Vec<Vec<u8>>,
         ring: Track,
-        followers: NamedFollowers,
+        followers: NamedSubscribers,
     }
 
     impl Origin {
@@ -358,7 +358,7 @@ mod tests {
             for (id, object) in objects.iter().enumerate().skip(first) {
                 ring.replay(now, id as u64, object, Mark::Plain);
             }
-            let followers = NamedFollowers::parse(now, followers).expect("it is read back");
+            let followers = NamedSubscribers::parse(now, followers).expect("it is read back");
             Self { track: TrackName::new("log").expect("valid"), objects: objects.to_vec(), ring, followers }
         }
 
@@ -371,16 +371,16 @@ mod tests {
             }
         }
 
-        /// Handles the report of a follower that has `objects`. Returns whether it reveals a fork.
+        /// Handles the report of a durable subscriber that has `objects`. Returns whether it reveals a fork.
         fn hear(&mut self, name: &str, objects: &[Vec<u8>]) -> bool {
             let mut digest = Digest::at(Position::new(EPOCH, 0));
             for (id, object) in (0..).zip(objects) {
                 digest.add(EPOCH, id, object);
             }
-            self.take(FollowerReport { digest: Some(digest), ..report(name, digest.end()) })
+            self.take(SubscriberReport { digest: Some(digest), ..report(name, digest.end()) })
         }
 
-        fn take(&mut self, report: FollowerReport) -> bool {
+        fn take(&mut self, report: SubscriberReport) -> bool {
             let now = Instant::now();
             let has_forked = self.followers.detect_fork(now, &self.track, &report, (EPOCH, &mut self.ring));
             if !has_forked {
@@ -396,7 +396,7 @@ mod tests {
             let mut rng = fastrand::Rng::with_seed(seed);
             let mut origin = Origin::start(&[], 0, "");
             let mut snapshots = Vec::new();
-            // Ordinary life: followers advance and go back, and the origin restarts with any history and an outdated list.
+            // Ordinary life: durable subscribers advance and go back, and the origin restarts with any history and an outdated list.
             let mut saved = String::new();
             for _ in 0..12 {
                 let count = rng.usize(..6);
@@ -418,7 +418,7 @@ mod tests {
             let count = rng.usize(..50);
             restored.publish(&mut rng, count);
             for name in ["a", "b"] {
-                // Before its report arrives, a follower may read on past the ids that were reused.
+                // Before its report arrives, a durable subscriber may read on past the ids that were reused.
                 let mut had = origin.objects[..rng.usize(..=origin.objects.len())].to_vec();
                 had.extend(restored.objects.iter().skip(had.len()).take(rng.usize(..20)).cloned());
                 let common = had.iter().zip(&restored.objects).take_while(|(old, new)| old == new).count();

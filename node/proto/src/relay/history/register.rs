@@ -1,7 +1,7 @@
 //! The register: a node's list of its own recent publications, which outlasts the node's restart.
 //!
-//! Rings are in memory, so a publication can vanish with all its members while a follower is away. Nothing would then show
-//! that the publication has existed. Its origin names it beside the next publication, and the follower is told of the gap.
+//! Rings are in memory, so a publication can vanish with all its members while a durable subscriber is away. Nothing would then show
+//! that the publication has existed. Its origin names it beside the next publication, and the durable subscriber is told of the gap.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -127,7 +127,7 @@ pub struct Track {
     lost_claims: Vec<LostClaim>,
     /// The object at which a follower waits for a fetch.
     wanted: Option<u64>,
-    /// The first object that a named follower needs, and the bytes that were appended before it.
+    /// The first object that a named subscriber needs, and the bytes that were appended before it.
     needed: Option<(u64, u64)>,
     /// Set if this node is or was the origin, and its publisher serves the objects that the ring lacks.
     store: Option<Store>,

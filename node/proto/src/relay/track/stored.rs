@@ -15,7 +15,7 @@ impl Track {
     }
 
     /// Whether the publisher should leave its next object in the store: nobody reads the track, or half of the history has not
-    /// reached a named follower. The other half covers what lies in buffers when that follower or the publisher is killed.
+    /// reached a named subscriber. The other half covers what lies in buffers when that follower or the publisher is killed.
     #[must_use]
     pub fn awaits_follower(&self) -> bool {
         let Some(keep) = self.keep().filter(Keep::is_stored) else { return false };
@@ -25,7 +25,7 @@ impl Track {
                 .is_some_and(|(_, before)| self.ring.appended().wrapping_sub(before) > keep.replay_bytes() / 2)
     }
 
-    /// Sets the first object that must not expire; see [`NamedFollowers::needed`](crate::relay::history::NamedFollowers::needed).
+    /// Sets the first object that must not expire; see [`NamedSubscribers::needed`](crate::relay::history::NamedSubscribers::needed).
     pub fn set_needed(&mut self, id: Option<u64>) {
         self.needed = None;
         if let (Some(id), true) = (id, self.is_stored()) {

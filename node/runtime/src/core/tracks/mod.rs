@@ -1,9 +1,9 @@
 //! The tracks of the node: publishing and subscribing.
 
-pub(crate) mod followers;
 pub(crate) mod health;
 mod history;
 pub(super) mod lag;
+pub(crate) mod named_subscribers;
 mod rest;
 mod retained;
 mod routes;

@@ -504,7 +504,7 @@ fn after_a_fork_an_output_gets_every_new_line_and_no_unique_one_twice() {
         let mut tail = open_tail(&source, 1 << 20);
         assert_eq!(tail.repeats(), Some(Position::new(7, confirmed as u64)));
 
-        // The follower has read on past the reused ids, and may have been killed with lines after its position.
+        // The durable subscriber has read on past the reused ids, and may have been killed with lines after its position.
         let had: Vec<_> = old.iter().chain(new.iter().skip(old.len()).take(rng.usize(..9))).cloned().collect();
         let noted = rng.usize(confirmed.max(3)..=had.len());
         let open = || OutputFile::open(sink.clone(), "log", sink.file("position"), &track(), true).expect("it opens");

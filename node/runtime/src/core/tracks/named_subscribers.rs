@@ -1,4 +1,4 @@
-//! The named followers of this node's publications: their file, their lag, and the problems that they cause.
+//! The named subscribers of this node's publications: their file, their lag, and the problems that they cause.
 //!
 //! A publication with a store is not over when its publisher stops, so it is judged until somebody publishes the track again.
 
@@ -10,7 +10,7 @@ use std::{
 
 use banyan_gossip::{Label, TrackName};
 use banyan_proto::{
-    history::{AbsentFollowers, NamedFollowers, Position, Reached},
+    history::{AbsentSubscribers, NamedSubscribers, Position, Reached},
     views::lag::{FollowerLag, Lag},
 };
 use banyan_system::{
@@ -23,7 +23,7 @@ use banyan_system::{
 
 use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
 
-/// A follower that returns, or comes for the oldest objects, is far behind for a moment.
+/// A durable subscriber that returns, or comes for the oldest objects, is far behind for a moment.
 const CATCHING_UP: Duration = Duration::from_secs(5);
 pub(crate) const FOLLOWER_AWAY: Kind = Kind::warning("follower_away").after(CATCHING_UP).remote();
 pub(crate) const FOLLOWER_BEHIND: Kind = Kind::error("follower_behind").after(CATCHING_UP);
@@ -31,7 +31,7 @@ pub(crate) const FOLLOWER_BEHIND: Kind = Kind::error("follower_behind").after(CA
 /// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A
 /// machine reboots in less.
 const STORE_PATIENCE: Duration = Duration::from_secs(300);
-/// The intervals at which the followers are judged, and at which new positions are written. A new name, or a follower's
+/// The intervals at which the durable subscribers are judged, and at which new positions are written. A new name, or a durable subscriber's
 /// first digest of a publication, is written at once.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -51,12 +51,12 @@ pub(super) struct Stop {
     pub(super) is_orderly: bool,
 }
 
-/// The named followers, and the file `followers` of the data directory.
+/// The named subscribers, and the file `followers` of the data directory.
 #[derive(Debug)]
 pub(in crate::core) struct Followers {
-    named: NamedFollowers,
+    named: NamedSubscribers,
     /// As of the last judgement.
-    absent: AbsentFollowers,
+    absent: AbsentSubscribers,
     stops: BTreeMap<TrackName, Stop>,
     file: Option<StateFile>,
     /// When the file is to be written; `None` while it is up to date.
@@ -65,7 +65,7 @@ pub(in crate::core) struct Followers {
     judge_at: Instant,
     /// The names whose problem the user has dismissed, and which are to be dropped.
     dismissed: Arc<Mutex<Vec<Label>>>,
-    /// The labels of the nodes that were forgotten since the last judgement. A follower is named after its node by default.
+    /// The labels of the nodes that were forgotten since the last judgement. A durable subscriber is named after its node by default.
     forgotten: Vec<Label>,
 }
 
@@ -74,10 +74,10 @@ impl Followers {
         let now = Instant::now();
         let file = dir.map(|dir| StateFile::new(dir.path().join("followers"), BYTES_MAX));
         let parse =
-            |bytes: &[u8]| NamedFollowers::parse(now, &String::from_utf8_lossy(bytes)).ok_or("a line is malformed");
+            |bytes: &[u8]| NamedSubscribers::parse(now, &String::from_utf8_lossy(bytes)).ok_or("a line is malformed");
         let named = match file.as_ref().map(|file| file.read(parse)) {
             Some(Ok(Some(named))) => named,
-            Some(Ok(None) | Err(_)) | None => NamedFollowers::default(),
+            Some(Ok(None) | Err(_)) | None => NamedSubscribers::default(),
         };
         let dismissed = Arc::<Mutex<Vec<Label>>>::default();
         for kind in [FOLLOWER_AWAY, FOLLOWER_BEHIND] {
@@ -86,7 +86,7 @@ impl Followers {
         }
         Self {
             named,
-            absent: AbsentFollowers::default(),
+            absent: AbsentSubscribers::default(),
             stops: BTreeMap::new(),
             file,
             save_at: None,
@@ -97,7 +97,7 @@ impl Followers {
         }
     }
 
-    /// Has the follower dropped that is named after a forgotten node, unless another node has taken over the `label`.
+    /// Has the durable subscriber dropped that is named after a forgotten node, unless another node has taken over the `label`.
     pub(in crate::core) fn on_node_forgotten(&mut self, label: Label) {
         if self.named.contains(&label) && !self.forgotten.contains(&label) {
             self.forgotten.push(label);
@@ -110,7 +110,7 @@ impl Followers {
         }
     }
 
-    /// How far the followers of `line` have come, and those that are expected to follow it.
+    /// How far the durable subscribers of `line` have come, and those that are expected to follow it.
     fn reached(&self, now: Instant, track: &TrackName, line: &Line) -> Vec<Reached> {
         let mut reached = self.named.reached(now, track, line.epoch);
         if line.lock().is_stored() {
@@ -119,7 +119,7 @@ impl Followers {
         reached
     }
 
-    /// Tells the publication `line` which follower it must wait for.
+    /// Tells the publication `line` which durable subscriber it must wait for.
     fn set_needed(&self, now: Instant, track: &TrackName, line: &Line) {
         let mut ring = line.lock();
         let needed = if ring.has_store() {
@@ -130,12 +130,12 @@ impl Followers {
         ring.set_needed(needed);
     }
 
-    /// See [`NamedFollowers::is_any_beyond`].
+    /// See [`NamedSubscribers::is_any_beyond`].
     pub(super) fn is_any_beyond(&self, track: &TrackName, end: Position) -> bool {
         self.named.is_any_beyond(track, end)
     }
 
-    /// See [`NamedFollowers::confirmed`].
+    /// See [`NamedSubscribers::confirmed`].
     pub(in crate::core) fn confirmed(&self, track: &TrackName, epoch: u64) -> Option<u64> {
         self.named.confirmed(track, epoch)
     }
@@ -160,7 +160,7 @@ impl Followers {
         self.stops.iter().filter(|(_, stop)| !stop.is_orderly).map(|(track, _)| track)
     }
 
-    /// For each follower, the stopped publications that it had not read to their end.
+    /// For each durable subscriber, the stopped publications that it had not read to their end.
     fn left_behind(&self, now: Instant) -> BTreeMap<Label, Vec<String>> {
         let mut left: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         for (track, stop) in self.stops.iter().filter(|(_, stop)| stop.is_orderly) {
@@ -218,7 +218,7 @@ impl Core {
         }
     }
 
-    /// Raises and clears the problems of the named followers, if that is due or `at_once`.
+    /// Raises and clears the problems of the named subscribers, if that is due or `at_once`.
     pub(in crate::core) fn judge_followers(&mut self, now: Instant, at_once: bool) {
         if now < self.followers.judge_at && !at_once {
             return;
@@ -251,7 +251,7 @@ impl Core {
                 }
             }
         }
-        // A follower is named after its node by default. One that was stopped in order is missed only when it is about to lose.
+        // A durable subscriber is named after its node by default. One that was stopped in order is missed only when it is about to lose.
         away.retain(|name, _| !behind.contains_key(name) && !self.roster.has_label_left(name.as_str()));
         let mut left = self.followers.left_behind(now);
         left.retain(|name, _| !away.contains_key(name) && !behind.contains_key(name));
@@ -264,7 +264,7 @@ impl Core {
         self.problems.replace(FOLLOWER_BEHIND, behind);
     }
 
-    /// Lets the publication `epoch` rest, whose store has `objects`. Returns what the named followers lack of them; `None` if
+    /// Lets the publication `epoch` rest, whose store has `objects`. Returns what the named subscribers lack of them; `None` if
     /// this node has no such publication.
     pub(in crate::core) fn pause_stored(&mut self, track: &TrackName, epoch: u64, objects: u64) -> Option<Lag> {
         let now = Instant::now();
@@ -284,10 +284,10 @@ impl Core {
         Some(lag)
     }
 
-    /// The lag of the named followers of `track`, if this node publishes it. The publication has at least `objects`.
+    /// The lag of the named subscribers of `track`, if this node publishes it. The publication has at least `objects`.
     pub(in crate::core) fn follower_lags(&self, now: Instant, track: &TrackName, objects: u64) -> Vec<FollowerLag> {
         let Some(line) = self.published(track) else { return Vec::new() };
-        // A publisher that waits for a follower has at least one more object in its store.
+        // A publisher that waits for a durable subscriber has at least one more object in its store.
         let newest = (line.lock().newest() + u64::from(line.is_unread())).max(objects);
         let mut lags = Vec::new();
         for reached in self.followers.reached(now, track, line) {
@@ -309,14 +309,14 @@ enum SubscriberHealth {
     Behind,
 }
 
-/// Judges a follower that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
+/// Judges a durable subscriber that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
 fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> SubscriberHealth {
     let track = line.lock();
     if track.keep().is_none() || next >= track.newest() && !line.is_unread() {
         return SubscriberHealth::Well;
     }
     let is_away = idle >= RESTART;
-    // A publisher with a store waits for a follower that makes progress, or serves it, however far behind that is.
+    // A publisher with a store waits for a durable subscriber that makes progress, or serves it, however far behind that is.
     let is_expiring = track.is_half_expired(now, next) && (is_away || !track.is_stored());
     let is_in_store = line.is_unread() || is_expiring && track.has_store();
     if is_expiring && !track.has_store() || is_in_store && idle >= STORE_PATIENCE {
