@@ -19,10 +19,10 @@ impl<'a> Signed<'a> {
         Self { kind: "op", mesh, body: op }
     }
 
-    /// The data to sign for an encoded deed (a peer's announcement that it publishes a track).
+    /// The data to sign for an encoded announcement (a peer's announcement that it publishes a track).
     #[must_use]
-    pub const fn track(mesh: &'a MeshName, deed: &'a [u8]) -> Self {
-        Self { kind: "track", mesh, body: deed }
+    pub const fn track(mesh: &'a MeshName, announcement: &'a [u8]) -> Self {
+        Self { kind: "track", mesh, body: announcement }
     }
 
     /// The data to sign for a seal. `digest` is the hash of a group of frames of a track.

@@ -14,8 +14,8 @@
 //! partition, dial dead peers and the first addresses again now and then. Store each [`Output::PersistIncarnation`] for the
 //! next start.
 
+mod announcement;
 mod backoff;
-mod deed;
 mod digest;
 mod gossip;
 pub mod id;
@@ -34,8 +34,8 @@ mod suspicion;
 mod sync;
 pub mod table;
 
+pub use announcement::Announcement;
 pub use backoff::{Backoff, backoff};
-pub use deed::Deed;
 pub use digest::{DIGEST_BYTES_MAX, Said, TrackDigest, TrackKey};
 pub use gossip::Gossip;
 pub use id::PeerId;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use banyan_gossip::{
-    Config, Deed, Gossip, Input, LocalPeer, Message, Output, PeerId, Role, Row, TrackEntry, TrackName,
+    Announcement, Config, Gossip, Input, LocalPeer, Message, Output, PeerId, Role, Row, TrackEntry, TrackName,
 };
 use banyan_proto::mesh::Control;
 use banyan_tree::{RefuseReason, Source};
@@ -126,8 +126,8 @@ impl World {
                 let message = liar.answer(*request, epoch);
                 let track = track.clone();
                 // It follows the origin as everybody does, whose word for it is no secret.
-                let deed = Some(Deed::new(0, SimKeys(self.peer(0)).signature()));
-                self.send(host, &from, Control::Tree { track, message, deed, age_ms: None });
+                let announcement = Some(Announcement::new(0, SimKeys(self.peer(0)).signature()));
+                self.send(host, &from, Control::Tree { track, message, announcement, age_ms: None });
                 false
             }
             Control::Tree { .. } => false,

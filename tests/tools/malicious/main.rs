@@ -11,7 +11,7 @@ use std::{
 };
 
 use banyan_gossip::{
-    Deed, Ed25519Keys, Gossip, Input, Keys, LocalPeer, MeshName, Message, Output, PeerId, Role, Row, Signed,
+    Announcement, Ed25519Keys, Gossip, Input, Keys, LocalPeer, MeshName, Message, Output, PeerId, Role, Row, Signed,
     TrackEntry, TrackName,
     op::{Claim, Op, OpId, SignedOp, UserEvent},
 };
@@ -81,7 +81,7 @@ struct Member {
     version: u64,
     said: u64,
     /// The origin's word that it publishes the track, without which nobody takes this member as a parent.
-    deed: Option<Deed>,
+    announcement: Option<Announcement>,
     /// The received part of the track, its source, and the channel that reports its end.
     copied: Copied,
     parent: Option<PeerId>,
@@ -125,7 +125,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         rng,
         version: 1 << 40,
         said: 0,
-        deed: None,
+        announcement: None,
         copied: Copied::new(),
         parent: None,
         ended,
@@ -260,8 +260,10 @@ impl Member {
                 self.gossip.handle_input(Instant::now(), Input::Message { from, message });
             }
             Control::Tree {
-                message: banyan_tree::Message::Accept { ticket, source, .. }, deed: Some(deed), ..
-            } => self.on_accept(from, ticket, source, deed),
+                message: banyan_tree::Message::Accept { ticket, source, .. },
+                announcement: Some(announcement),
+                ..
+            } => self.on_accept(from, ticket, source, announcement),
             Control::Tree { track, message: banyan_tree::Message::Join { request, .. }, .. }
                 if track == self.args.track =>
             {
@@ -269,7 +271,7 @@ impl Member {
                     if matches!(message, banyan_tree::Message::Accept { .. }) {
                         self.children.insert(from, Instant::now());
                     }
-                    self.send(&from, &Control::Tree { track, message, deed: self.deed, age_ms: None });
+                    self.send(&from, &Control::Tree { track, message, announcement: self.announcement, age_ms: None });
                 }
             }
             Control::Tree { message: banyan_tree::Message::Detach { .. }, .. } => drop(self.children.remove(&from)),
@@ -297,16 +299,16 @@ impl Member {
     fn is_ready(&self) -> bool {
         match self.harm() {
             None => true,
-            Some(Harm::Corrupt) => self.deed.is_some() && !self.copied.is_empty(),
-            Some(_) => self.deed.is_some(),
+            Some(Harm::Corrupt) => self.announcement.is_some() && !self.copied.is_empty(),
+            Some(_) => self.announcement.is_some(),
         }
     }
 
-    /// Asks everybody to take it as a child: for the deed, and for the objects if it alters them.
+    /// Asks everybody to take it as a child: for the announcement, and for the objects if it alters them.
     fn join(&mut self) {
         let wants = match self.harm() {
             Some(Harm::Corrupt) => self.parent.is_none(),
-            Some(_) => self.deed.is_none(),
+            Some(_) => self.announcement.is_none(),
             None => false,
         };
         let Some(source) = self.source().filter(|_| wants) else { return };
@@ -319,18 +321,18 @@ impl Member {
             repair: false,
             lost: None,
         };
-        let message = Control::Tree { track, message, deed: None, age_ms: None };
+        let message = Control::Tree { track, message, announcement: None, age_ms: None };
         for peer in self.links.keys() {
             self.send(peer, &message);
         }
     }
 
-    fn on_accept(&mut self, parent: PeerId, ticket: u64, source: Source, deed: Deed) {
-        self.deed = Some(deed);
+    fn on_accept(&mut self, parent: PeerId, ticket: u64, source: Source, announcement: Announcement) {
+        self.announcement = Some(announcement);
         let track = self.args.track.clone();
         if self.harm() != Some(Harm::Corrupt) || self.parent.is_some() {
             let message = banyan_tree::Message::Detach { ticket, reason: DetachReason::Cancelled };
-            return self.send(&parent, &Control::Tree { track, message, deed: None, age_ms: None });
+            return self.send(&parent, &Control::Tree { track, message, announcement: None, age_ms: None });
         }
         self.parent = Some(parent);
         let opening =
@@ -407,7 +409,7 @@ impl Member {
             if now - *told >= 2 * TURN {
                 *told = now;
                 let message = banyan_tree::Message::Pulse { origin_age_ms: 0, load: None };
-                let pulse = Control::Tree { track: self.args.track.clone(), message, deed: None, age_ms: None };
+                let pulse = Control::Tree { track: self.args.track.clone(), message, announcement: None, age_ms: None };
                 if let Some((_, outbox)) = self.links.get(child) {
                     let _ = outbox.try_send(pulse.encode());
                 }

@@ -134,8 +134,8 @@ impl Mesh {
             Control::Gossip(message) => {
                 self.gossip.handle_input(now, banyan_gossip::Input::Message { from, message });
             }
-            Control::Tree { track, message, deed, age_ms } => {
-                if self.verify_deed(now, from, &track, &message, deed, age_ms) {
+            Control::Tree { track, message, announcement, age_ms } => {
+                if self.verify_announcement(now, from, &track, &message, announcement, age_ms) {
                     self.on_tree_message(now, from, track, message);
                 }
             }
@@ -189,9 +189,9 @@ impl Mesh {
         } else if let banyan_tree::Message::Summon { source } = message {
             let refused = self.volunteer(now, from, &track, source).err();
             let message = banyan_tree::Message::Summoned { refused };
-            self.send(from, Control::Tree { track, message, deed: None, age_ms: None });
+            self.send(from, Control::Tree { track, message, announcement: None, age_ms: None });
         } else if let Some(message) = message.refusal_of_stranger() {
-            self.send(from, Control::Tree { track, message, deed: None, age_ms: None });
+            self.send(from, Control::Tree { track, message, announcement: None, age_ms: None });
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The messages between two linked nodes on the control stream.
 
-use banyan_gossip::{Deed, PeerId, TrackEntry, TrackName};
+use banyan_gossip::{Announcement, PeerId, TrackEntry, TrackName};
 use serde::{Deserialize, Serialize};
 
 use super::{Ages, ProbeMessage, Query, Returns, Verdict, WatchId, explain::offload::Report};
@@ -26,7 +26,7 @@ pub enum Control {
         message: banyan_tree::Message,
         /// With an `Accept`: the origin's signed proof of the publication.
         #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
-        deed: Option<Deed>,
+        announcement: Option<Announcement>,
         /// With an `Accept`: how long ago the publication began, in milliseconds.
         #[serde(rename = "a", default, skip_serializing_if = "Option::is_none")]
         age_ms: Option<u64>,

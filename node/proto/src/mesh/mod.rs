@@ -11,8 +11,8 @@
 //! Requests of the local user ([`Mesh::publish`] and so on) are methods that return at once; their effects appear as outputs.
 //! All other methods are read-only.
 
+mod announcements;
 mod census;
-mod deeds;
 mod explain;
 mod fairness;
 mod forgotten;
@@ -43,13 +43,13 @@ use std::{
 use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, sort, table::PeerTable};
 use banyan_tree::{Context, SlotPool, Tree};
 
+use announcements::Announcements;
 use census::Census;
 pub use census::{
     Query, Returns,
     inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
     tally::{Goal, RECEIVERS_MAX, Tally},
 };
-use deeds::Deeds;
 use explain::offload::{Forwarded, Offload};
 pub use explain::{inspect, offload, repairs, select, why};
 use fairness::Fairness;
@@ -93,7 +93,7 @@ pub struct Mesh {
     fairness: Fairness,
     forgotten: Forgotten,
     /// The origins' signed proofs of publication, for each track that has a tree.
-    deeds: BTreeMap<TrackName, Deeds>,
+    announcements: BTreeMap<TrackName, Announcements>,
     /// The relays' forwarding totals, for each track that has a tree.
     offload: BTreeMap<TrackName, Offload>,
     /// The incarnation that this node started with.
@@ -171,7 +171,7 @@ impl Mesh {
             census: Census::default(),
             fairness: Fairness::default(),
             forgotten: Forgotten::default(),
-            deeds: BTreeMap::new(),
+            announcements: BTreeMap::new(),
             offload: BTreeMap::new(),
             life,
             started: now,

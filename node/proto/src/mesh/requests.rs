@@ -110,7 +110,7 @@ impl Mesh {
         age: Duration,
     ) -> Result<(), RequestError> {
         self.open_tree(now, track)?;
-        self.sign_deed(now, track, epoch, terms, age);
+        self.sign_announcement(now, track, epoch, terms, age);
         self.note_recent(track);
         self.prefixes.note_publication(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
@@ -126,7 +126,7 @@ impl Mesh {
         if !may || super::explain::inspect::has_origin(self, track) || self.open_tree(now, track).is_err() {
             return false;
         }
-        self.sign_deed(now, track, epoch, terms, age);
+        self.sign_announcement(now, track, epoch, terms, age);
         self.prefixes.note_publication(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
         self.end_publish(now, track);

@@ -134,7 +134,7 @@ impl Mesh {
         use banyan_tree::Output as Tree;
         match output {
             Tree::Send { to, message } => {
-                let message = self.with_deed(now, track, message);
+                let message = self.with_announcement(now, track, message);
                 self.send(to, message);
             }
             Tree::Connect { peer } => self.connect(now, &track, peer),
@@ -159,7 +159,7 @@ impl Mesh {
             Tree::Event(event) => self.outputs.push_back(Output::Event(Event::Tree(track, event))),
             Tree::Left => {
                 self.trees.remove(&track);
-                self.deeds.remove(&track);
+                self.announcements.remove(&track);
                 self.offload.remove(&track);
                 self.on_part_changed(now, &track);
                 self.prefixes.published.remove(&track);

@@ -50,7 +50,7 @@ pub enum Integrity {
     None,
 }
 
-/// The settings of a publication, which its origin signs in the deed.
+/// The settings of a publication, which its origin signs in the announcement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Terms {
     /// How subscribers that cannot keep up are handled.
@@ -62,7 +62,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Encodes the terms for a deed.
+    /// Encodes the terms for an announcement.
     #[must_use]
     pub const fn bits(self) -> u8 {
         let signed = matches!(self.integrity, Integrity::Signed) as u8;
@@ -75,7 +75,7 @@ impl Terms {
         matches!(self.mode, Mode::Reliable) as u8 | signed << 1 | framing << 2
     }
 
-    /// Decodes the terms in a deed; `None` if this version does not know them.
+    /// Decodes the terms in an announcement; `None` if this version does not know them.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Option<Self> {
         let mode = if bits & 1 == 0 { Mode::Live } else { Mode::Reliable };

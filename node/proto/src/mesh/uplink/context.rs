@@ -9,7 +9,7 @@ use super::{Flow, Traffic, gauge::SlowPath};
 use crate::{
     mesh::{
         Control, Event, Links,
-        deeds::{DatedDeed, Deeds, signed_terms},
+        announcements::{Announcements, DatedAnnouncement, signed_terms},
         sites::Paths,
         trees::Trees,
     },
@@ -23,7 +23,7 @@ pub(super) struct Context<'a> {
     pub(super) links: &'a Links,
     pub(super) paths: Paths<'a>,
     pub(super) trees: &'a Trees,
-    pub(super) deeds: &'a BTreeMap<TrackName, Deeds>,
+    pub(super) announcements: &'a BTreeMap<TrackName, Announcements>,
     pub(super) max_depth: u8,
     pub(super) rng: &'a mut fastrand::Rng,
 }
@@ -33,14 +33,14 @@ impl Context<'_> {
         self.links.iter().map(|(peer, _)| *peer)
     }
 
-    /// The deed of the publication that `tree` follows.
-    pub(super) fn deed(&self, tree: &Tree) -> Option<&DatedDeed> {
-        self.deeds.get(tree.track())?.get(&tree.source()?)
+    /// The announcement of the publication that `tree` follows.
+    pub(super) fn announcement(&self, tree: &Tree) -> Option<&DatedAnnouncement> {
+        self.announcements.get(tree.track())?.get(&tree.source()?)
     }
 
     /// The mode of the publication that `tree` follows.
     pub(super) fn mode(&self, tree: &Tree) -> Option<Mode> {
-        if tree.source().is_some() { Some(signed_terms(self.deed(tree)).mode) } else { None }
+        if tree.source().is_some() { Some(signed_terms(self.announcement(tree)).mode) } else { None }
     }
 
     /// Whether `child` is shed, and gets nothing while a sibling lags.

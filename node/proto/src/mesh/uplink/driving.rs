@@ -264,13 +264,13 @@ impl Mesh {
 
     /// Runs a step of [`Uplink`], and carries out its actions.
     fn step_uplink<T>(&mut self, now: Instant, step: impl FnOnce(&mut Uplink, &mut Context<'_>) -> T) -> T {
-        let Self { me, config, gossip, links, trees, deeds, sites, rng, uplink, .. } = self;
+        let Self { me, config, gossip, links, trees, announcements, sites, rng, uplink, .. } = self;
         let me = *me;
         let table = gossip.table();
         let before = uplink.findings();
         let paths = Paths::new(me, table, links, sites);
         let max_depth = config.tree.max_depth;
-        let result = step(uplink, &mut Context { me, table, links, paths, trees, deeds, max_depth, rng });
+        let result = step(uplink, &mut Context { me, table, links, paths, trees, announcements, max_depth, rng });
         self.row_changed |= self.uplink.findings() != before;
         for action in std::mem::take(&mut self.uplink.actions) {
             self.carry_out(now, action);

@@ -37,7 +37,8 @@ impl Uplink {
         }
         let Some(rate) = meter.rate() else {
             // The first objects looked light, and more have come.
-            let is_new = cx.deed(tree).is_some_and(|deed| deed.age(now) < Duration::from_secs(1));
+            let is_new =
+                cx.announcement(tree).is_some_and(|announcement| announcement.age(now) < Duration::from_secs(1));
             return if is_new && before.is_light() { Some(Load::default()) } else { None };
         };
         let mut load = Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() };
