@@ -19,23 +19,23 @@ use crate::{
     table::{Entry, PeerTable, Status},
 };
 
-mod double;
+mod duplicate_id;
 mod feeds;
-mod lately;
 mod liveness;
 mod ops;
 mod push;
 mod rates;
+mod recently_forwarded;
 mod user_events;
 mod versions;
 mod view;
 mod wanted;
 
-use double::Double;
-use lately::Lately;
+use duplicate_id::Double;
 use liveness::Health;
 use push::{News, Push, mark};
 use rates::{Rates, Tokens};
+use recently_forwarded::Lately;
 use user_events::UserEvents;
 use versions::Versions;
 use wanted::Wanted;

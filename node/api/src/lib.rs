@@ -75,13 +75,14 @@ pub mod clients;
 pub mod control;
 mod cut;
 pub mod cutter;
+mod diagnostics;
 mod error;
 mod events;
+pub mod feed_problems;
 mod follow;
 pub mod framing;
 mod health;
 pub mod http;
-mod insight;
 mod json_string;
 mod keys;
 pub mod library;
@@ -117,7 +118,6 @@ pub mod subscribe;
 pub mod tokens;
 mod topics;
 mod track_path;
-pub mod troubles;
 mod unwritten;
 mod uploads;
 pub mod wait;
@@ -173,7 +173,7 @@ fn router(shared: Shared) -> Router {
         .merge(control::routes())
         .route("/v1/openapi.json", get(describe))
         .route("/v1/tracks/{*rest}", any(track))
-        .merge(insight::routes())
+        .merge(diagnostics::routes())
         .merge(keys::routes())
         .merge(open::routes())
         .merge(topics::routes())
@@ -271,8 +271,8 @@ async fn track(
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared, track, &uri, &headers, body).await)
         }
-        (Action::Problem, Method::POST) => troubles::raise(&shared.node, &track, &uri, shared.stopping),
-        (Action::Pause, Method::POST) => troubles::pause(&shared.node, &track, &uri).await,
+        (Action::Problem, Method::POST) => feed_problems::raise(&shared.node, &track, &uri, shared.stopping),
+        (Action::Pause, Method::POST) => feed_problems::pause(&shared.node, &track, &uri).await,
         (Action::Problem | Action::Pause, _) => Ok(not_allowed("POST")),
         (Action::Tree | Action::Offload | Action::Lag | Action::Sites | Action::Subscribe, _) => Ok(not_allowed("GET")),
         (Action::Follow, _) => Ok(not_allowed("GET, POST")),

@@ -6,4 +6,4 @@
 
 pub mod fs_store;
 pub mod library;
-mod side_by_side;
+mod parallel;

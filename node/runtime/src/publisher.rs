@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     data::{line::Line, sealer::Sealer},
-    delivery::canvass::{Canvasser, RIVAL_PATIENCE, Wait, Watch},
+    delivery::collection::{Canvasser, RIVAL_PATIENCE, Wait, Watch},
     types::NodeError,
 };
 

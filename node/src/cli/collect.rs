@@ -31,12 +31,12 @@ use super::{
         below::{Below, News},
     },
     exit::{Exit, Failure, Outcome},
+    feed_problems::Troubles,
     follow::{Follower, Stops},
     output::{FileOptions, FileTarget, Layout, Output, Pool, StdoutTarget, Work, file_stem, no_thread},
     position::{PositionFile, cannot_use},
     reconnect::Absence,
     subscribe::Subscribe,
-    troubles::Troubles,
 };
 
 /// Maximum number of tracks. The node needs room for those of its other users.

@@ -23,13 +23,13 @@ use super::{
     client::{Client, Progress, Streamed, below::Below},
     ending::nothing_came,
     exit::{Exit, Failure, Outcome},
+    feed_problems::Troubles,
     notices::Notices,
     output::{FileOptions, FileTarget, Output, ProgramTarget, Reopener, StdoutTarget},
     position::PositionFile,
     reconnect::Absence,
     signals::Signals,
     subscribe::{Subscribe, from_name},
-    troubles::Troubles,
     waiting,
 };
 use crate::{Position, Start};

@@ -4,7 +4,6 @@
 mod args;
 mod bench;
 mod cameras;
-mod clicked;
 mod collect;
 mod command;
 mod config;
@@ -13,11 +12,13 @@ mod debug;
 mod demo;
 mod dismiss;
 mod doctor;
+mod double_click;
 mod exit;
+mod feed_problems;
 mod follow;
 mod forget;
-mod habits;
 mod hidden;
+mod hints;
 mod key;
 mod lag;
 mod library;
@@ -43,7 +44,6 @@ mod subscribe;
 mod tail;
 mod top;
 mod topics;
-mod troubles;
 mod uplink;
 mod usage;
 mod wait;
@@ -96,11 +96,11 @@ pub fn main() -> ExitCode {
 
 /// Handles a start by double click.
 fn click() -> ExitCode {
-    let ended = runtime(true).and_then(|runtime| runtime.block_on(clicked::clicked()));
+    let ended = runtime(true).and_then(|runtime| runtime.block_on(double_click::clicked()));
     logs::drain();
     let Err(failure) = ended else { return Exit::Ok.into() };
     let exit = failure.print(false);
-    clicked::wait_for_reader();
+    double_click::wait_for_reader();
     exit.into()
 }
 

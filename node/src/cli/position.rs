@@ -12,7 +12,7 @@ use banyan_system::platform::files::{identity, private};
 
 use super::{
     exit::{Exit, Failure, Outcome},
-    troubles::Troubles,
+    feed_problems::Troubles,
 };
 use crate::Position;
 pub(super) use crate::client::cannot_use;

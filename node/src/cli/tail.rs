@@ -18,12 +18,12 @@ use tokio_util::sync::CancellationToken;
 use super::{
     client::Client,
     exit::{Exit, Failure, Outcome, one_line},
+    feed_problems::Troubles,
     output::file_stem,
     position::cannot_use,
     publish::Publish,
     reconnect::{Absence, Standby},
     signals::Signals,
-    troubles::Troubles,
 };
 use crate::{
     Keep,

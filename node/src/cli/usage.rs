@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{
     exit::{Exit, Failure, one_line},
-    habits, show,
+    hints, show,
 };
 
 /// Whether the unparsed arguments ask for JSON, so that errors are printed as JSON too.
@@ -35,7 +35,7 @@ pub(super) fn answer(words: &[OsString], error: &clap::Error, json: bool) -> Exi
         }
         _ => {
             let mut failure = failure(error);
-            failure.view.hint = habits::hint(words, error).or(failure.view.hint);
+            failure.view.hint = hints::hint(words, error).or(failure.view.hint);
             failure.print(json)
         }
     }

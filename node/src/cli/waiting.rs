@@ -23,7 +23,7 @@ pub(super) async fn print_hint(client: Client, track: String) {
         && let Some(text) = hint_text(&track, &tracks.tracks)
     {
         eprintln!("{text}");
-        return super::habits::check_track(&client, &track).await;
+        return super::hints::check_track(&client, &track).await;
     }
     tokio::time::sleep(NO_PLACE_DELAY).await;
     if let Ok(tracks) = client.known_tracks().await

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use banyan_runtime::core::figures::LagFigures;
+use banyan_runtime::core::gauges::LagFigures;
 use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Unit,

@@ -17,7 +17,7 @@ use axum::{
 use banyan_proto::views::{TrackHere, problems::Problem};
 use banyan_runtime::{
     Node,
-    core::figures::{Figures, TrackFigures},
+    core::gauges::{Figures, TrackFigures},
     meters::Label,
 };
 use banyan_system::platform;

@@ -26,7 +26,7 @@ use rustix::{
 };
 
 use super::{disk_sync::DiskSync, sync_together};
-use crate::side_by_side::in_parts;
+use crate::parallel::in_parts;
 
 /// A store in a folder on disk. A writable folder is locked exclusively by this process.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{Core, FromTask};
 use crate::{
-    delivery::canvass::{Wait, Watch},
+    delivery::collection::{Wait, Watch},
     types::NodeError,
 };
 

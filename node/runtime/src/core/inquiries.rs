@@ -13,7 +13,7 @@ use banyan_proto::{
 use banyan_system::logging;
 
 use super::Core;
-use crate::delivery::canvass::Round;
+use crate::delivery::collection::Round;
 
 /// Sets the longest pause between two rounds of collecting receipts: this duration times the number of live peers. The
 /// result is clamped to [`PAUSE`], which is `(minimum, maximum)`.
@@ -45,7 +45,7 @@ impl Yielded {
 #[derive(Debug)]
 pub(super) enum Purpose {
     /// To collect the receipts for some publications. Holds the request, and the subject of each publication.
-    Canvass(Round, Vec<Subject>),
+    Collection(Round, Vec<Subject>),
     /// To find the nodes that hold the newest object of each of these tracks.
     Newest(Vec<TrackName>),
     /// To find the lag of the members of a track, in an epoch.
@@ -101,7 +101,7 @@ impl Core {
     }
 
     /// Starts one round of collecting receipts. In a large mesh, a round with `skip_if_large` uses only the peer table.
-    pub(super) fn canvass(&mut self, round: Round) {
+    pub(super) fn collection(&mut self, round: Round) {
         let now = Instant::now();
         // The publisher may exit as soon as it has the answer, so its end must not wait for the next tick.
         for watch in &round.watches {
@@ -112,7 +112,7 @@ impl Core {
             self.tally(now, &round, &subjects, &Answers::default());
             let _ = round.reply.send(None);
         } else {
-            self.inquire(now, Inquiry::Receipts(subjects.clone()), Some(Purpose::Canvass(round, subjects)));
+            self.inquire(now, Inquiry::Receipts(subjects.clone()), Some(Purpose::Collection(round, subjects)));
         }
     }
 
@@ -136,7 +136,7 @@ impl Core {
         }
         match self.inquiries.remove(&id) {
             // Ignore a round whose caller has gone: its answers may be older than those already recorded.
-            Some(Purpose::Canvass(round, subjects)) if !round.reply.is_closed() => {
+            Some(Purpose::Collection(round, subjects)) if !round.reply.is_closed() => {
                 self.tally(now, &round, &subjects, &answers);
                 for watch in &round.watches {
                     let tally = watch.tally();
@@ -148,7 +148,7 @@ impl Core {
             }
             Some(Purpose::Newest(tracks)) => self.on_newest_found(now, tracks, statements),
             Some(Purpose::Lag(track, epoch)) => self.on_lag_found(now, track, epoch, &answers),
-            Some(Purpose::Canvass(..)) | None => {}
+            Some(Purpose::Collection(..)) | None => {}
         }
         true
     }

@@ -5,18 +5,17 @@
 //! not fit, the link is closed.
 
 mod addresses;
-mod book;
 mod census;
 mod change;
 mod circuits;
+pub(crate) mod diagnostics;
 mod events;
-pub mod figures;
 pub(crate) mod forgetting;
+pub mod gauges;
 mod handover;
 mod heartbeat;
 mod holds;
 mod inquiries;
-pub(crate) mod insight;
 mod keys;
 mod lag;
 mod links;
@@ -28,6 +27,7 @@ pub mod readiness;
 mod repairs;
 pub(crate) mod review;
 mod roster;
+mod saving;
 mod sites;
 mod spares;
 mod subsystems;
@@ -70,7 +70,7 @@ use tokio::{
 use super::{
     control::{FromLink, GreetError, Hello},
     delivery::{
-        canvass::{Canvasser, Round},
+        collection::{Canvasser, Round},
         ledger::Ledger,
     },
     event_log::EventLog,
@@ -83,16 +83,15 @@ use super::{
     types::{NodeError, Start},
 };
 use addresses::OwnAddresses;
-pub(crate) use book::BookKeeper;
 pub(crate) use census::Subject;
 pub use change::check_tags;
 pub(crate) use change::{ControlRequest, Members};
 use circuits::{CircuitEvent, Circuits};
-use figures::Figures;
+use diagnostics::Facts;
 pub(crate) use forgetting::MemberState;
+use gauges::Figures;
 pub(crate) use heartbeat::Heartbeat;
 use holds::Holds;
-use insight::Facts;
 pub(crate) use lag::LagRequest;
 use links::{LinkHandle, Setup};
 use mismatches::Mismatches;
@@ -100,6 +99,7 @@ pub(crate) use probes::Answer;
 use probes::{Probes, Reply};
 use readiness::{Readiness, TrackReadiness};
 use roster::Roster;
+pub(crate) use saving::BookKeeper;
 use sites::OwnSite;
 pub use sites::check_site;
 use spares::Spares;
@@ -134,7 +134,7 @@ pub(crate) enum Request {
     /// Asks peers about a track that no row lists.
     LookFor(TrackName),
     /// Asks the mesh for receipts.
-    Canvass(Round),
+    Collection(Round),
     /// Starts a census about the subject. The reply is sent when the census is complete.
     Census(Subject, oneshot::Sender<()>),
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
@@ -471,7 +471,7 @@ pub(crate) async fn run(parts: Parts) {
             }
             Some(round) = rounds.recv() => {
                 core.turn_start = Instant::now();
-                core.canvass(round);
+                core.collection(round);
             }
             request = requests.recv(), if requests_open => {
                 core.turn_start = Instant::now();
@@ -499,7 +499,7 @@ pub(crate) async fn run(parts: Parts) {
         }
         core.drain(&mut host_events, burst_time, Core::on_host_event);
         core.drain(&mut from_tasks, burst_time, Core::on_task);
-        core.drain(&mut rounds, burst_time, Core::canvass);
+        core.drain(&mut rounds, burst_time, Core::collection);
         core.drain(&mut requests, burst_time, Core::on_request);
         core.poll_subsystem_queues(&mut subsystem_queues);
         let timers_start = Instant::now();
@@ -587,7 +587,7 @@ impl Core {
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
             Request::Subscribable(tracks, reply) => drop(reply.send(self.subscribable(tracks))),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
-            Request::Canvass(round) => self.canvass(round),
+            Request::Collection(round) => self.collection(round),
             Request::Census(subject, reply) => self.take_census(subject, reply),
             Request::Tree(track, reply) => {
                 self.mesh.look_for(Instant::now(), track.clone());

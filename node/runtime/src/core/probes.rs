@@ -25,7 +25,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Core, holds::Holder, insight::peer_lookup_error};
+use super::{Core, diagnostics::peer_lookup_error, holds::Holder};
 use crate::types::NodeError;
 
 /// Maximum number of pending probes.

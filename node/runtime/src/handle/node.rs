@@ -31,7 +31,7 @@ use super::{admission::Admission, checkup::Machine};
 use crate::{
     cameras::Cameras,
     core::{
-        Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, figures::Figures, insight::Facts,
+        Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, diagnostics::Facts, gauges::Figures,
         readiness::Readiness,
     },
     event_log::{EventLog, Since},

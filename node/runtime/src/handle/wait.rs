@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::node::Node;
 use crate::{
     core::{Request, readiness::TrackFault},
-    delivery::canvass::{Round, Watch},
+    delivery::collection::{Round, Watch},
     types::NodeError,
 };
 
@@ -64,7 +64,7 @@ impl Node {
     async fn receivers(&self, track: &TrackName) -> Result<(usize, Tally, Duration), NodeError> {
         let watch = Watch::new(track.clone(), None, None, true);
         let watches = vec![Arc::clone(&watch)];
-        let pause = self.ask(|reply| Request::Canvass(Round { watches, skip_if_large: false, reply })).await?;
+        let pause = self.ask(|reply| Request::Collection(Round { watches, skip_if_large: false, reply })).await?;
         let mut tally = watch.tally().clone();
         Ok((tally.keep_waiting(), tally, pause.unwrap_or(POLL_INTERVAL)))
     }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     File, FileId, Print,
+    checkpoint_file::{Found, Notes},
     lines::{self, Next},
-    note::{Found, Notes},
 };
 use crate::legacy;
 

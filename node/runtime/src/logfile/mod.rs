@@ -8,13 +8,13 @@
 //! Both decide alone: the disk is behind [`Folder`], and time is an argument. Both know a file by its content, because a
 //! rotation may rename, copy or pack it. Every call blocks.
 
+mod checkpoint_file;
 mod disk;
 mod drift;
 mod history;
 pub(crate) mod journal;
 mod lines;
 mod names;
-mod note;
 mod output;
 mod overlap;
 mod rotated;
@@ -28,12 +28,12 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    checkpoint_file::{parse_plain_position, track_of_position},
     disk::{DiskFile, DiskFolder, keep_damaged},
     history::History,
     journal::Publication,
     lines::{CUT_LINE_BYTES, CUT_MARK},
     names::log_name,
-    note::{parse_plain_position, track_of_position},
     output::OutputFile,
     overlap::Overlap,
     survey::Start,

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     File, Folder, Overlap, Print,
+    checkpoint_file::{Found, Notes},
     drift::Drift,
-    note::{Found, Notes},
     rotated,
 };
 
@@ -257,7 +257,7 @@ impl<D: Folder> OutputFile<D> {
         self.note()
     }
 
-    /// Whether there is anything for [`OutputFile::note`] to do.
+    /// Whether there is anything for [`OutputFile::checkpoint_file`] to do.
     pub const fn is_unnoted(&self) -> bool {
         self.noted_length.is_some() && self.ahead.is_empty() && self.drift.is_none()
     }

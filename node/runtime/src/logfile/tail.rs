@@ -18,11 +18,10 @@ use banyan_proto::history::Position;
 
 use super::{
     About, File, FileId, Folder, History,
+    checkpoint_file::Found,
     journal::{Journal, JournalFile, Known, Publication, Role, Stretch},
     lines::{self, Lines, Next},
-    names,
-    note::Found,
-    rotated,
+    names, rotated,
     survey::{Findings, Sighting, Start, Survey},
 };
 

@@ -14,9 +14,9 @@ use crate::{
     Position, Start,
     cli::{
         exit::{Failure, Outcome},
+        feed_problems::Troubles,
         position::{after_damage, cannot_use, in_use},
         subscribe::Subscribe,
-        troubles::Troubles,
     },
 };
 

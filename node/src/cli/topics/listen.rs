@@ -86,7 +86,7 @@ struct ListenState<'a> {
 
 pub(crate) async fn listen(args: Args) -> Outcome {
     let client = client(&args.show)?;
-    let _hints = crate::cli::habits::check_filters(&client, &args.filters);
+    let _hints = crate::cli::hints::check_filters(&client, &args.filters);
     let since = args.since.unwrap_or_default();
     let (started, path) = (Instant::now(), path(&args.filters, since));
     let stream = match args.timeout {

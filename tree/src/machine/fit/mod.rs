@@ -8,10 +8,10 @@
 //! | `can_avoid_gap` ([`rescue`]) | no candidate with room holds the needed object |
 
 mod caution;
+mod leaf_preference;
 mod limit;
 mod load;
 mod rescue;
-mod spur;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -26,7 +26,7 @@ use super::passing::Attempt;
 use crate::{
     fs_store::FsStore,
     library::{error::LibraryError, packages::Partial},
-    side_by_side,
+    parallel,
 };
 
 /// A thread writes at most this many bytes, or this many pieces, before the download hears of them.
@@ -83,7 +83,7 @@ impl Disk {
             is_read,
             queue: VecDeque::new(),
             busy_files: BTreeSet::new(),
-            idle_writers: side_by_side::threads(),
+            idle_writers: parallel::threads(),
             is_syncing: false,
             working: FuturesUnordered::new(),
             results: Vec::new(),

@@ -9,8 +9,8 @@ use super::{
     Inner, Library, Receipt, ReceivedFolder, Site, Stamp, TransactionError,
     apply::write_copy,
     inner_folder_of,
-    kinship::users_files,
     removals::is_spared,
+    similarity::users_files,
     survey::{Look, nearest_folder, see},
     tree::Rights,
 };

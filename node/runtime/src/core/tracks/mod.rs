@@ -2,12 +2,12 @@
 
 pub(crate) mod health;
 mod history;
+mod idle;
 pub(super) mod lag;
+mod maintenance;
 pub(crate) mod named_subscribers;
-mod rest;
 mod retained;
 mod routes;
-mod tending;
 mod traffic;
 mod trial;
 
@@ -29,7 +29,7 @@ use banyan_tree::Right;
 
 use self::{
     history::History,
-    rest::IdleState,
+    idle::IdleState,
     routes::{Feeding, Pulling},
 };
 pub(super) use self::{retained::Retained, routes::Publication, trial::ParentChecked};
@@ -40,7 +40,7 @@ use crate::{
         line::{Line, SharedTrack},
         sealer::Sealer,
     },
-    delivery::canvass::Watch,
+    delivery::collection::Watch,
     follower::{FollowFrom, Follower},
     publisher::Publisher,
     resumable::{Publishing, Resumption},

@@ -9,7 +9,7 @@ use banyan_proto::mesh::{
 };
 use banyan_tree::Tree;
 
-use super::{Core, LocalTrack, rest::MANY_TRACKS};
+use super::{Core, LocalTrack, idle::MANY_TRACKS};
 
 /// A light track is omitted from the samples once it has been idle for this long.
 const IDLE_SAMPLE_TIME: Duration = Duration::from_millis(2_500);

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 use super::node::{Node, WeakNode};
 use crate::{
     cameras::CAMERA_DOWN,
-    core::{Request, insight::Facts, review::mesh, tracks::health},
+    core::{Request, diagnostics::Facts, review::mesh, tracks::health},
     types::NodeError,
     video,
 };

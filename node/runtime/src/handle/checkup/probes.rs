@@ -14,7 +14,7 @@ use futures::future::{join, join_all};
 
 use super::reachable;
 use crate::{
-    core::{Answer, LagRequest, Request, insight::Facts, review::mesh::NAMES_MAX, tracks::health::remedy_for},
+    core::{Answer, LagRequest, Request, diagnostics::Facts, review::mesh::NAMES_MAX, tracks::health::remedy_for},
     handle::{
         node::Node,
         path::{self, Path},

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LINES_MISSING, LINES_REMEDY, LOG_MISSING, MISHAP_REMEDY};
+use banyan_api::feed_problems::{FEED_MISHAP, FEED_STUCK, LINES_MISSING, LINES_REMEDY, LOG_MISSING, MISHAP_REMEDY};
 use banyan_gossip::{TrackName, sort};
 use banyan_runtime::logfile::{DiskFile, Start};
 use banyan_system::{

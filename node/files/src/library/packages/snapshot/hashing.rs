@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     library::{error::LibraryError, packages::root::now_ns},
-    side_by_side,
+    parallel,
 };
 
 /// Number of sources whose hashes are remembered. Each file takes about 200 bytes, plus 32 bytes per MiB of its size.
@@ -171,7 +171,7 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
         Ok(found)
     };
     let work = || work().inspect_err(|_| next.store(pieces.len(), Ordering::Relaxed));
-    let threads = side_by_side::threads().min(pieces.len());
+    let threads = parallel::threads().min(pieces.len());
     let mut found = thread::scope(|scope| {
         let helpers: Vec<_> =
             (1..threads).filter_map(|_| thread::Builder::new().spawn_scoped(scope, work).ok()).collect();

@@ -12,7 +12,7 @@ use std::{
 use banyan_gossip::sort;
 use banyan_library::{Excludes, manifest::FILES_MAX};
 
-use crate::side_by_side::in_parts;
+use crate::parallel::in_parts;
 
 /// Fewer folders than this get no thread of their own.
 const FOLDERS_MIN: usize = 8;

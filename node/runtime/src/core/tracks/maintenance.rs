@@ -21,7 +21,7 @@ use banyan_system::logging;
 use banyan_tree::{LIGHT_BYTES_PER_S, Tree};
 
 use super::{
-    GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair, named_subscribers::Stop, rest::MANY_TRACKS,
+    GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair, idle::MANY_TRACKS, named_subscribers::Stop,
 };
 use crate::{
     core::{Core, QUIET_TICK, TRACK_TICK},

@@ -1,4 +1,4 @@
-//! The origin's side of delivery receipts. A *canvass* repeats inquiries until the receivers of a publication have reached
+//! The origin's side of delivery receipts. A *collection* repeats inquiries until the receivers of a publication have reached
 //! a goal or stopped making progress.
 
 use std::{
