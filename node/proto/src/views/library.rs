@@ -37,7 +37,7 @@ pub struct RootView {
     pub read_only: Option<String>,
     /// Problems with the folder or its packages.
     pub problems: Vec<String>,
-    /// Sub-folders that are not shared, because they lack the version file file (by default `version.ini`).
+    /// Sub-folders that are not shared, because they lack the version file (by default `version.ini`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unshared: Vec<String>,
 }
@@ -60,7 +60,7 @@ impl View for TitleView {
 /// One version of a title.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionView {
-    /// The version from the package's version file file (by default `version.ini`).
+    /// The version from the package's version file (by default `version.ini`).
     pub version: String,
     /// The package's id: 64 hexadecimal digits.
     pub package: String,
@@ -128,7 +128,7 @@ pub struct JobView {
     pub kind: String,
     /// The title's name.
     pub name: String,
-    /// The version from the package's version file file (by default `version.ini`).
+    /// The version from the package's version file (by default `version.ini`).
     pub version: Option<String>,
     /// The package's id.
     pub package: Option<String>,
