@@ -1,4 +1,4 @@
-//! The permanent sources of a node. They are meant to run always, so one that does not is a problem.
+//! Health tracking for a node's permanent video sources, such as cameras. They should always run, so an outage is a problem.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +13,13 @@ use banyan_system::{
     problems::{Alarm, Kind, Problems},
 };
 
-/// A source needs a moment to connect and send, and its silence has taken up to 7 s to show.
+/// The delay allows for a source to connect and send, and for the up to 7 s that detecting its silence has already taken.
 pub(crate) const CAMERA_DOWN: Kind = Kind::error("camera_down").after(Duration::from_secs(10)).remote();
 
 /// A handle on the permanent sources of a node.
 #[derive(Debug, Clone)]
 pub struct Cameras {
-    /// Whether each track's source sends.
+    /// Whether each track's source is sending.
     states: Arc<Mutex<BTreeMap<String, bool>>>,
     problems: Problems,
 }
@@ -57,7 +57,7 @@ impl Camera {
         self.alarm.clear();
     }
 
-    /// Reports why it is not.
+    /// Reports why the source is not being published.
     pub fn set_down(&self, why: impl Display) {
         lock(&self.cameras.states).insert(self.track.clone(), false);
         let remedy = "check the address in `source`, and the camera's power and network; the node keeps retrying";

@@ -1,4 +1,4 @@
-//! The protocol of circuits, which join two nodes that cannot dial each other.
+//! The wire protocol of circuits: relayed connections between two nodes that cannot dial each other.
 //!
 //! The *asker* opens a stream to a linked peer and names its *target*. If that peer has a link to the target, it offers
 //! to be the *forwarder*. The asker confirms one offer. The forwarder then opens a stream to the target, and copies the
@@ -65,7 +65,7 @@ pub(crate) async fn agreed(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<
     if answer == [YES] { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// Copies the bytes between two streams until either ends. Each comes with the record of its peer's signs of life.
+/// Copies the bytes between two streams until either ends. Each comes with its peer's activity tracker.
 pub(crate) async fn splice<S: AsyncRead + AsyncWrite>(
     (asker, of_asker): (S, &Activity),
     (target, of_target): (S, &Activity),

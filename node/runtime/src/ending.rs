@@ -1,4 +1,4 @@
-//! When a subscription that a server passes on has ended, and the words for the reason.
+//! Decides when a subscription that a server forwards to a client has ended, and names the reason.
 
 use std::{future::pending, time::Duration};
 

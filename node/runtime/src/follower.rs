@@ -1,4 +1,4 @@
-//! A local follower's side of a track: a subscription with a position, which goes on through all publications.
+//! A local durable subscriber ([`Follower`]): a subscription that resumes from a position, and continues across publications.
 
 use std::{sync::Arc, time::Instant};
 
@@ -17,13 +17,13 @@ use super::{
     types::{NodeError, Start},
 };
 
-/// Where a follower begins.
+/// Where a durable subscriber begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FollowFrom {
     /// Where a subscription would. [`Start::Oldest`] is the oldest object that any member holds, of any publication.
     Start(Start),
-    /// At the [position](Follower::position) of an earlier follower, on this node or another.
+    /// At the [position](Follower::position) of an earlier durable subscriber, on this node or another.
     Position(Position),
 }
 
@@ -39,7 +39,7 @@ impl From<Position> for FollowFrom {
     }
 }
 
-/// An item that a follower receives.
+/// An item that a durable subscriber receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Followed {
@@ -55,38 +55,39 @@ pub enum Followed {
         /// The object's bytes. They share a read buffer of up to 1 MiB, so copy them for long-term storage.
         payload: Bytes,
     },
-    /// The objects `from..to` are missing, and no member in reach has them.
+    /// The objects `from..to` are missing, and no reachable member has them.
     Gap {
         /// First missing id.
         from: u64,
         /// First id after the missing ones.
         to: u64,
     },
-    /// The publication has come to its end. The follower waits for the next one.
+    /// The publication is complete. The subscriber waits for the next one.
     Complete,
-    /// The publication is over without an end: its publisher was interrupted, or its node vanished and the track was
-    /// published anew. An unknown number of objects may be missing.
+    /// The publication stopped without an end marker: its publisher was interrupted, or its node vanished and the track was
+    /// published again. An unknown number of objects may be missing.
     BrokenOff,
-    /// No member knows the follower's position: its publication is forgotten, or has never come that far. Objects or whole
-    /// publications may be missing.
+    /// No member knows the subscriber's position: its publication is forgotten, or has never reached that position. Objects or
+    /// whole publications may be missing.
     Forgotten,
-    /// The follower has passed over a publication, or a part of one, whose members were out of reach.
+    /// The subscriber has skipped all or part of a publication whose members were unreachable.
     PassedOver,
-    /// The follower begins after a publication that had ended before it came. Only its position has changed.
+    /// The subscriber starts after a publication that had already ended. Only its position has changed.
     Placed,
     /// `true` if the publisher's node is gone, `false` when the track has a publisher again.
     OriginLost(bool),
 }
 
-/// Receives the objects of a track in order and once, through all its publications. Dropping it unsubscribes.
+/// A durable subscriber: receives each object of a track once and in order, across all its publications. Dropping it
+/// unsubscribes.
 #[derive(Debug)]
 pub struct Follower {
     shared: Arc<SharedTrack>,
     follow: Follow<Arc<Line>>,
     account: Account,
-    /// The position that the follower was given.
+    /// The position at which the subscriber was asked to start.
     resumed_at: Option<Position>,
-    /// Whether the follower was last told that the origin is lost.
+    /// Whether the subscriber was last told that the origin is lost.
     reported_lost: bool,
     is_passive: bool,
 }
@@ -103,7 +104,7 @@ impl Follower {
         Self { shared, follow, account, resumed_at, reported_lost: false, is_passive: false }
     }
 
-    /// As [`Subscriber::set_passive`](crate::Subscriber::set_passive). The follower still fetches what the members keep.
+    /// As [`Subscriber::set_passive`](crate::Subscriber::set_passive). The subscriber still fetches what the members keep.
     pub fn set_passive(&mut self) {
         self.is_passive = true;
         self.account.withdraw();
@@ -116,7 +117,8 @@ impl Follower {
         self.follow.line()?.lock().framing()
     }
 
-    /// The place after the last item that was returned. A new follower that begins there gets each further object once.
+    /// The position after the last item that was returned. A new durable subscriber that begins there gets each further object
+    /// once.
     #[must_use]
     pub fn position(&self) -> Position {
         self.follow.position()
@@ -128,7 +130,7 @@ impl Follower {
         self.shared.lock().epochs.repeats(epoch)
     }
 
-    /// How far the follower may fall behind the current publication before it skips; `None` if it never does.
+    /// How far the subscriber may fall behind the current publication before it skips; `None` if it never does.
     pub fn max_delay(&self) -> Option<std::time::Duration> {
         self.follow.line()?.lock().max_delay()
     }
@@ -157,7 +159,7 @@ impl Follower {
                     () = line.data.rung_since(data) => {}
                     () = self.shared.changed.rung_since(changed) => {}
                 },
-                // The follower has just opened the line: loop again to read its notifier's count before waiting.
+                // The subscriber has just opened the line: loop again to read its notifier's count before waiting.
                 (Some(_), _) => {}
                 (None, _) => self.shared.changed.rung_since(changed).await,
             }
@@ -188,19 +190,19 @@ impl Follower {
         self.account.need_confirmation();
     }
 
-    /// Gives the follower a name. The origin of a kept publication then remembers it while it is away: it shows the follower's lag,
-    /// and raises a problem before the follower loses objects.
+    /// Gives the subscriber a name. The origin of a kept publication then remembers it while it is away: it shows the
+    /// subscriber's lag, and raises a problem before the subscriber loses objects.
     pub fn set_name(&mut self, name: Label) {
         self.shared.lock().epochs.set_name(self.follow.place(), name);
         self.shared.changed.ring();
     }
 
-    /// A handle by which the follower tells how many objects have reached their destination.
+    /// A handle by which the subscriber reports how many objects have reached their destination.
     pub fn written(&self) -> Written {
         self.account.written()
     }
 
-    /// A handle by which a named subscriber tells how far it has written.
+    /// A handle by which a named subscriber reports how far it has written.
     pub fn written_position(&self) -> WrittenPosition {
         WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.place() }
     }
@@ -238,7 +240,7 @@ impl Follower {
         }
     }
 
-    /// Enters an item into the node's receipts and losses.
+    /// Records an item in the node's receipts and loss counts.
     fn record(&mut self, followed: history::Followed) -> Taken<Followed> {
         Taken::Other(match followed {
             history::Followed::Publication(epoch) => {
@@ -275,7 +277,7 @@ impl Follower {
     }
 }
 
-/// Tells how far a named subscriber has written. The origin then hears of that, and not of what the follower was given.
+/// Reports how far a named subscriber has written. The origin is then told that position, instead of how far it has read.
 #[derive(Debug)]
 pub struct WrittenPosition {
     shared: Arc<SharedTrack>,
@@ -283,7 +285,7 @@ pub struct WrittenPosition {
 }
 
 impl WrittenPosition {
-    /// Records the digest of what the follower was given. Call it before the position passes these objects.
+    /// Records the digest of what the subscriber has received. Call it before the position passes these objects.
     pub fn set_digest(&self, digest: Digest) {
         self.shared.lock().epochs.set_digest(self.place, digest);
     }

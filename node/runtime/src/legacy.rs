@@ -1,4 +1,4 @@
-//! Readers of what earlier releases have stored.
+//! Readers for the file formats that earlier releases stored.
 //!
 //! Up to version 0.4, a subscriber's position file has no digest. The field is optional, and needs no reader here.
 
@@ -19,8 +19,8 @@ pub(crate) fn had_joined(saved: &SavedMembers, book: &AddressBook) -> bool {
     saved.saved_ms == 0 && book.contacts().next().is_some()
 }
 
-/// The whole position file of a log's publisher in version 0.4. That version had no entries for files, and took
-/// the rotated files up to a date for read.
+/// The whole position file of a log's publisher in version 0.4. That version had no entries for files, and treated the rotated
+/// files up to a date as read.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
     publication: Option<Publication>,

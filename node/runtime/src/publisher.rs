@@ -31,13 +31,15 @@ const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
 /// [`Publisher::interrupt_on_drop`] or during a panic.
 ///
-/// On a [reliable](banyan_proto::relay::Mode::Reliable) track, which is the default, [`Publisher::send`] waits while the slowest subscriber is a window behind. On a
-/// [live](banyan_proto::relay::Mode::Live) track it never waits, and a slow subscriber skips objects.
+/// On a [reliable](banyan_proto::relay::Mode::Reliable) track, which is the default, [`Publisher::send`] waits while the slowest
+/// subscriber is a window behind. On a [live](banyan_proto::relay::Mode::Live) track it never waits, and a slow subscriber skips
+/// objects.
 ///
-/// If readers cannot begin at every object, as with video, use [`Publisher::send_marked`]. A late subscriber then gets the header and the
-/// newest start point. `media::Cutter` finds both in video and sound.
+/// If readers cannot begin at every object, as with video, use [`Publisher::send_marked`]. A late subscriber then gets the header
+/// and the newest start point. `media::Cutter` finds both in video and sound.
 ///
-/// To learn who has received everything, begin with [`Node::publish_to`](crate::Node::publish_to) and end with [`Publisher::deliver`].
+/// To learn who has received everything, begin with [`Node::publish_to`](crate::Node::publish_to) and end with
+/// [`Publisher::deliver`].
 ///
 /// # Example
 /// ```
@@ -182,7 +184,8 @@ impl Publisher {
         }
     }
 
-    /// Leaves the next object in the store while nobody would get it. That is no holdup: no reader is to blame, and no link.
+    /// Leaves the next object in the store while no subscriber would get it. This does not count as being blocked: no reader or
+    /// link is at fault.
     async fn wait_for_follower(&self) -> Result<(), NodeError> {
         loop {
             let times = self.line.followed.times();

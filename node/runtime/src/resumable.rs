@@ -1,4 +1,4 @@
-//! A publication that outlives its node: the publisher has a copy of its recent objects, and gives them to the next node.
+//! Resumable publishing across node restarts: the publisher keeps a replay buffer of its recent objects for the next node.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use super::{
 pub struct Publishing {
     /// The track's mode, and whether it is signed.
     pub terms: Terms,
-    /// How much the members keep for followers that come back.
+    /// The retention: how much the members keep for durable subscribers that come back.
     pub keep: Option<Keep>,
     /// Whether the publisher continues on the next node, so that this node's shutdown does not end the publication.
     pub is_resumable: bool,

@@ -1,4 +1,4 @@
-//! The retry loop of every publisher that outlives its node. [`Resume`] chooses each step.
+//! The retry loop of every publisher that survives restarts of its node. [`Resume`] chooses each step.
 
 use std::time::Instant;
 

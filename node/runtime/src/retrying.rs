@@ -1,4 +1,4 @@
-//! A publisher that goes on by itself on the next node, by the rules of [`Resume`].
+//! A publisher that reconnects automatically after a restart of its node, by the rules of [`Resume`].
 
 use banyan_proto::{
     history::{Fault, Resume, Step},

@@ -1,4 +1,4 @@
-//! Merges all nodes that share a bootstrap name or address into one mesh.
+//! Split-brain repair: merges all nodes that share a bootstrap name or address into one mesh.
 //!
 //! A node joins the mesh through the first node that answers at a bootstrap address. Nodes that start together, or during
 //! a partition, can therefore end up in separate meshes. This task resolves the bootstrap addresses periodically. Each

@@ -1,4 +1,4 @@
-//! What runs beside a node: the servers of its ports, and its recorders.
+//! The trait of the services that run beside a node: its network servers and its recorders.
 
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -7,7 +7,7 @@ use crate::Node;
 
 /// A server or recorder that is ready to run. It has bound its port or opened its folder, so it cannot fail to start.
 pub trait Service {
-    /// Works for `node` until `stop` is cancelled, and then winds down.
+    /// Serves `node` until `stop` is cancelled, and then shuts down gracefully.
     ///
     /// A future is compiled in the crate that awaits it, with all that it spawns. The box keeps a service's code in its own.
     fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()>;

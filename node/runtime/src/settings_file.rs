@@ -1,4 +1,4 @@
-//! The one problem of all files of settings that a running node reads again.
+//! Reports a problem when a running node fails to reload a settings file.
 
 use banyan_system::problems::{Kind, Problems, RESTART, Report};
 
@@ -10,7 +10,8 @@ pub fn note_reading(problems: &Problems, setting: &str, error: Option<&str>) {
     note(problems, NOT_IN_FORCE, setting, error);
 }
 
-/// As [`note_reading`], for a certificate. A renewal writes its two files one after the other, so an error must last.
+/// As [`note_reading`], for a certificate. A renewal writes its two files one after the other, so an error is reported only if it
+/// persists.
 pub fn note_certificate(problems: &Problems, setting: &str, error: Option<&str>) {
     note(problems, NOT_IN_FORCE.after(RESTART), setting, error);
 }

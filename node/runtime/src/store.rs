@@ -1,4 +1,5 @@
-//! The node's side of a publisher's store: asks it for the objects that readers need and the ring no longer has.
+//! The node's side of a publisher's store, such as a log's files: requests the objects that readers need and the ring has
+//! evicted.
 
 use std::{
     collections::VecDeque,
@@ -14,25 +15,25 @@ use tokio::{
 
 use crate::data::line::Line;
 
-/// The interval at which the readers are looked at while one of them reads from the store, and while the track is busy.
+/// The intervals at which the readers are polled: while one of them reads from the store, and while the track is busy.
 const LOOK_INTERVALS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(50));
 
-/// A fetch's question for the objects from an id on.
+/// A fetch's request for the objects from an id on.
 pub(crate) type Ask = (u64, oneshot::Sender<StoredObjects>);
 
-/// Who needs objects.
+/// The reader or fetch that needs objects.
 #[derive(Debug)]
 enum Borrower {
     Reader(ReaderId),
     Fetch(oneshot::Sender<StoredObjects>),
 }
 
-/// The questions for a store. Call [`Store::wanted`] and [`Store::give`] in turn.
+/// The read requests for a store. Call [`Store::wanted`] and [`Store::give`] in turn.
 #[derive(Debug)]
 pub struct Store {
     line: Arc<Line>,
     asks: mpsc::Receiver<Ask>,
-    /// The open questions. Each reader and each fetch gets its turn before any gets a second.
+    /// The pending requests, served round-robin: each reader and each fetch gets a turn before any gets a second.
     round: VecDeque<(u64, Borrower)>,
 }
 

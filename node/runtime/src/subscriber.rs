@@ -34,8 +34,8 @@ const PAUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Receives the objects of a track. Dropping it unsubscribes.
 ///
-/// Objects come in order and once, and whatever is missing comes as [`Item::Gap`]. A subscriber that is there before a track begins gets
-/// the track from its first object. For a later one, [`Start`](crate::Start) says where it begins.
+/// Objects come in order and once, and whatever is missing comes as [`Item::Gap`]. A subscriber that is there before a track
+/// begins gets the track from its first object. For a later one, [`Start`](crate::Start) says where it begins.
 ///
 /// # Example
 /// ```
@@ -158,7 +158,7 @@ impl Subscriber {
         self.account.need_confirmation();
     }
 
-    /// A handle by which the subscriber tells how many objects have reached their destination.
+    /// A handle by which the subscriber reports how many objects have reached their destination.
     pub fn written(&self) -> Written {
         self.account.written()
     }
@@ -287,7 +287,7 @@ impl Subscriber {
                 if let Some((line, _)) = &self.current
                     && !(self.is_passive && self.is_reliable())
                 {
-                    // The id that marks an interruption is no object.
+                    // The id that marks an interruption is not an object.
                     self.place.shared.note_gap(line.epoch, *from, *to - u64::from(self.is_interrupted_at(*to)));
                 }
                 Some(to - 1)
@@ -342,7 +342,7 @@ impl Subscriber {
         if track.is_interrupted() || track.is_cut_short() {
             return Some(End::Interrupted);
         }
-        // Two files in one output would pass for one.
+        // Two files in one output would look like a single file.
         if track.end().is_some() && track.framing() == Some(Framing::Bytes) { Some(End::Complete) } else { None }
     }
 

@@ -1,4 +1,4 @@
-//! What a local reader takes from a ring, before an object is copied for it.
+//! A zero-copy item that a local reader takes from a ring.
 
 use banyan_proto::Rope;
 

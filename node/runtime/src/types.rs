@@ -79,7 +79,7 @@ pub enum Item {
         /// First id after the missing ones.
         to: u64,
     },
-    /// The track is published anew, or by another origin: ids start again.
+    /// The track is published again, or by another origin: ids start again.
     Epoch {
         /// The new publishing epoch.
         epoch: u64,
@@ -97,8 +97,8 @@ pub enum Item {
 pub enum End {
     /// The publisher ended the track normally, and everything from the subscription's start on was delivered.
     Complete,
-    /// The publication broke off before its end. The next one would begin again, so it is not appended. Only a live
-    /// publication continues a live one that has broken off.
+    /// The publication was interrupted before its end. The next one would start from the beginning, so it is not appended. Only a
+    /// live publication continues an interrupted live one.
     Interrupted,
     /// This subscriber held up a reliable track for too long and was cut off.
     TooSlow,
@@ -126,7 +126,7 @@ pub enum BuildError {
     Identity {
         /// The file.
         path: PathBuf,
-        /// The fault, in words.
+        /// A description of the error.
         reason: String,
     },
     /// An address cannot be parsed.
@@ -134,7 +134,7 @@ pub enum BuildError {
     Address {
         /// The address as given.
         address: String,
-        /// The fault, in words.
+        /// A description of the error.
         reason: String,
     },
     /// The mesh keys, the invitations or the known addresses cannot be read.
@@ -148,7 +148,7 @@ pub enum BuildError {
     Library {
         /// The folder.
         path: PathBuf,
-        /// The fault, in words.
+        /// A description of the error.
         reason: String,
     },
     /// No listener could be opened.
@@ -267,7 +267,7 @@ pub enum NodeError {
     /// The object is larger than [`banyan_proto::relay::OBJECT_BYTES_MAX`].
     #[error("object of {0} bytes is over the limit of 16 MiB")]
     ObjectTooLarge(usize),
-    /// No peer publishes or follows the track.
+    /// No peer publishes or subscribes to the track.
     #[error("no peer publishes or subscribes to track {0}")]
     UnknownTrack(TrackName),
     /// No peer has this id, part of an id, or label.
@@ -298,7 +298,7 @@ pub enum NodeError {
     Address {
         /// The address as given.
         address: String,
-        /// The fault, in words.
+        /// A description of the error.
         reason: String,
     },
     /// No node of this mesh answers at an address.

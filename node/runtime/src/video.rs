@@ -1,5 +1,5 @@
-//! Who watches at this node, and what it records. Viewers and recorders write here; the status and the metrics read.
-//! The node's stop finds the running [shows](Show) here.
+//! The registry of this node's video viewers and recorders. They write to it; the status and the metrics read it. It also lists
+//! the running [shows](Show), which the node ends when it stops.
 
 use std::{
     collections::BTreeMap,
@@ -29,15 +29,16 @@ pub(crate) const RECORDING_MISHAP: Kind = Kind::warning("recording_mishap").past
 pub(crate) const SOURCE_AWAY: Kind = Kind::error("source_away").after(SHORT_OUTAGE).remote();
 pub(crate) const RECORDINGS_OVERDUE: Kind = Kind::warning("recordings_overdue");
 
-/// An outage of a recorded source is short if it ends within this time, as a reboot does. The sharing page tries as long.
+/// An outage of a recorded source is short if it ends within this time, as a reboot does. The sharing page retries for the same
+/// time.
 pub const SHORT_OUTAGE: Duration = Duration::from_secs(120);
 /// A viewer counts as stalled when it has not taken a part of its stream within this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a recorder's warning is shown.
 const WARNING_LIFE: Duration = Duration::from_hours(24);
-/// A player of HLS counts for this long after it has asked for the playlist: more than the longest target duration.
+/// An HLS player counts as a viewer for this long after it has asked for the playlist: more than the longest target duration.
 const POLLER_LIFE: Duration = Duration::from_secs(25);
-/// Maximum number of players of HLS that are counted.
+/// Maximum number of HLS players that are counted.
 const POLLERS_MAX: usize = 4096;
 /// The longest wait of a stopping node for its shows. A share waits up to 2 s for its receivers.
 const SHOWS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,7 +59,7 @@ pub struct VideoStatus {
 struct State {
     /// The running responses and sessions, each of which holds a connection.
     streams: BTreeMap<TrackName, Vec<Waiting>>,
-    /// The last request of each player of HLS.
+    /// The last request of each HLS player.
     pollers: BTreeMap<(TrackName, IpAddr), Instant>,
     /// By track, or by the pattern that waits for tracks.
     recorders: BTreeMap<String, RecorderState>,
@@ -78,7 +79,7 @@ pub struct Recording {
     pub name: String,
     /// Its MP4 file.
     pub file: PathBuf,
-    /// The title of its lesson.
+    /// The title of its lesson (a screen share).
     pub title: Option<String>,
     /// The publication that was recorded; 0 if that is unknown.
     pub epoch: u64,
@@ -95,7 +96,7 @@ struct RecorderState {
     warned: Instant,
     warned_of: Option<Kind>,
     is_dropping: bool,
-    /// The seconds that are missing since the source last began anew.
+    /// The seconds that are missing since the source last restarted.
     run_missing_s: u64,
 }
 
@@ -111,8 +112,8 @@ pub struct RecorderStatus(VideoStatus, String);
 #[derive(Debug)]
 pub struct Reading(VideoStatus, String);
 
-/// A film or a shared screen that is being published. Unlike a camera or a log, it is not meant to outlast its node, so it
-/// ends in order when that stops. The stop waits until this is dropped.
+/// A guard for a *show*: a media file or a shared screen that is being published. Unlike a camera or a log, a show ends
+/// gracefully when its node stops. The node waits until this guard is dropped.
 #[derive(Debug)]
 pub struct Show {
     /// Cancelled when the publication is to end.
@@ -135,7 +136,7 @@ impl VideoStatus {
     pub async fn end_shows(&self) {
         self.stopping.cancel();
         self.shows.close();
-        // A show that takes longer is broken off by the stop.
+        // A show that takes longer is interrupted by the stop.
         let _ = tokio::time::timeout(SHOWS_TIMEOUT, self.shows.wait()).await;
     }
 
@@ -242,7 +243,7 @@ impl VideoStatus {
         recorders
     }
 
-    /// The seconds that are missing since the source last began anew.
+    /// The seconds that are missing since the source last restarted.
     pub fn missing_s(&self, track: &str) -> u64 {
         let state = lock(&self.state);
         state.recorders.values().find(|state| state.recorder.track == track).map_or(0, |state| state.run_missing_s)
@@ -301,7 +302,8 @@ impl RecorderStatus {
         });
     }
 
-    /// Reports that the source begins anew, as with the next lesson. Earlier gaps are then no longer shown to a teacher.
+    /// Reports that the source has restarted, as with the next screen share. Earlier gaps are then no longer shown to the
+    /// presenter.
     pub fn begin_run(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
             state.run_missing_s = 0;
@@ -315,7 +317,7 @@ impl RecorderStatus {
         }
     }
 
-    /// Reports that the disk takes data. That ends the trouble, unless newer objects are being dropped meanwhile.
+    /// Reports that writes to the disk succeed. That clears the error, unless newer objects are being dropped meanwhile.
     pub fn recover(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
             && !state.is_dropping
@@ -344,13 +346,13 @@ impl RecorderStatus {
         self.raise(SOURCE_AWAY, text, "check the camera and its node; recording resumes automatically");
     }
 
-    /// Reports a stretch of the track that is in no recording, as a loss.
+    /// Reports a part of the track that is in no recording, as a loss.
     pub fn miss(&self, missing_s: u64, warning: String) {
         self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "see the log for the times");
         self.count_gap(missing_s, warning);
     }
 
-    /// Counts a stretch of the track that is in no recording, without raising a problem.
+    /// Counts a part of the track that is in no recording, without raising a problem.
     pub fn count_gap(&self, missing_s: u64, warning: String) {
         if let Some(RecorderState { recorder, run_missing_s, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
             recorder.gaps += 1;
@@ -360,7 +362,7 @@ impl RecorderStatus {
         self.note(RECORDING_GAP, warning);
     }
 
-    /// Reports a mishap that is not known to have cost anything.
+    /// Reports an incident that is not known to have lost data.
     pub fn warn(&self, warning: String) {
         self.doubt(RECORDING_MISHAP, warning);
     }
@@ -370,7 +372,7 @@ impl RecorderStatus {
         self.doubt(END_IN_DOUBT, warning);
     }
 
-    /// Takes [that doubt](Self::doubt_end) back, because the track goes on and shows what is missing.
+    /// Clears [that warning](Self::doubt_end), because the track continues and shows what is missing.
     pub fn settle_end(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
             && state.warned_of == Some(END_IN_DOUBT)
@@ -387,7 +389,7 @@ impl RecorderStatus {
         }
     }
 
-    /// Makes `warning` the recorder's last one. Returns whether it is news.
+    /// Makes `warning` the recorder's last one. Returns whether it is new.
     fn note(&self, kind: Kind, warning: String) -> bool {
         let recorders = &mut lock(&self.0.state).recorders;
         let Some(RecorderState { recorder, warned, warned_of, .. }) = recorders.get_mut(&self.1) else { return false };

@@ -1,4 +1,4 @@
-//! Requests that change a running node.
+//! Runtime reconfiguration: the requests that change a running node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,7 +50,7 @@ pub(crate) enum ControlRequest {
     BootstrapReached(oneshot::Sender<()>),
     /// List the nodes of the mesh and their addresses.
     Members(oneshot::Sender<Members>),
-    /// List the keys that members accept besides the first of this node's keys, which are given.
+    /// List the keys that members accept, other than this node's active key. The argument is this node's keys, active key first.
     OtherKeys(Vec<Fingerprint>, oneshot::Sender<Vec<OtherKey>>),
     /// List all nodes that this one has heard of.
     KnownMembers(oneshot::Sender<BTreeMap<PeerId, Member>>),

@@ -124,7 +124,7 @@ impl Core {
         if let Event::BootstrapFailed { address, reason } = event
             && !self.links.is_empty()
         {
-            // A node that has its mesh does not need the bootstrap nodes.
+            // A node that has already joined its mesh does not need the bootstrap nodes.
             return logging::debug!(address, reason, "cannot reach the bootstrap address; trying again");
         }
         let peer = subject(event).and_then(|peer| peer.parse().ok());
@@ -163,8 +163,8 @@ fn subject(event: &Event) -> Option<&str> {
     }
 }
 
-/// Logs `event`. What it costs is a problem, which has its own warning, so only the misdeeds of peers are warnings here.
-/// `label` and `address` are those of its [`subject`].
+/// Logs `event`. Harmful consequences are logged as problems, so only misbehaviour of peers is a warning here. `label` and
+/// `address` are those of its [`subject`].
 fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
     match event {
         Event::PeerJoined { peer_id, .. } => logging::info!(peer = peer_id, label, address, "peer joined"),

@@ -1,4 +1,5 @@
-//! Forgetting members: spreads and stores the [table](banyan_proto::mesh::Forgotten), and applies it to this node.
+//! Permanent removal of members: replicates and stores the [table](banyan_proto::mesh::Forgotten) of forgotten nodes, and applies
+//! it to this node. An entry of that table is a *verdict*.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +16,7 @@ use banyan_system::{logging, now_ms};
 use super::Core;
 use crate::state::members;
 
-/// A node that has just started forgets nobody by its setting for this long. Peers that it has stored as dead may be back.
+/// For this long after its start, a node forgets no peer automatically. Peers that it has stored as dead may be back.
 const MEETING_TIME: Duration = Duration::from_secs(10);
 
 /// A node that this one has heard of.
@@ -25,7 +26,7 @@ pub(crate) struct Member {
     pub(crate) state: MemberState,
 }
 
-/// What matters for forgetting a member.
+/// A member's liveness, which decides whether it may be forgotten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberState {
     Live,
@@ -45,7 +46,7 @@ impl Core {
                 member.label = Some(label.to_owned());
             }
         };
-        // Later sources know better.
+        // Later sources take precedence over earlier ones.
         for (peer, _) in self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts()) {
             add(peer, None, MemberState::Gone);
         }
@@ -86,7 +87,7 @@ impl Core {
         }
     }
 
-    /// Takes a forgotten `peer` back that has just sent a message. A live row is no proof, since it may be outdated.
+    /// Readmits a forgotten `peer` that has just sent a message. A live row is no proof, since it may be outdated.
     pub(super) fn readmit(&mut self, peer: PeerId) {
         if self.mesh.forgotten().contains(&peer) && self.mesh.table().status(&peer) == Some(Status::Alive) {
             let version = self.mesh.forgotten().next_version(now_ms());
@@ -105,7 +106,7 @@ impl Core {
 
     /// Merges `verdicts`, which come `from` a peer or from this node. Stores, applies and passes on the new ones.
     pub(super) fn take_verdicts(&mut self, from: Option<PeerId>, mut verdicts: Vec<Verdict>) {
-        // A node that was cut off takes every peer for dead, also one that has been shut down gracefully meanwhile.
+        // A node that was cut off considers every peer dead, even one that has been shut down gracefully meanwhile.
         let is_wrong = |verdict: &mut Verdict| {
             verdict.is_timed_out
                 && self.roster.has_left(&verdict.peer)

@@ -19,7 +19,7 @@ pub struct Figures {
     pub status: Status,
     /// The number of other peers in each state.
     pub peers: [(&'static str, usize); 4],
-    /// The tracks that this node publishes, follows or relays; at most 64.
+    /// The tracks that this node publishes, subscribes to or relays; at most 64.
     pub tracks: Vec<TrackFigures>,
 }
 

@@ -1,5 +1,5 @@
-//! The handover at shutdown. Before a node leaves, it delivers its publishers' remaining objects, its topic messages and
-//! its delivery receipts, and finds an heir for the kept objects of each track.
+//! The handover at a graceful shutdown. Before a node leaves, it delivers its publishers' remaining objects, its topic messages
+//! and its delivery receipts, and finds an *heir* for each track: a peer that takes over the kept objects.
 
 use std::{
     sync::Arc,
@@ -85,7 +85,7 @@ impl Core {
 /// The error that lists the receivers that still lack objects; `None` if there are no such receivers.
 fn undelivered_error(watches: &[Arc<Watch>]) -> Option<NodeError> {
     let mut names = Vec::new();
-    // A viewer that is out of reach misses pictures anyway, and a paused source has no end that it must get.
+    // An unreachable live viewer misses frames anyway, and a paused source has no end marker that must be delivered.
     for watch in watches.iter().filter(|watch| !watch.is_paused_live()) {
         let short = watch.tally().short_of(HANDOVER.goal);
         names.extend(short.iter().map(|receiver| format!("{} to {}", watch.track, receiver.name())));

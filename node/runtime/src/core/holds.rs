@@ -1,4 +1,4 @@
-//! The one table of the links that the node's tasks hold open, beside those that gossip and the trees need.
+//! Reference counting for links: the table of links that the node's tasks hold open, besides those for gossip and the trees.
 //!
 //! The mesh knows only whether a link is held. This table knows by whom, so the link is released when its last holder is done.
 
@@ -83,7 +83,7 @@ impl Holds {
         self.0.entry(peer).or_default().entry(holder).or_default()
     }
 
-    /// Ends the holds on `peer` whose holder `stays` rejects, and fails their requests. Returns whether any hold is left.
+    /// Ends the holds on `peer` for which `stays` returns `false`, and fails their requests. Returns whether any hold is left.
     fn retain(&mut self, peer: &PeerId, stays: impl Fn(Holder) -> bool) -> bool {
         let Some(holds) = self.0.get_mut(peer) else { return false };
         holds.retain(|holder, _| stays(*holder));

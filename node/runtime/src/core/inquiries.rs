@@ -1,4 +1,4 @@
-//! Inquiries (mesh-wide queries): starts this node's inquiries, and answers those of other nodes.
+//! Inquiries (mesh-wide scatter-gather queries): starts this node's inquiries, and answers those of other nodes.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! Inquiries for the lag of a track's members: those that users ask for, and those of an origin whose publisher keeps waiting.
+//! Inquiries about the lag of a track's members. A user starts one, or an origin whose publisher stays blocked.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::{Core, inquiries::Purpose};
 use crate::{store::Store, types::NodeError};
 
-/// How long a result answers further requests, per live peer, so that open pages do not flood a large mesh.
+/// How long a result is cached, per live peer, so that open web pages do not flood a large mesh.
 const REUSE_PER_PEER: Duration = Duration::from_millis(10);
 /// Maximum number of results that are kept for reuse. Each takes about 200 bytes for each member.
 const RESULTS_MAX: usize = 16;
@@ -31,9 +31,9 @@ type Reply = oneshot::Sender<Result<Lag, NodeError>>;
 pub(crate) enum LagRequest {
     /// Asks the mesh for the lag of a track's members.
     Members(TrackName, Reply),
-    /// Asks nobody: the members that were last found to hold up this node's publication.
+    /// Returns the members that were last found to hold up this node's publication, without querying the mesh.
     Holders(TrackName, Reply),
-    /// Pauses a stored publication of so many objects, and tells what its named subscribers lack.
+    /// Pauses a stored publication that has `objects` objects, and replies with what its named subscribers still lack.
     Pause { track: TrackName, epoch: u64, objects: u64, reply: Reply },
     /// The id below which all named subscribers are known to have a publication.
     Confirmed { track: TrackName, epoch: u64, reply: oneshot::Sender<Option<u64>> },
@@ -118,7 +118,7 @@ impl Core {
     pub(super) fn ask_for_due_lag(&mut self, now: Instant) {
         let Some(track) = self.lag.poll_due(now) else { return };
         let Some(epoch) = self.published(&track).map(|line| line.epoch) else { return };
-        // In a crowd only a census shows who is whose parent.
+        // In a large mesh, only a census shows who is whose parent.
         self.mesh.take_census(now, &Query::Track(track.clone()));
         self.ask_for_lag(now, (track, epoch), None);
     }

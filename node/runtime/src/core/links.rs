@@ -76,7 +76,7 @@ pub(crate) enum DialFor {
     Bootstrap(usize),
     /// A join that a user of the node waits for.
     Join,
-    /// A direct link that is welcome, but whose failure says nothing new.
+    /// An optional attempt at a direct link. Its failure is ignored.
     Trial(PeerId),
     /// A link over a circuit.
     Circuit(PeerId),
@@ -198,7 +198,7 @@ impl Core {
                 if !self.links.contains_key(&peer) && !self.seek_circuit(peer, reason) {
                     self.fail_link_requests(peer);
                 }
-                // A peer without a key of this node is no member any more, unless it refutes that through other nodes.
+                // A peer that shares no key with this node is no longer a member, unless it refutes that through other nodes.
                 let unreachable = is_no_response(reason) || *reason == DialFailure::NotThisMesh;
                 self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable });
             }
@@ -227,7 +227,7 @@ impl Core {
         }
     }
 
-    /// Tells all that wait for a link to `peer` that there is none, unless one has come up.
+    /// Fails all requests that wait for a link to `peer`, unless one has come up.
     pub(super) fn fail_link_requests(&mut self, peer: PeerId) {
         if !self.links.contains_key(&peer) {
             self.on_link_lost(&peer);

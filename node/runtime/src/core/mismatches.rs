@@ -1,4 +1,4 @@
-//! Records problems seen in greetings: other meshes, other versions, and one identity on two machines.
+//! Detects mismatches in greetings (handshakes): other meshes, other protocol versions, and one identity on two machines.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! The core task. It owns the [`Mesh`], feeds it the inputs of links, host and users, and carries out its outputs.
+//! The core task: the node's event loop. It owns the [`Mesh`] state machine, feeds it the inputs of links, host and users, and
+//! carries out its outputs.
 //!
 //! It never waits for a peer: control messages go into bounded queues, and objects bypass it (see [`super::data`]).
 //! When a queue is full, a gossip message is dropped, since anti-entropy repairs the loss. If an essential message does
@@ -129,7 +130,7 @@ pub(crate) enum Request {
     Peers(oneshot::Sender<Peers>),
     PeerList(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
-    /// Those of these tracks to which the rules let this node subscribe.
+    /// Filters these tracks to those that the access rules let this node subscribe to.
     Subscribable(Vec<String>, oneshot::Sender<Vec<String>>),
     /// Asks peers about a track that no row lists.
     LookFor(TrackName),
@@ -223,7 +224,7 @@ pub(crate) struct Parts {
     pub(crate) problems: Problems,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
-    /// How long a peer may be dead before this node has it forgotten.
+    /// How long a peer may be dead before this node tells the mesh to forget it.
     pub(crate) forget_after: Option<Duration>,
     /// Receives the error if the node cannot deliver its remaining objects at shutdown.
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
@@ -323,7 +324,7 @@ pub(crate) struct Core {
     shutdown: Vec<oneshot::Sender<()>>,
     /// Whether the shutdown has begun.
     stopping: bool,
-    /// Whether a stopping node waits for nothing but the heirs of its kept objects.
+    /// Whether a stopping node is waiting only for peers (heirs) to take over its kept objects.
     awaits_only_heirs: bool,
     undelivered: Arc<OnceLock<NodeError>>,
     /// Whether the node has left the mesh, which ends the loop.

@@ -1,4 +1,4 @@
-//! Moves tracks and downloads when the host finds a better network path to a peer.
+//! Migrates tracks and downloads when the host finds a better network path to a peer.
 
 use std::{
     collections::BTreeSet,

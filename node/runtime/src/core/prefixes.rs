@@ -1,4 +1,4 @@
-//! Passes the tracks that the mesh finds below a prefix to the users who watch it.
+//! Prefix watches: notifies users of the tracks that the mesh finds below a name prefix.
 
 use std::{collections::BTreeMap, time::Instant};
 

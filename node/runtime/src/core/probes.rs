@@ -37,7 +37,7 @@ const DIALS_BACK_MAX: usize = 8;
 /// Timeout of a dial-back.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Time for which a dial-back that this node has asked for by itself stays pending.
+/// The timeout of a dial-back that this node requested on its own initiative.
 const TRIAL_TIMEOUT: Duration = DIAL_BACK_TIMEOUT.saturating_mul(4);
 
 /// Time for a changed row to reach a linked peer.

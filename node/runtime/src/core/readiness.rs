@@ -1,4 +1,4 @@
-//! Whether the node has its mesh and its tracks: the facts behind `wait`, the readiness probe and the node's problems.
+//! Readiness of the node and its tracks: the state behind `wait`, the readiness probe and the node's problems.
 
 use std::{fmt, time::Instant};
 
@@ -10,7 +10,7 @@ use banyan_proto::{
 
 use super::Core;
 
-/// The node's place in its mesh.
+/// The state of the node's membership in its mesh.
 #[derive(Debug, Clone)]
 pub struct Readiness {
     /// The node's status, without what [`Node::status`](crate::Node::status) adds: its problems, its key and its video.
@@ -50,9 +50,9 @@ pub(crate) enum TrackFault {
     OriginGone,
     /// The node is in its first round of asking for a parent.
     Seeking,
-    /// The node has found no parent, or its parent brings nothing. Holds the state of the tree.
+    /// The node has found no parent, or its parent sends nothing. Holds the state of the tree.
     NotFed(String),
-    /// A follower cannot go on, because a member that may hold its next objects is out of reach.
+    /// A durable subscriber cannot continue, because a member that may hold its next objects is unreachable.
     AwaitsHolder,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for TrackFault {
     }
 }
 
-/// A known track, as this node judges it.
+/// The readiness of a known track at this node.
 #[derive(Debug, Clone)]
 pub(crate) struct TrackReadiness {
     pub(crate) track: String,
@@ -114,7 +114,7 @@ impl Core {
         list
     }
 
-    /// Every track that this node knows without asking.
+    /// The readiness of every track that this node knows without querying peers.
     pub(super) fn track_readiness(&mut self) -> Vec<TrackReadiness> {
         let mut all = Vec::new();
         for track in self.track_views().tracks {
@@ -137,14 +137,14 @@ impl Core {
         TrackName::new(&track.track).is_ok_and(|name| self.is_publisher_gone(&name, track.epoch))
     }
 
-    /// Whether the last publication that has reached this node has ended or paused in order.
+    /// Whether the last publication that has reached this node has ended or paused gracefully.
     fn has_ended_here(&self, track: &Track) -> bool {
         let Some(line) = TrackName::new(&track.track).ok().and_then(|name| self.line_of(&name)) else { return false };
         let state = line.lock();
         state.is_resting() || state.end().is_some() && !state.is_interrupted()
     }
 
-    /// Whether the publication `epoch` is over without an end: its publisher was interrupted, or its node is gone.
+    /// Whether the publication `epoch` stopped without an end marker: its publisher was interrupted, or its node is gone.
     pub(super) fn is_publisher_gone(&self, track: &TrackName, epoch: u64) -> bool {
         let is_interrupted =
             self.line_of(track).is_some_and(|line| line.epoch == epoch && line.lock().is_interrupted());

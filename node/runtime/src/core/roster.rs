@@ -1,5 +1,5 @@
-//! When each peer joined or went, and the peers that are gone. The peer table drops a dead peer after 15 minutes and at a
-//! restart, and an operator who looks the next morning must still see that a node is missing.
+//! The membership history (*roster*): when each peer joined, died or left, and which peers are gone. The peer table drops a dead
+//! peer after 15 minutes and at a restart, and an operator who looks the next morning must still see that a node is missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use crate::state::members::{SavedGone, SavedMembers};
 const PEERS_MAX: usize = 256;
 /// A dead peer is listed for as long as the mesh redials it. After that it can still be forgotten by its name.
 const LISTED_FOR: Duration = Duration::from_hours(24);
-/// Peers that die within this time have gone together. A partition is noticed on all links within a few seconds, and some
+/// Peers that die within this time count as lost together. A partition is noticed on all links within a few seconds, and some
 /// seconds later for the peers without a link.
 const TOGETHER: Duration = Duration::from_secs(20);
 /// A node that was off for less than this has only restarted. After longer, the others may have been switched off as well.
@@ -37,7 +37,7 @@ pub(super) struct Roster {
     /// The fingerprints of the mesh keys that each peer in the table, in `gone` or in `former` accepted when it was last seen.
     keys: BTreeMap<PeerId, Vec<u32>>,
     started: Instant,
-    /// Those of them that were live only a restart ago, for as long as their silence is a sign of a partition.
+    /// The former peers that were live just before a restart. They stay here while their silence indicates a partition.
     expected: BTreeSet<PeerId>,
     /// When the roster was last stored; `None` if it has changed since.
     saved: Option<Instant>,
@@ -51,14 +51,14 @@ struct Gone {
     view: Peer,
 }
 
-/// How a peer went.
+/// How a peer disappeared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     /// It was shut down gracefully, or is forgotten.
     Left,
     /// It is dead, and that says nothing about this node's connection.
     Dead,
-    /// It has died while this node was watching.
+    /// This node saw it go from alive to dead.
     Lost,
     /// It was lost together with a large part of the mesh.
     CutOff,
@@ -94,7 +94,7 @@ impl Roster {
         Self { changed: BTreeMap::new(), gone, former, keys, expected, started: now, saved: None }
     }
 
-    /// Has the file `members` written at the next review.
+    /// Causes the file `members` to be written at the next review.
     pub(super) const fn mark_unsaved(&mut self) {
         self.saved = None;
     }
@@ -174,7 +174,7 @@ impl Roster {
         }
     }
 
-    /// Records the departures for which gossip has no event, because this node did not take the peer for live.
+    /// Records the departures for which gossip has no event, because this node did not consider the peer alive.
     pub(super) fn note_departures(&mut self, now: Instant, table: &PeerTable) {
         let dead = self.gone.iter().filter(|(_, gone)| gone.fate != Fate::Left).map(|(peer, _)| peer);
         let left = dead.chain(self.former.keys()).filter(|peer| table.status(peer) == Some(Status::Left));
@@ -183,7 +183,7 @@ impl Roster {
         }
     }
 
-    /// Remembers a peer that is gone. At the limit, the departed peers make room before the dead, and the oldest first.
+    /// Remembers a peer that is gone. At the limit, peers that left are evicted before dead ones, oldest first.
     fn remember(&mut self, peer: PeerId, gone: Gone) {
         let now = gone.since;
         self.gone.insert(peer, gone);
@@ -211,12 +211,12 @@ impl Roster {
         self.gone.get(peer).map(|gone| gone.since).or(self.changed.get(peer).copied())
     }
 
-    /// Whether this node saw `peer` leave in order.
+    /// Whether this node saw `peer` leave gracefully.
     pub(super) fn has_left(&self, peer: &PeerId) -> bool {
         self.gone.get(peer).is_some_and(|gone| gone.fate == Fate::Left)
     }
 
-    /// Whether the last peer with this label that went has left in order, and is not back.
+    /// Whether the most recently departed peer with this label left gracefully, and is not back.
     pub(super) fn has_label_left(&self, label: &str) -> bool {
         let named = self.gone.values().filter(|gone| gone.view.label.as_deref() == Some(label));
         named.max_by_key(|gone| gone.since).is_some_and(|gone| gone.fate == Fate::Left)
@@ -239,7 +239,8 @@ impl Roster {
         due
     }
 
-    /// The peers that went last since the start, and together: the names of the dead ones, and whether the last has left.
+    /// The latest group of peers that disappeared together since the start: the names of the dead ones, and whether the last one
+    /// left gracefully.
     pub(super) fn last_gone(&self) -> (Vec<String>, bool) {
         let recent = || self.gone.values().filter(|gone| gone.since > self.started);
         let Some(last) = recent().max_by_key(|gone| gone.since) else { return (Vec::new(), false) };
@@ -271,7 +272,7 @@ impl Roster {
         let is_recent = |gone: &Gone| now < gone.since + TOGETHER;
         let is_lost = |gone: &Gone| gone.fate == Fate::CutOff || gone.fate == Fate::Lost && is_recent(gone);
         let lost = self.gone.values().filter(|gone| is_lost(gone)).count();
-        // When many stop at once, some farewells are lost.
+        // When many stop at once, some leave notifications are lost.
         let is_new = self.gone.values().all(|gone| gone.fate != Fate::CutOff);
         let leaving = self.gone.values().filter(|gone| is_new && gone.fate == Fate::Left && is_recent(gone)).count();
         let is_large = lost >= (live + leaving).max(2);

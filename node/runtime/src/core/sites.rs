@@ -1,4 +1,4 @@
-//! This node's site, the sites of its peers, and reports of narrow links between sites.
+//! This node's site, the sites of its peers, and reports of narrow links (bottlenecks) between sites.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,4 +1,4 @@
-//! Spare data streams, opened in advance to backup parents.
+//! Warm standby connections: spare data streams, opened in advance to backup parents.
 //!
 //! Without a connection, opening a stream costs a dial, a handshake and two negotiations: 10 to 50 ms on a busy
 //! machine, just when a parent is lost. So a node keeps an unused stream open to each backup, and sends the opening

@@ -1,4 +1,4 @@
-//! Addresses at which another node has answered in place of the peer that was dialled.
+//! Detects address reuse: another node (the *successor*) has answered in place of the peer that was dialled.
 //!
 //! A node that this mesh has never seen may belong to another mesh of the same name, and is not joined. It may also be
 //! the new identity of a bootstrap node. So its address is no longer that of a member for [`crate::seeds`], which

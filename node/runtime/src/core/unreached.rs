@@ -1,6 +1,5 @@
-//! Live peers that cannot be reached from here. They announce themselves by multicast or have links to other nodes,
-//! yet every dial fails.
-//! The cause lies between the two machines: a firewall, or client isolation in a wireless network.
+//! Detects live peers that cannot be reached from here. They announce themselves by multicast or have links to other nodes, yet
+//! every dial fails. The cause lies between the two machines: a firewall, or client isolation in a wireless network.
 //!
 //! Dials also fail while a peer is down or a partition lasts. So a peer is reported only if a dial has failed *after* the
 //! peer was shown to be alive.

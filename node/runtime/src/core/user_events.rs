@@ -1,4 +1,4 @@
-//! User events at this node: each is delivered once, even across a restart, and missed events are counted.
+//! Deduplication of user events: each is delivered once, even across a restart, and missed events are counted.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! A notifier for tasks that wait for a change. It costs almost nothing while no task waits.
+//! An event count: a notifier for tasks that wait for a change. It costs almost nothing while no task waits.
 //!
 //! It rings (notifies) for every object and every acknowledgement, mostly while the interested tasks are busy anyway.
 //! `tokio::sync::watch` would take nine locks and counters each time.

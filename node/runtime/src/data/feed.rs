@@ -29,9 +29,9 @@ use super::{
     line::Line,
 };
 
-/// A child with a rate limit gets this many batches a second. Each passes the queue of a slow link without a loss.
+/// A rate-limited child gets this many batches per second, so that each batch fits in the queue of a slow link.
 const PACED_BATCHES_PER_S: u64 = 40;
-/// The least size of such a batch: one packet. It also bounds the wait if a row claims an absurdly slow link.
+/// The minimum size of such a batch: one packet. It also bounds the wait if a row claims an absurdly slow link.
 const PACED_BYTES_MIN: u64 = 1_400;
 
 /// A child to be fed, registered as a reader of the line.
@@ -139,7 +139,7 @@ async fn write_frames(
                 } else if let Some(rate) = rate_max {
                     feeder.note_yielding();
                     sleep_until(paced_until.into()).await;
-                    // The time by which a timer is late counts towards the next batch, but that of a longer pause does not.
+                    // A timer's lateness is credited to the next batch, but a longer pause is not.
                     let takes = Duration::from_secs_f64(bytes as f64 / rate as f64);
                     paced_until = (paced_until + takes).max(Instant::now());
                 }

@@ -56,7 +56,7 @@ pub(crate) struct Sent {
     unsent: Stopwatch,
     /// Measures the time during which the child's connection is full, or a batch waits because live tracks have priority.
     pub(crate) blocked: Stopwatch,
-    /// The most bytes a second of a live track that the child's link carries; 0 without a limit.
+    /// The rate limit of a live track on the child's link, in bytes per second; 0 for no limit.
     rate_max: AtomicU64,
 }
 
@@ -119,7 +119,7 @@ struct Sending<S> {
     parts: Parts,
     /// The sizes of the first writes of `parts`. Each write becomes a TLS record, which the child can read only as a whole.
     pieces: VecDeque<usize>,
-    /// Whether the child is on another machine, so that a large piece would take its time.
+    /// Whether the child is on another machine, so that a large piece would be slow to arrive.
     is_remote: bool,
     flushed: bool,
     /// When the last batch was built.

@@ -14,9 +14,9 @@ use tokio::time::timeout;
 
 use super::{DataError, frames::Frames, line::Line, write_flushed, write_opening};
 
-/// How long a fetch waits for the holder's next frame, and a holder for the asker to close the stream.
+/// How long a fetch waits for the holder's next frame, and how long a holder waits for the requester to close the stream.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The size of a holder's writes. Small ones let the holder's children go between them.
+/// The size of a holder's writes. Small writes let data for the holder's children be interleaved.
 const WRITE_BYTES: usize = 64 * 1024;
 
 /// Reads what the holder has into `fetch`. After an error, `fetch` has the objects that came before it.
@@ -62,7 +62,7 @@ pub(crate) async fn lend_kept(
             write_flushed(&mut stream, part).await?;
         }
     }
-    // Dropping the stream would discard what the asker has not read yet.
+    // Dropping the stream would discard what the requester has not read yet.
     let _ = timeout(SILENCE_MAX, stream.read(&mut [0])).await;
     Ok(())
 }

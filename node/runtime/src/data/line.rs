@@ -1,4 +1,4 @@
-//! This node's tracks, as shared between its tasks.
+//! The track state that is shared between this node's tasks.
 //!
 //! A [`Line`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
 //! for acknowledgements. Publishers, pulls, feeds and subscribers access the line directly; the core task never sees an
@@ -45,11 +45,11 @@ pub(crate) struct Line {
     delivered: AtomicBool,
     /// At the origin: whether a publisher with a store has gone, and has left the publication open.
     detached: AtomicBool,
-    /// At the origin: whether objects wait in the publisher's store for a follower.
+    /// At the origin: whether objects wait in the publisher's store for a durable subscriber.
     unread: AtomicBool,
-    /// Notifies such a publisher when a follower has advanced, or the publication is taken over.
+    /// Notifies such a publisher when a durable subscriber has advanced, or the publication is taken over.
     pub(crate) followed: Bell,
-    /// At the origin: the way to the publisher's store.
+    /// At the origin: the request channel to the publisher's store.
     store: Mutex<Option<mpsc::Sender<Ask>>>,
     /// Notifies that store when a reader was added, which may need it.
     pub(crate) opened: Bell,

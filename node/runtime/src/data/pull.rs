@@ -203,11 +203,12 @@ fn apply_frames<S: AsyncRead + Unpin>(
                 break;
             }
         }
-        // Other members may have what a kept publication lacks here. Its gaps count when a subscriber gets them.
+        // Other members may have the objects that a kept publication lacks here, so its gaps count only when a subscriber hits
+        // them.
         if let Some((from, to)) = gap
             && track.keep().is_none()
         {
-            // The end comes with the gap that marks an interruption, and shows that its last id is no object.
+            // The end comes with the gap that marks an interruption, and shows that its last id is not an object.
             let to = to - u64::from(track.is_interrupted());
             if from < to {
                 events.gap(from, to);

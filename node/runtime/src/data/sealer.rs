@@ -1,4 +1,5 @@
-//! Signs (seals) this node's publications. At low rates the publisher's call signs; at high rates a separate task does.
+//! Batch signing of this node's publications: one signature (a *seal*) covers a group of objects. At low rates the publisher's
+//! call signs; at high rates a separate task does.
 
 use std::{
     sync::{Arc, Mutex, OnceLock, TryLockError},

@@ -50,7 +50,7 @@ struct Reading {
     is_ending: bool,
     /// Whether an origin will ask for the final receipt.
     is_watched: bool,
-    /// Whether the subscriber is a follower, which goes on to read every publication.
+    /// Whether the subscriber is a durable subscriber, which goes on to read every publication.
     follows: bool,
 }
 
@@ -65,7 +65,8 @@ struct Counts {
     written: AtomicU64,
 }
 
-/// Tells an [`Account`] how many of its objects have reached their destination. That many count even without a confirmation.
+/// Tells an [`Account`] how many of its objects have reached their destination. Those count as delivered even without a
+/// confirmation.
 #[derive(Debug)]
 pub struct Written(Arc<Counts>);
 
@@ -88,7 +89,7 @@ struct Record {
     consumed: u64,
     /// How many of the consumed objects are known to have reached their destination; `None` if nothing is known.
     confirmed: Option<u64>,
-    /// Whether the subscriber was a follower, which may come back with its position.
+    /// Whether the subscriber was a durable subscriber, which may come back with its position.
     follows: bool,
     /// The time until which the node should stay up, so that the origin can collect this record.
     wanted_until: Instant,
@@ -236,7 +237,7 @@ impl Account {
         self.needs_confirmation = false;
     }
 
-    /// A handle by which a subscriber that needs a confirmation tells of its progress.
+    /// A handle by which a subscriber that needs a confirmation reports its progress.
     pub(crate) fn written(&self) -> Written {
         Written(Arc::clone(&self.counts))
     }
@@ -258,13 +259,13 @@ impl Account {
         lock(&self.ledger.0).open.remove(&self.id);
     }
 
-    /// Records that the subscriber is a follower.
+    /// Records that the subscriber is a durable subscriber.
     pub(crate) fn set_follows(&self) {
         lock(&self.ledger.0).open.entry(self.id).and_modify(|reading| reading.follows = true);
     }
 
-    /// Records that a follower has had the objects of `epoch` below `id` from an earlier subscription. If that one was on this
-    /// node, the account takes its record over.
+    /// Records that a durable subscriber received the objects of `epoch` below `id` from an earlier subscription. If that one was
+    /// on this node, the account takes its record over.
     pub(crate) fn resume_at(&self, epoch: u64, id: u64) {
         let books = &mut *lock(&self.ledger.0);
         let Some(reading) = books.open.get(&self.id) else { return };

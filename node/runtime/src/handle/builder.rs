@@ -57,9 +57,9 @@ impl Node {
 
 /// The configuration of a node before it starts.
 ///
-/// The defaults suit a LAN: the node listens on all interfaces, and finds the others by multicast DNS. It joins the nodes that have the
-/// same [mesh name](Builder::mesh) and key, whether they run in other programs or as `banyan run`. Without a
-/// [data directory](Builder::data_dir) it is a new peer at each start.
+/// The defaults suit a LAN: the node listens on all interfaces, and finds the others by multicast DNS. It joins the nodes that
+/// have the same [mesh name](Builder::mesh) and key, whether they run in other programs or as `banyan run`. Without a [data
+/// directory](Builder::data_dir) it is a new peer at each start.
 ///
 /// The mesh is private. A node without a key takes that of the user's other nodes on this machine, or generates one for them all.
 /// Nodes on other machines need an [invitation](Builder::join) or the [key](Builder::key_file).
@@ -155,21 +155,22 @@ impl Builder {
         self
     }
 
-    /// Whether the node may find a narrow link inside its site, and then name a site of its own. Default: `true`.
+    /// Whether the node may find a bottleneck link inside its site, and then name a site of its own. Default: `true`.
     #[must_use]
     pub const fn learn_sites(mut self, learns: bool) -> Self {
         self.learns_sites = learns;
         self
     }
 
-    /// The bytes a second that the node's uplink carries. No measurement replaces this rate. Default: measured while the link is idle.
+    /// The node's upload bandwidth, in bytes per second. Measurements do not override it. Default: measured while the link is
+    /// idle.
     #[must_use]
     pub const fn uplink(mut self, bytes_per_s: NonZeroU64) -> Self {
         self.uplink = Some(bytes_per_s);
         self
     }
 
-    /// Whether the node measures its link while it is idle, and is a partner for the probes of others. Default: `true`.
+    /// Whether the node measures its link while it is idle, and answers the bandwidth probes of other nodes. Default: `true`.
     #[must_use]
     pub const fn probes(mut self, probes: bool) -> Self {
         self.probes = probes;
@@ -269,7 +270,7 @@ impl Builder {
         self
     }
 
-    /// Has the whole mesh forget each peer that this node has seen dead for `time`. Default: never.
+    /// Makes the whole mesh forget each peer that this node has seen dead for `time`. Default: never.
     #[must_use]
     pub const fn forget_after(mut self, time: Option<Duration>) -> Self {
         self.forget_after = time;
@@ -339,14 +340,14 @@ impl Builder {
         self
     }
 
-    /// The program to run when something that was pushed is in place.
+    /// The program to run when a transfer has arrived.
     #[must_use]
     pub fn library_on_arrival(mut self, program: Option<PathBuf>) -> Self {
         self.library_on_arrival = program;
         self
     }
 
-    /// The folder that takes what is sent to this node.
+    /// The folder that receives transfers to this node.
     #[must_use]
     pub fn library_inbox(mut self, folder: Option<PathBuf>) -> Self {
         self.library_inbox = folder;

@@ -1,4 +1,4 @@
-//! The settings that can be changed while a node runs.
+//! Methods that change the settings of a running node.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -84,7 +84,7 @@ impl Node {
         self.dial(vec![parse(address)?], address).await
     }
 
-    /// Links this node to the first peer that answers at one of `addresses`. Errors call them `address`.
+    /// Links this node to the first peer that answers at one of `addresses`. `address` names them in error messages.
     pub(super) async fn dial(&self, addresses: Vec<host::Multiaddr>, address: &str) -> Result<PeerId, NodeError> {
         let not_joined = |reason| NodeError::NotJoined { address: truncated(address), reason };
         let joined = self.ask(|reply| Request::Control(ControlRequest::Join(addresses, reply)));

@@ -1,4 +1,4 @@
-//! The part of a node's handle for feeds: tracks that are kept, resumed and followed.
+//! The node's methods for feeds: tracks with retention, resumable publishers and durable subscribers.
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Node {
-    /// As [`Node::publish`], and the members of the track keep its objects for followers that come back.
+    /// As [`Node::publish`], and the members of the track keep its objects for durable subscribers that come back.
     ///
     /// # Errors
     /// As [`Node::publish`].
@@ -30,8 +30,9 @@ impl Node {
         self.publish_as(track, Publishing { terms: options.terms(), keep: Some(keep), ..Publishing::default() }).await
     }
 
-    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a [`Position`](banyan_proto::history::Position) on.
-    /// Objects that this node lacks are fetched from the members that hold them.
+    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a
+    /// [`Position`](banyan_proto::history::Position) on. Objects that this node lacks are fetched from the members that hold
+    /// them.
     ///
     /// # Errors
     /// As [`Node::subscribe`].
@@ -40,8 +41,8 @@ impl Node {
         self.ask(|reply| Request::Follow(track, from, reply)).await?
     }
 
-    /// The names of the tracks below `prefix` that have a publisher, now or later; `None` if too many prefixes are watched. A name
-    /// may come more than once. The queue ends when the node stops, or if it is not read.
+    /// The names of the tracks below `prefix` that have a publisher, now or later; `None` if too many prefixes are watched. A
+    /// name may come more than once. The queue ends when the node stops, or if it is not read.
     pub async fn watch_prefix(&self, prefix: TrackName) -> Result<Option<mpsc::Receiver<TrackName>>, NodeError> {
         self.ask(|reply| Request::WatchPrefix(prefix, reply)).await
     }

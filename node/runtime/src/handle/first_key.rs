@@ -1,4 +1,4 @@
-//! The keys with which a node starts: its own, those of its settings or its invitation, or else those of its user.
+//! Selects the mesh keys with which a node starts: its stored keys, those from its settings or invitation, or else its user's.
 
 use banyan_transport::{
     host::{self, Authenticator, Multiaddr},
@@ -27,7 +27,7 @@ impl Builder {
         let has_had_peers = past_peers == PastPeers::InThisMesh;
         let user_key = UserKey::of_this_user(self.mesh.clone());
         let mut store = KeyStore::new(self.data_dir.clone(), self.key_setting(), user_key);
-        // Another name for the mesh does not make the node's data less private.
+        // Renaming the mesh does not make the node's data less private.
         let has_shared_key = past_peers != PastPeers::None;
         let authenticator = Authenticator::new(store.load(has_shared_key)?, store);
         if let Some(token) = &self.invitation {

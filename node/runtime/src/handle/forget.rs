@@ -1,4 +1,4 @@
-//! The ways in which a user has members forgotten: by name, and by dismissing a problem that blames one.
+//! Removing members permanently (forgetting): by name, or by dismissing a problem that is about one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     types::NodeError,
 };
 
-/// How long to wait for the mesh to declare a peer dead that does not answer. That usually takes 5 s.
+/// How long to wait for the mesh to declare an unresponsive peer dead. That usually takes 5 s.
 const DEATH_WAIT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum length of the start or end of an id.
@@ -59,7 +59,7 @@ impl Node {
         Ok(chosen.into_iter().map(|(peer, it)| PeerName { peer_id: peer.to_string(), label: it.label }).collect())
     }
 
-    /// As [`Node::forget`], for `peers` with their labels. One that is running is taken back as soon as it is heard.
+    /// As [`Node::forget`], for `peers` with their labels. A peer that is running is readmitted as soon as it is heard.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -121,7 +121,7 @@ impl Node {
     }
 }
 
-/// The members that `name` stands for. A label stands for all its absent bearers, since a replacement may have taken it over.
+/// The members that `name` stands for. A label selects all absent nodes that have it, since a replacement may have taken it over.
 fn select(members: &Members, name: &str) -> Result<Members, NodeError> {
     if let Ok(peer) = name.parse() {
         let unknown = Member { label: None, state: MemberState::Gone };

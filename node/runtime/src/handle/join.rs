@@ -26,7 +26,7 @@ use crate::{
 
 /// Maximum number of invitations that a node remembers having been given. The oldest is forgotten first.
 const GIVEN_MAX: usize = 64;
-/// Bound of their file, in bytes. The largest valid one has under 2 KiB.
+/// Maximum size of their file, in bytes. The largest valid one has under 2 KiB.
 const GIVEN_BYTES_MAX: u64 = 4 * 1024;
 
 /// Redeems an invitation for a node that is not running, as [`Builder::join`](crate::Builder::join) does at its start.
@@ -169,7 +169,7 @@ impl Joining<'_> {
         if self.authenticator.has_removed(key.fingerprint()) {
             return Err(JoinError::RemovedKey(key.fingerprint()));
         }
-        // In the new mesh, the former one's standing transfers would hand out files, and its withdrawals delete them.
+        // In the new mesh, the old mesh's standing transfers would distribute files, and its withdrawals would delete files.
         if let Some(data_dir) = self.data_dir {
             set_records_aside(data_dir).map_err(|error| keys::file_error(data_dir, &error))?;
         }

@@ -1,4 +1,4 @@
-//! The lag of a track's members.
+//! Queries about the lag of a track's members.
 
 use banyan_gossip::TrackName;
 use banyan_proto::{mesh::Query, views::lag::Lag};
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Node {
-    /// How far each member of a track is behind. All nodes are queried, which takes at most 1.5 s, or 3 s in a crowd.
+    /// How far each member of a track is behind. All nodes are queried, which takes at most 1.5 s, or 3 s in a large mesh.
     pub async fn lag(&self, track: &TrackName) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Census(Subject::Query(Query::Track(track.clone())), reply)).await?;
         self.ask(|reply| Request::Lag(LagRequest::Members(track.clone(), reply))).await?
@@ -27,7 +27,7 @@ impl Node {
         self.ask(|reply| Request::Lag(LagRequest::Confirmed { track: track.clone(), epoch, reply })).await
     }
 
-    /// The node's queries for the store of its publication `epoch`.
+    /// Attaches the publisher's store to the publication `epoch`, and returns the source of the node's read requests for it.
     pub async fn attach_store(&self, track: &TrackName, epoch: u64) -> Result<Store, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Store { track: track.clone(), epoch, reply })).await?
     }

@@ -55,9 +55,9 @@ const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running node. Clones share it; when all are dropped, the node leaves the mesh.
 ///
-/// [`Node::builder`] starts one. [`Node::publish`] and [`Node::subscribe`] open a track, and [`Node::wait`] waits for peers or for a
-/// track. [`Node::status`], [`Node::peers`], [`Node::tracks`], [`Node::tree`] and [`Node::why`] return what the commands of the same
-/// names print as JSON.
+/// [`Node::builder`] starts one. [`Node::publish`] and [`Node::subscribe`] open a track, and [`Node::wait`] waits for peers or
+/// for a track. [`Node::status`], [`Node::peers`], [`Node::tracks`], [`Node::tree`] and [`Node::why`] return what the commands of
+/// the same names print as JSON.
 ///
 /// # Example
 /// ```
@@ -142,7 +142,7 @@ impl Node {
         &self.cameras
     }
 
-    /// Who watches at this node, and what it records.
+    /// The node's video viewers and recordings.
     pub const fn video(&self) -> &VideoStatus {
         &self.video
     }

@@ -1,10 +1,10 @@
-//! A position file that a power cut cannot tear, and that a full disk cannot stop.
+//! A double-buffered checkpoint file (position file), which survives torn writes and can be updated on a full disk.
 //!
-//! The file has two slots of a fixed size, which are overwritten in turn. Each begins with a line `HASH NUMBER TRACK JSON`.
-//! The whole line with the greater number counts.
+//! The file has two slots of a fixed size, which are overwritten in turn. Each begins with a line `HASH NUMBER TRACK JSON`. The
+//! intact line with the greater number is the current checkpoint, called a *note*.
 //!
 //! A note may have an *attachment*, for what seldom changes. Its blocks follow the two slots, alternately for the one and the
-//! other, and are written only if they differ. The line has the attachment's hash, so a slot is whole only with its attachment.
+//! other, and are written only if they differ. The line has the attachment's hash, so a slot is valid only with its attachment.
 
 use std::io;
 
@@ -17,7 +17,7 @@ use super::{File, hash};
 
 /// The size of a slot, in bytes. Only its first line is written.
 const SLOT_BYTES: usize = 8 * 1024;
-/// Bound of a file with attachments, in bytes. It has room for the entries of 10,000 rotated files.
+/// Maximum size of a file with attachments, in bytes. It has room for the entries of 10,000 rotated files.
 const FILE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The JSON of a slot.
@@ -37,11 +37,11 @@ pub(super) enum Found<T> {
     Note(T),
     /// The line of a durable subscriber that has written to standard output so far.
     Plain(Position),
-    /// No slot is whole. Holds the path of the copy that has the file's content.
+    /// No slot is valid. Holds the path of the copy that has the file's content.
     Damage(String),
 }
 
-/// An open position file.
+/// An open checkpoint file. Each checkpoint that it stores is a *note*.
 #[derive(Debug)]
 pub(super) struct Notes<F> {
     file: F,
@@ -112,7 +112,7 @@ impl<F: File> Notes<F> {
         Ok(())
     }
 
-    /// Writes a note, and waits until it is on the disk. The first one goes into the second slot, so what else the file has held
+    /// Writes a note, and waits until it is on the disk. The first one goes into the second slot, so the file's previous content
     /// stays until that note is safe.
     pub(super) fn save(&mut self, note: &impl Serialize) -> io::Result<()> {
         self.save_with(note, Vec::new())
@@ -129,7 +129,7 @@ impl<F: File> Notes<F> {
         }
         self.reserve(attachment.len())?;
         let slot = (number % 2) as usize;
-        // After a failure, nothing is known of what the slot has.
+        // After a failed write, the slot's content is unknown.
         let former = std::mem::take(&mut self.attachments[slot]);
         for (index, block) in attachment.chunks(SLOT_BYTES).enumerate() {
             if former.chunks(SLOT_BYTES).nth(index) != Some(block) {
@@ -166,7 +166,7 @@ fn newest_slot(bytes: &[u8]) -> Option<(u64, &str, &str)> {
     slots(bytes).map(|(_, parsed)| parsed).max_by_key(|(number, ..)| *number)
 }
 
-/// The slots whose line is whole, each with its index.
+/// The slots whose line is intact, each with its index.
 fn slots(bytes: &[u8]) -> impl Iterator<Item = (usize, (u64, &str, &str))> {
     bytes.chunks(SLOT_BYTES).take(2).enumerate().filter_map(|(slot, bytes)| Some((slot, parse(bytes)?)))
 }
@@ -179,7 +179,7 @@ fn attachment(bytes: &[u8], slot: usize, attached: Option<(usize, u64)>) -> Opti
     if hash(&attachment) == sum { Some(attachment) } else { None }
 }
 
-/// The number, the track and the JSON of a slot, if it is whole.
+/// The number, the track and the JSON of a slot, if it is intact.
 fn parse(slot: &[u8]) -> Option<(u64, &str, &str)> {
     let line = slot.split(|byte| *byte == b'\n').next()?;
     let (sum, text) = str::from_utf8(line).ok()?.split_once(' ')?;

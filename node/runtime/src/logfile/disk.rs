@@ -1,4 +1,4 @@
-//! The real disk.
+//! The implementation of the log file traits on the real file system.
 
 use std::{
     fs::{self, Metadata, OpenOptions},
@@ -132,7 +132,7 @@ impl File for DiskFile {
         if let Some(packed) = &mut self.packed {
             return packed.read_at(&self.file, offset, length);
         }
-        // With the room at hand, one call of the system reads it all, so no truncation can come between two parts.
+        // With the buffer reserved, one system call reads everything, so a truncation cannot fall between two partial reads.
         let rest = self.file.metadata()?.len().saturating_sub(offset).min(length as u64);
         let mut bytes = vec![0; rest as usize];
         self.file.seek(SeekFrom::Start(offset))?;
@@ -182,11 +182,11 @@ pub fn keep_damaged(path: &Path, bytes: &[u8]) -> io::Result<PathBuf> {
     Ok(copy.into())
 }
 
-/// The reader of a gzip file. Going back by more than the last read means unpacking from the start.
+/// The reader of a gzip file. Going back by more than the last read means decompressing from the start.
 #[derive(Debug)]
 struct Packed {
     decoder: Box<MultiGzDecoder<fs::File>>,
-    /// The offset and the bytes that were unpacked last.
+    /// The offset and the bytes that were decompressed last.
     offset: u64,
     bytes: Vec<u8>,
 }

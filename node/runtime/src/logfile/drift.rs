@@ -1,4 +1,5 @@
-//! An output that has lost its position. The feed begins anew at its oldest line, and what the files end with is skipped.
+//! Deduplication for an output file that has lost its checkpoint. The feed restarts at its oldest line, and the lines that the
+//! output already ends with are skipped.
 
 use std::io;
 
@@ -7,12 +8,12 @@ use super::{File, Folder, hash, rotated};
 /// How far back the files are read, in bytes: twice the usual history, whose oldest line must be among them.
 const REACH_BYTES: usize = 64 * 1024 * 1024;
 
-/// The last lines of an output and its rotated files, which the feed is expected to bring again.
+/// The last lines of an output and its rotated files, which the feed is expected to deliver again.
 #[derive(Debug)]
 pub(super) struct Drift {
     /// The hashes of the lines. A collector may have lost the positions of hundreds of tracks at once.
     lines: Vec<u64>,
-    /// The index of the line that the feed brings next; `None` before its first.
+    /// The index of the line that the feed delivers next; `None` before its first.
     next: Option<usize>,
 }
 
@@ -51,7 +52,7 @@ impl Drift {
     pub(super) fn compare(&self, bytes: &[u8]) -> (usize, usize) {
         let mut new = bytes.split_inclusive(|byte| *byte == b'\n').map(|line| (line.len(), hash(line))).peekable();
         let first = new.peek().map(|(_, hash)| *hash);
-        // The last equal line: in a feed that repeats itself, an earlier one would make new lines pass for old.
+        // Use the last equal line: in a repetitive feed, an earlier match would make new lines look like duplicates.
         let found = self.next.or_else(|| self.lines.iter().rposition(|line| Some(*line) == first));
         let (mut known, mut next) = (0, found.unwrap_or(self.lines.len()));
         for (length, hash) in new {
@@ -64,7 +65,7 @@ impl Drift {
         (known, next)
     }
 
-    /// Goes on at the line `next`; `None` if that is beyond the last.
+    /// Continues at the line `next`; `None` if that is beyond the last.
     pub(super) fn advance(self, next: usize) -> Option<Self> {
         if next < self.lines.len() { Some(Self { next: Some(next), ..self }) } else { None }
     }

@@ -1,4 +1,4 @@
-//! Reading a log's published lines again.
+//! Replay: reads a log's published lines again from its files.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,13 +18,13 @@ pub struct History<F> {
     pub first: u64,
     /// The number of lines.
     pub count: u64,
-    /// Each stretch counts the lines that are still to be read of it.
+    /// The stretches (runs of lines) to read. Each counts only its unread lines.
     stretches: VecDeque<Stretch>,
     /// The files, by their keys.
     files: BTreeMap<u64, F>,
     /// The place in the first stretch, once that is begun.
     at: Option<Print>,
-    /// What the stretch before had after its last newline.
+    /// The bytes after the last newline of the previous stretch.
     rest: Vec<u8>,
     /// The number of lines that the stretches have before `first`.
     surplus: u64,

@@ -1,4 +1,4 @@
-//! What a log's publisher records: an offset for each file, and which lines have which ids.
+//! The checkpoint (*journal*) of a log's publisher: a read offset for each file, and the mapping from line ids to file ranges.
 
 use std::io;
 
@@ -12,9 +12,10 @@ use super::{
 };
 use crate::legacy;
 
-/// Maximum number of stretches, of about 100 bytes each. Beyond it, old ones are merged, and then forgotten.
+/// Maximum number of stretches (runs of consecutive lines), of about 100 bytes each. Beyond it, old ones are merged, and then
+/// forgotten.
 const STRETCHES_MAX: usize = 4096;
-/// So many of the newest files and stretches are written with every position. The others seldom change.
+/// This many of the newest files and stretches are written with every position. The others seldom change.
 const RECENT: usize = 8;
 
 /// The publication in which a log's lines are numbered.
@@ -39,9 +40,9 @@ pub(crate) struct Journal {
     pub(crate) has_gap: bool,
     /// The file that last had the log's own name.
     pub(crate) current: Option<FileId>,
-    /// Until the folder was first surveyed: the files that were last written by this time precede the publication.
+    /// Set until the folder is first scanned: files that were last written by this time precede the publication.
     pub(crate) earlier_until_ns: Option<u64>,
-    /// The date of the newest rotated file that preceded the publication. Nobody need be told if such a file cannot be read.
+    /// The date of the newest rotated file that preceded the publication. No warning is needed if such a file cannot be read.
     pub(crate) earlier_ns: u64,
     /// The date of the newest rotated file at the last survey.
     pub(crate) rotated_ns: u64,
@@ -49,7 +50,7 @@ pub(crate) struct Journal {
     pub(crate) places: Vec<String>,
     /// The [shapes](super::names::shape) of the names under which they have been found.
     pub(crate) shapes: Vec<String>,
-    /// The number of files that were ever entered.
+    /// The number of files that were ever added.
     pub(crate) entered: u64,
     /// The files that exist, the oldest first.
     pub(crate) files: Vec<Known>,
@@ -64,9 +65,9 @@ pub(crate) struct Known {
     pub(crate) role: Role,
     /// The file that last had this content.
     pub(crate) id: FileId,
-    /// The print after the first line.
+    /// The fingerprint after the first line.
     pub(crate) head: Print,
-    /// A print of what the file had when it was entered, which tells unread files with equal headers apart.
+    /// A fingerprint of the file's content when it was added, which distinguishes unread files with equal headers.
     pub(crate) sample: Print,
     /// The offset up to which the file is read.
     pub(crate) end: Print,
@@ -77,7 +78,7 @@ pub(crate) struct Known {
     pub(crate) is_done: bool,
     /// Whether the log was truncated after this content, so that its last line may continue in the next file.
     pub(crate) is_cut: bool,
-    /// Whether the user knows that its last line is incomplete.
+    /// Whether the user was warned that its last line is incomplete.
     pub(crate) is_torn: bool,
 }
 
@@ -105,7 +106,7 @@ impl Known {
     }
 }
 
-/// What a file is to the log.
+/// A file's role in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Role {
@@ -157,13 +158,14 @@ impl Journal {
         }
     }
 
-    /// Gives the next id to no line, so that every subscriber gets a gap there. How many lines it stands for is unknown.
+    /// Skips one id, so that every subscriber sees a gap there. The gap stands for an unknown number of lost lines.
     pub(super) fn skip_id(&mut self) {
         self.push(Stretch { file: 0, lines: 1, start: 0, end: Print::new(0, &[]), joins: false }, u64::MAX);
         self.has_gap = false;
     }
 
-    /// Records that the entry `key` lives on in `file`, which ends at `length`. The lines beyond that get a stretch without a file.
+    /// Records that the entry `key` continues in `file`, which ends at `length`. The lines beyond that get a stretch without a
+    /// file.
     pub(super) fn shorten(&mut self, key: u64, file: &mut impl File, length: u64) -> io::Result<()> {
         for index in (0..self.stretches.len()).rev() {
             let stretch = self.stretches[index];

@@ -8,7 +8,7 @@ use super::{File, PRINT_BYTES, Print, covered};
 
 /// The most that is read at once, in bytes, unless one line is longer.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// A line that is too long for an object keeps so many bytes, and then gets [`CUT_MARK`].
+/// A line that is too long for an object is truncated to this many bytes, followed by [`CUT_MARK`].
 pub const CUT_LINE_BYTES: usize = 64 * 1024;
 /// The end of a line that was cut.
 pub const CUT_MARK: &[u8] = b" [cut: the line was longer than 16 MiB]";
@@ -19,18 +19,19 @@ pub(super) struct Lines {
     /// The lines, each with its newline.
     pub(super) bytes: Vec<u8>,
     pub(super) count: u64,
-    /// The print after the last line.
+    /// The fingerprint after the last line.
     pub(super) end: Print,
     pub(super) is_cut: bool,
 }
 
-/// What follows a place in a file.
+/// The result of reading from an offset in a file.
 #[derive(Debug)]
 pub(super) enum Next {
     Lines(Lines),
-    /// No whole line. Holds the print at the end of what there is, and these bytes; `None` if they are more than a batch.
+    /// No whole line. Holds the fingerprint at the end of the file, and the remaining bytes; `None` if they are more than a
+    /// batch.
     Rest(Option<(Print, Vec<u8>)>),
-    /// The file no longer has what lay before the place.
+    /// The content before the offset has changed.
     Changed,
 }
 
@@ -38,7 +39,7 @@ pub(super) enum Next {
 pub(super) fn read_after(file: &mut impl File, from: Print, limit: u64, scanned: &mut u64) -> io::Result<Next> {
     let (start, overlap) = (from.end(), covered(from.end()));
     let wanted = limit.saturating_sub(start).min(BATCH_BYTES as u64) as usize;
-    // The print comes with the same read as the lines, so it proves that they follow it.
+    // The fingerprint comes with the same read as the lines, so it proves that they follow it.
     let mut bytes = file.read_at(start - overlap as u64, overlap + wanted)?;
     if bytes.len() < overlap || Print::new(start, &bytes[..overlap]) != from {
         return Ok(Next::Changed);
@@ -83,7 +84,7 @@ fn read_long_line(file: &mut impl File, from: Print, limit: u64, scanned: &mut u
     Ok(Next::Lines(Lines { bytes, count: 1, end, is_cut }))
 }
 
-/// The place where the text of a file begins. A writer that does not append leaves zeros before it after a truncation.
+/// The offset where the text of a file begins. A writer that does not append leaves zeros before it after a truncation.
 fn beginning(file: &mut impl File) -> io::Result<Print> {
     let mut start = 0;
     loop {
@@ -96,7 +97,7 @@ fn beginning(file: &mut impl File) -> io::Result<Print> {
     }
 }
 
-/// The prints before and after the first line of a file, or after its first [`PRINT_BYTES`]; `None` if it has neither yet.
+/// The fingerprints before and after the first line of a file, or after its first [`PRINT_BYTES`]; `None` if it has neither yet.
 pub(super) fn first(file: &mut impl File) -> io::Result<Option<(Print, Print)>> {
     let start = beginning(file)?;
     let bytes = file.read_at(start.end(), PRINT_BYTES as usize)?;
@@ -112,7 +113,7 @@ pub(super) fn length_of(bytes: &[u8], count: u64) -> usize {
     bytes.split_inclusive(|byte| *byte == b'\n').take(count as usize).map(<[u8]>::len).sum()
 }
 
-/// The print after `count` lines from the offset `start` on.
+/// The fingerprint after `count` lines from the offset `start` on.
 pub(super) fn after(file: &mut impl File, start: u64, mut count: u64) -> io::Result<Print> {
     let mut offset = start;
     while count > 0 {
@@ -127,7 +128,7 @@ pub(super) fn after(file: &mut impl File, start: u64, mut count: u64) -> io::Res
     Print::of(file, offset)
 }
 
-/// The print after the last whole line of a file that is not compressed; `start` if it has none.
+/// The fingerprint after the last whole line of a file that is not compressed; `start` if it has none.
 pub(super) fn after_last(file: &mut impl File, start: Print) -> io::Result<Print> {
     let mut end = file.about()?.length;
     while end > start.end() {
@@ -140,7 +141,7 @@ pub(super) fn after_last(file: &mut impl File, start: Print) -> io::Result<Print
     Ok(start)
 }
 
-/// The print at the end of a file. A compressed one is read to find it.
+/// The fingerprint at the end of a file. A compressed one is read to find it.
 pub(super) fn end(file: &mut impl File) -> io::Result<Print> {
     let mut offset = file.about()?.length.saturating_sub(PRINT_BYTES);
     // The content of a compressed file may even be shorter than the file.

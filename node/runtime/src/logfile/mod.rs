@@ -1,12 +1,12 @@
-//! The files at the two ends of a feed: the log that a publisher follows, and the output that a durable subscriber owns.
+//! The files at the two ends of a feed: the log that a publisher tails, and the output that a durable subscriber writes.
 //!
 //! | type | promise |
 //! |---|---|
 //! | [`Tail`] | gives each line of a log one id, through rotations, kills and power cuts, and can read the recent lines again |
 //! | [`OutputFile`] | appends each object once, whatever is delivered again after a kill, a full disk or a power cut |
 //!
-//! Both decide alone: the disk is behind [`Folder`], and time is an argument. Both know a file by its content, because a
-//! rotation may rename, copy or pack it. Every call blocks.
+//! Both are deterministic: the disk is behind [`Folder`], and time is an argument. Both identify a file by its content, because a
+//! rotation may rename, copy or compress it. Every call blocks.
 
 mod checkpoint_file;
 mod disk;
@@ -40,18 +40,18 @@ pub use self::{
     tail::{Tail, Warning},
 };
 
-/// The folder of a log. Each name is a path from there on.
+/// The folder of a log. Each name is a path relative to it.
 pub trait Folder {
     /// An open file.
     type File: File;
 
-    /// Opens a file for reading; `None` if it is missing. One whose name ends with `.gz` reads as its unpacked content.
+    /// Opens a file for reading; `None` if it is missing. One whose name ends with `.gz` reads as its decompressed content.
     fn open(&self, name: &str) -> io::Result<Option<Self::File>>;
     /// Opens a file for reading and appending, and creates it if it is missing. Only its owner may read a new file.
     fn create(&self, name: &str) -> io::Result<Self::File>;
-    /// The facts about a regular file; `None` if there is none.
+    /// The metadata of a regular file; `None` if there is none.
     fn about(&self, name: &str) -> io::Result<Option<About>>;
-    /// The names of the entries of the folder `path` that are no folders. `path` is empty, or ends with a separator.
+    /// The names of the entries of the folder `path` that are not folders. `path` is empty, or ends with a separator.
     fn files(&self, path: &str) -> io::Result<Vec<String>>;
     /// The names of the folders in the folder `path`.
     fn folders(&self, path: &str) -> io::Result<Vec<String>>;
@@ -69,13 +69,13 @@ pub trait File {
     fn cut(&mut self, length: u64) -> io::Result<()>;
     /// Waits until the content is on the disk, whoever has written it.
     fn sync(&mut self) -> io::Result<()>;
-    /// The facts about the file.
+    /// The file's metadata.
     fn about(&self) -> io::Result<About>;
     /// Keeps `bytes`, which the file has held, in a copy beside it. Returns the copy's path.
     fn set_aside(&self, bytes: &[u8]) -> io::Result<String>;
 }
 
-/// The facts about a file.
+/// A file's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct About {
     /// Which file it is.
@@ -111,7 +111,7 @@ const PRINT_BYTES: u64 = 1024;
 pub(crate) struct Print(u64, u64);
 
 impl Print {
-    /// The print at `end`, from bytes that end there and cover it.
+    /// The fingerprint at `end`, computed from bytes that end there and include all that it covers.
     fn new(end: u64, bytes: &[u8]) -> Self {
         Self(end, hash(&bytes[bytes.len().saturating_sub(covered(end))..]))
     }
@@ -124,13 +124,13 @@ impl Print {
         self.0
     }
 
-    /// Whether `file` has this print. One that cannot be read has none.
+    /// Whether `file` has this fingerprint. One that cannot be read has none.
     fn is_in(self, file: &mut impl File) -> bool {
         Self::of(file, self.end()).is_ok_and(|found| found == self)
     }
 }
 
-/// The number of bytes that the print at `end` covers.
+/// The number of bytes that the fingerprint at `end` covers.
 fn covered(end: u64) -> usize {
     end.min(PRINT_BYTES) as usize
 }

@@ -1,10 +1,10 @@
-//! The names that rotation gives to a log's files. A name suggests that a file belongs to a log, never that it was read.
+//! Heuristics for the names of rotated log files. A name suggests that a file belongs to a log, never that it was read.
 
 use std::ops::Range;
 
 /// The characters between a name and the number or date that rotation adds.
 const SEPARATORS: [char; 3] = ['.', '-', '_'];
-/// A number with so many digits is a date. A shorter one counts the rotations since the file was written.
+/// A number with this many digits is a date. A shorter one counts the rotations since the file was written.
 const DATE_DIGITS: usize = 6;
 
 /// The folder of `path`, with its last separator, and the file's name.

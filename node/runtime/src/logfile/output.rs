@@ -1,7 +1,8 @@
-//! A durable subscriber's own output file.
+//! A durable subscriber's output file, with exactly-once appends by checkpointing and deduplication.
 //!
-//! The position file ties a position in the track to a length of the output, and is written only when that much is on the disk.
-//! After a restart the output may be longer, and the feed brings these lines again. They are compared instead of written.
+//! A checkpoint (a *note*) in the position file ties a position in the track to a length of the output, and is written only when
+//! that much is on the disk. After a restart the output may be longer, and the feed delivers these lines again. They are compared
+//! instead of written.
 
 use std::io;
 
@@ -16,15 +17,16 @@ use super::{
     rotated,
 };
 
-/// The position is noted at the latest after so many bytes, which the history must still have after a kill.
+/// A checkpoint is written at the latest after this many bytes, which the feed's history must still hold after a crash.
 const UNNOTED_BYTES_MAX: u64 = 2 * 1024 * 1024;
-/// The most that is compared, in bytes. More than that and one object were written by somebody else.
+/// Maximum number of bytes that are compared. If the output exceeds its checkpoint by more than this plus one object, another
+/// program wrote to it.
 const AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The content of the position file.
 #[derive(Debug, Serialize, Deserialize)]
 struct Note {
-    /// `None` before the feed has told one.
+    /// `None` until the feed has reported a position.
     position: Option<String>,
     /// The digest of the objects before the position. `None` if it is unknown, as in [legacy](crate::legacy) files.
     digest: Option<Digest>,
@@ -42,9 +44,9 @@ pub struct OutputFile<D: Folder> {
     notes: Notes<D::File>,
     position: Option<Position>,
     digest: Option<Digest>,
-    /// The length at the last note; `None` if the note says all there is to say.
+    /// The output's length at the last checkpoint; `None` if the checkpoint is up to date.
     noted_length: Option<u64>,
-    /// What the output has beyond the position.
+    /// The output's bytes beyond the checkpoint.
     ahead: Vec<u8>,
     /// Set if there are lines and no position, until the feed has passed them.
     drift: Option<Drift>,
@@ -111,7 +113,7 @@ impl<D: Folder> OutputFile<D> {
                 }
             }
         }
-        // Somebody else's unfinished line stays, but nothing is glued to it. A track of bytes may stop anywhere.
+        // Keep another program's unfinished line, but do not append to that line. A track of bytes may stop anywhere.
         if has_lines && !is_end_noted && output.length > 0 && output.file.read_at(output.length - 1, 1)? != b"\n" {
             output.write(b"\n")?;
         }
@@ -119,13 +121,13 @@ impl<D: Folder> OutputFile<D> {
         Ok(output)
     }
 
-    /// Finds what was written after `note`, and cuts off what is not whole of it.
+    /// Finds what was written after the checkpoint `note`, and truncates any incomplete end.
     fn recover(&mut self, note: &Note, has_lines: bool) -> io::Result<()> {
         let mut start = note.end.end();
         let is_same = self.file.about()?.id.inode == note.inode;
         if !note.end.is_in(&mut self.file) || start == 0 && !is_same {
             let Some(rest) = self.rest_of_rotated(note)? else {
-                // Nothing says who has written this file, so nothing of it is cut.
+                // The writer of this file is unknown, so nothing is truncated.
                 self.ahead = self.file.read_at(0, AHEAD_BYTES_MAX)?;
                 self.ahead.truncate(if has_lines { whole_lines(&self.ahead) } else { 0 });
                 return Ok(());
@@ -150,7 +152,7 @@ impl<D: Folder> OutputFile<D> {
         Ok(())
     }
 
-    /// What follows the note's place in the rotated file that has it, and in the rotated files after that one.
+    /// The bytes after the checkpoint: the rest of the rotated file that contains it, and all later rotated files.
     fn rest_of_rotated(&self, note: &Note) -> io::Result<Option<Vec<u8>>> {
         let mut later = Vec::new();
         for rotated in rotated::list(&self.folder, &self.name)?.iter().rev() {
@@ -185,8 +187,8 @@ impl<D: Folder> OutputFile<D> {
         self.digest = Some(digest);
     }
 
-    /// Prepares for a publication whose first `count` lines have the places of the last ones before the position. Returns what
-    /// the output has of them; the caller appends only the others.
+    /// Prepares for a publication whose first `count` lines correspond to the last lines before the position. Returns what the
+    /// output has of them; the caller appends only the others.
     pub fn overlap(&mut self, count: u64) -> io::Result<Option<Overlap>> {
         if self.drift.is_some() {
             return Ok(None);
@@ -207,7 +209,7 @@ impl<D: Folder> OutputFile<D> {
         self.damaged_copy.as_deref()
     }
 
-    /// Takes all that comes for new, because the feed does not begin at its oldest line.
+    /// Turns deduplication off, because the feed does not begin at its oldest line.
     pub fn expect_only_new(&mut self) -> io::Result<()> {
         if self.drift.take().is_some() { self.note() } else { Ok(()) }
     }
@@ -245,7 +247,7 @@ impl<D: Folder> OutputFile<D> {
         Ok(())
     }
 
-    /// Opens the output anew if it was renamed, removed or truncated.
+    /// Reopens the output if it was renamed, removed or truncated.
     pub fn reopen_if_moved(&mut self) -> io::Result<()> {
         let own = self.file.about()?;
         if self.folder.about(&self.name)?.is_some_and(|there| there.id == own.id && there.length == self.length) {
@@ -257,17 +259,17 @@ impl<D: Folder> OutputFile<D> {
         self.note()
     }
 
-    /// Whether there is anything for [`OutputFile::checkpoint_file`] to do.
+    /// Whether the checkpoint is out of date, so that [`OutputFile::note`] has work to do.
     pub const fn is_unnoted(&self) -> bool {
         self.noted_length.is_some() && self.ahead.is_empty() && self.drift.is_none()
     }
 
-    /// Whether the note should not wait. An empty file has no print by which a later run would find it after a rotation.
+    /// Whether a checkpoint is due now. An empty file has no fingerprint by which a later run could find it after a rotation.
     pub fn is_note_due(&self) -> bool {
         self.noted_length.is_some() && self.is_note_due_after(0)
     }
 
-    /// Whether the note is due once so many more `bytes` are appended.
+    /// Whether a checkpoint is due after `bytes` more bytes are appended.
     pub fn is_note_due_after(&self, bytes: usize) -> bool {
         let length = self.length + bytes as u64;
         match self.noted_length.unwrap_or(self.length) {
@@ -276,9 +278,9 @@ impl<D: Folder> OutputFile<D> {
         }
     }
 
-    /// Brings the output to the disk, and then the position.
+    /// Writes a checkpoint: syncs the output, and then the position.
     pub fn note(&mut self) -> io::Result<()> {
-        // The file's end is not the position's place yet, so the former note must stay.
+        // The file's end does not correspond to the position yet, so the previous checkpoint must stay.
         if !self.ahead.is_empty() || self.drift.is_some() {
             return Ok(());
         }
@@ -292,7 +294,7 @@ impl<D: Folder> OutputFile<D> {
     }
 }
 
-/// Maximum number of rotations that are looked through for what was written after the last note.
+/// Maximum number of rotations that are searched for what was written after the last checkpoint.
 const LATER_FILES_MAX: usize = 16;
 
 /// The length of the whole lines at the beginning of `bytes`.

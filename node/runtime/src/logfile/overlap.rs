@@ -1,4 +1,4 @@
-//! The lines that an output already has of a publication that repeats the end of a forked one.
+//! Deduplication after a fork: finds the lines that an output already has when a new publication repeats the old one's end.
 
 use std::collections::HashSet;
 
@@ -6,9 +6,9 @@ use super::hash;
 
 /// Finds the lines that an output has with the same text under the same id of the forked publication.
 ///
-/// These are the lines before the fork, and those that the durable subscriber received past the reused ids before the fork was detected.
-/// Between the two, a frequent line such as an empty one may be equal by chance. So after the first difference, only a text that
-/// the output has once identifies a line.
+/// These are the lines before the fork, and those that the durable subscriber received past the reused ids before the fork was
+/// detected. Between the two, a frequent line such as an empty one may be equal by chance. So after the first difference, only a
+/// text that the output has once identifies a line.
 #[derive(Debug)]
 pub struct Overlap {
     /// The hashes of the output's last lines, the oldest first.

@@ -6,13 +6,13 @@ use banyan_gossip::sort;
 
 use super::{About, File, FileId, Folder, names};
 
-/// How often a folder is listed in search of two equal listings.
+/// Maximum number of times that a folder is listed to get two equal listings.
 pub(super) const LISTINGS_MAX: usize = 4;
 
 /// A file that may be an earlier part of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rotated {
-    /// The file's path, from the log's folder on.
+    /// The file's path, relative to the log's folder.
     pub(super) name: String,
     pub(super) about: About,
     /// See [`names::is_usual`].

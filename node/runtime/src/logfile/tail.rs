@@ -1,11 +1,11 @@
-//! Following a log file.
+//! Tails a log file across rotations, like `tail -F`, with a durable checkpoint.
 //!
-//! One rule ties each line to its id for good: **a line leaves only when it is on the disk, and so is the position after it.**
-//! So no durable subscriber can have more than the position says, and whatever a durable subscriber lacks can be read again. Lines are read at
-//! once, before a truncation can take them, but they are synced and given out in batches.
+//! One rule ties each line to its id for good: **a line is published only after both the line and the position after it are on
+//! disk.** So no durable subscriber can have more than the position says, and whatever a durable subscriber lacks can be read
+//! again. Lines are read at once, before a truncation can take them, but they are synced and published in batches.
 //!
-//! A restore from a snapshot breaks that rule, and leaves no trace in the files. The node detects it by the durable subscribers' digests,
-//! and [`Tail::give_up`] goes back to the last line that they are known to have.
+//! A restore from a disk snapshot breaks that rule, and leaves no trace in the files. The node detects it by the durable
+//! subscribers' digests, and [`Tail::give_up`] goes back to the last line that they are known to have.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,7 +30,7 @@ const STRETCHES: u64 = 8;
 /// A steady log is synced once in this interval. A quiet one may be synced [`SYNC_BURST`] times without a pause.
 const SYNC_INTERVAL: Duration = Duration::from_millis(1500);
 const SYNC_BURST: u32 = 4;
-/// So many bytes are worth a sync at any time.
+/// This many pending bytes trigger a sync regardless of the interval.
 const SYNC_BYTES: usize = 256 * 1024;
 /// The interval at which the folder is surveyed while the log's own file shows no change.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ struct Reading {
     is_unsynced: bool,
 }
 
-/// What the user of a [`Tail`] should know.
+/// A warning for the user of a [`Tail`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Warning {
     /// Lines, or a part of one, will never be published.
@@ -78,9 +78,9 @@ pub struct Tail<D: Folder> {
     is_unsaved: bool,
     /// The lines that are read, but not synced yet.
     unsent: Vec<u8>,
-    /// The time by which the recent syncs would have been done at one in each [`SYNC_INTERVAL`].
+    /// The state of the rate limit on syncs: when the recent syncs would have finished at one per [`SYNC_INTERVAL`].
     synced_until: Option<Instant>,
-    /// How much is read again for a node, in bytes.
+    /// How much is replayed to a node, in bytes.
     reach: u64,
     sightings: BTreeMap<u64, Sighting<D::File>>,
     readings: BTreeMap<u64, Reading>,
@@ -90,13 +90,13 @@ pub struct Tail<D: Folder> {
     watched_at: Option<Instant>,
     /// Since when every survey has met a rotation.
     unsettled_since: Option<Instant>,
-    /// The files of which the user knows that they cannot be read.
+    /// The unreadable files that the user was already warned of.
     unreadable: Vec<FileId>,
     warnings: Vec<Warning>,
 }
 
 impl<D: Folder> Tail<D> {
-    /// Goes on at the position in the file `position`, or begins the log `name` as `start` says.
+    /// Resumes at the position in the file `position`, or begins the log `name` as `start` says.
     pub fn open(
         now: Instant,
         (folder, name): (D, &str),
@@ -160,7 +160,7 @@ impl<D: Folder> Tail<D> {
         self.journal.repeats.map(|(epoch, id)| Position::new(epoch, id))
     }
 
-    /// The paths of the log's files, from its folder on, as the last survey found them.
+    /// The paths of the log's files, relative to its folder, as the last survey found them.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         self.sightings.values().filter_map(|sighting| Some(sighting.named.as_ref()?.0.as_str()))
     }
@@ -184,13 +184,13 @@ impl<D: Folder> Tail<D> {
         self.save()
     }
 
-    /// Gives up the publication, whose durable subscribers have the lines below the id `taken`. The next one begins with that line, or
-    /// else with the oldest that can be read again.
+    /// Gives up the publication, whose durable subscribers have the lines below the id `taken`. The next one begins with that
+    /// line, or else with the oldest that can be read again.
     pub fn give_up(&mut self, now: Instant, taken: u64) -> io::Result<()> {
         let taken = taken.clamp(self.history(now)?.first, self.journal.next);
         let mut journal = self.journal.clone();
         journal.repeats = journal.publication.take().map(|publication| (publication.epoch, taken));
-        // The beginning of a line that a truncation has parted is a stretch without lines.
+        // The beginning of a line that a truncation has split is a stretch without lines.
         let mut is_joined = false;
         while let Some(last) = journal.stretches.pop()
             && (journal.next > taken || is_joined)
@@ -213,7 +213,7 @@ impl<D: Folder> Tail<D> {
         Ok(())
     }
 
-    /// What the user should know, once.
+    /// Removes and returns the pending warnings.
     pub fn take_warnings(&mut self) -> Vec<Warning> {
         std::mem::take(&mut self.warnings)
     }
@@ -251,7 +251,7 @@ impl<D: Folder> Tail<D> {
         Ok(if self.unsent.is_empty() { None } else { Some(std::mem::take(&mut self.unsent)) })
     }
 
-    /// Brings the lines that were read to the disk, and then the journal that has them.
+    /// Syncs the lines that were read, and then the journal that includes them.
     fn save(&mut self) -> io::Result<()> {
         if !self.is_unsaved {
             return Ok(());
@@ -306,7 +306,7 @@ impl<D: Folder> Tail<D> {
         Ok(())
     }
 
-    /// Whether the file with the log's name, about which `current` says, is one that is being read.
+    /// Whether the file with the log's name, whose metadata is `current`, is one that is being read.
     fn is_known(&self, current: Option<About>) -> bool {
         let mut open = self.sightings.values().filter_map(|sighting| sighting.open.as_ref()?.about().ok());
         current.is_some_and(|current| open.any(|own| own == current || own.id.is(current.id)))
@@ -321,7 +321,7 @@ impl<D: Folder> Tail<D> {
         Ok(false)
     }
 
-    /// What follows the entry `index`; `None` if its file needs no look.
+    /// What follows the entry `index`; `None` if its file need not be read.
     fn peek(&mut self, now: Instant, index: usize) -> io::Result<Option<Next>> {
         let known = self.journal.files[index];
         let Some(reading) = self.readings.get(&known.key) else { return Ok(None) };
@@ -338,7 +338,7 @@ impl<D: Folder> Tail<D> {
             reading.active_at = Some(now);
         }
         let next = lines::read_after(file, known.end, u64::MAX, &mut reading.scanned)?;
-        // The print at the beginning of a file is empty, so it cannot show a truncation.
+        // The fingerprint at the beginning of a file is empty, so it cannot show a truncation.
         Ok(Some(if known.is_unread() && !known.is_in(file) { Next::Changed } else { next }))
     }
 
@@ -364,8 +364,8 @@ impl<D: Folder> Tail<D> {
         Ok(())
     }
 
-    /// Takes what the file before the entry `index` has after its last newline, if a truncation has parted that line. The
-    /// writer knows nothing of a truncation, and goes on with its line.
+    /// Takes what the file before the entry `index` has after its last newline, if a truncation has split that line. The writer
+    /// knows nothing of a truncation, and goes on with its line.
     fn take_beginning(&mut self, index: usize) -> io::Result<bool> {
         let Some(former) = self.journal.files[..index].iter().rposition(|known| known.role == Role::Part) else {
             return Ok(false);
@@ -440,7 +440,7 @@ impl<D: Folder> Tail<D> {
         Ok(())
     }
 
-    /// Brings the journal into line with the disk. Returns `false` if a rotation was under way.
+    /// Reconciles the journal with the disk. Returns `false` if a rotation was under way.
     fn survey(&mut self, now: Instant) -> io::Result<bool> {
         self.surveyed = None;
         let current = self.folder.about(&self.name)?;
@@ -581,7 +581,7 @@ impl<D: Folder> Tail<D> {
         let mut begins = self.journal.next.saturating_sub(all.iter().map(|stretch| stretch.lines).sum());
         let (mut stretches, mut files) = (VecDeque::new(), BTreeMap::new());
         for (index, stretch) in all.iter().enumerate() {
-            // A line that a truncation has parted begins in the stretch before.
+            // A line that a truncation has split begins in the stretch before.
             let end = begins + stretch.lines + u64::from(all.get(index + 1).is_some_and(|next| next.joins));
             if stretches.is_empty() && (end <= from || !self.open_for(stretch, &mut files)?) {
                 begins += stretch.lines;

@@ -18,11 +18,11 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 
 use crate::types::BuildError;
 
-/// Bound of the address book, in bytes. The largest valid one has 45 KiB.
+/// Maximum size of the address book, in bytes. The largest valid one has 45 KiB.
 const BOOK_BYTES_MAX: u64 = 64 * 1024;
-/// Bound of the event history, in bytes. The largest valid one has 32 KiB.
+/// Maximum size of the event history, in bytes. The largest valid one has 32 KiB.
 const HISTORY_BYTES_MAX: u64 = 64 * 1024;
-/// Bound of the files that have one short line, in bytes.
+/// Maximum size of the files that have one short line, in bytes.
 const LINE_BYTES_MAX: u64 = 4 * 1024;
 /// First word of an identity file; the hexadecimal seed follows.
 const IDENTITY_KIND: &str = "banyan-ed25519-v1";
@@ -157,7 +157,7 @@ impl DataDir {
         self.path.join("identity")
     }
 
-    /// The seed. A damaged file stays and stops the start: with a new one this would be another node.
+    /// The seed. A damaged file is kept and fails the start, because a new seed would change the node's identity.
     fn identity(&self) -> Result<[u8; 32], BuildError> {
         let file = StateFile::new(self.identity_path(), LINE_BYTES_MAX);
         let failed = |source| BuildError::DataDir { path: self.identity_path(), source };
@@ -197,7 +197,7 @@ fn parse_identity(bytes: &[u8]) -> Result<[u8; 32], &'static str> {
     seed.and_then(|seed| seed.try_into().ok()).ok_or("the key is not 64 hexadecimal digits")
 }
 
-/// The readable lines of a file that the node can do without. Those of a damaged file take its place.
+/// The readable lines of a file that the node can do without. A damaged file is replaced by its readable lines.
 ///
 /// `reprint` parses a text, skipping what it cannot read, and prints it again. The file is damaged if that loses a line, or has
 /// to make up the first.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{data_dir::DataDir, saver::Saver};
 
-/// Bound of either file, in bytes. The largest valid one has about 1.2 MiB.
+/// Maximum size of either file, in bytes. The largest valid one has about 1.2 MiB.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The content of `members`. Times are Unix times in milliseconds.
@@ -24,7 +24,7 @@ pub(crate) struct SavedMembers {
     pub(crate) crashes_ms: Vec<u64>,
     /// The bootstrap addresses of which one has led to a member.
     pub(crate) joined_through: Vec<String>,
-    /// The node's addresses when it last had a link to another machine, the one that it used first.
+    /// The node's addresses when it last had a link to another machine, beginning with the one in use.
     pub(crate) ips: Vec<IpAddr>,
     /// Live peers, with their labels.
     pub(crate) live: Vec<(PeerId, Option<String>)>,

@@ -1,4 +1,4 @@
-//! The file `publications` of the data directory, which holds the node's [`Register`].
+//! The file `publications` of the data directory: an append-only log, with compaction, that holds the node's [`Register`].
 
 use std::{
     io::{self, Write},
@@ -16,9 +16,9 @@ use banyan_system::{
 use super::data_dir::DataDir;
 use crate::data::line::{Line, SharedTrack};
 
-/// A file with this many lines is written anew, without the lines that later ones have replaced.
+/// A file with this many lines is compacted: rewritten without the lines that later ones have replaced.
 const LINES_MAX: usize = 2 * REGISTERED_MAX;
-/// Bound of the file, in bytes. The largest valid file has less than 3 MiB.
+/// Maximum size of the file, in bytes. The largest valid file has less than 3 MiB.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// No line is longer, in bytes.
 const LINE_BYTES_MAX: usize = 1024;
@@ -35,7 +35,7 @@ pub(crate) struct Publications {
 }
 
 impl Publications {
-    /// Reads the register of `dir`. The readable lines of a damaged file take its place.
+    /// Reads the register of `dir`. A damaged file is replaced by its readable lines.
     pub(crate) fn load(dir: Option<&DataDir>) -> Self {
         let Some(dir) = dir else { return Self::default() };
         let file = StateFile::new(dir.path().join("publications"), BYTES_MAX);
@@ -61,7 +61,7 @@ impl Publications {
         &self.register
     }
 
-    /// Enters a publication that began `age` ago, and tells its track of the earlier ones.
+    /// Records a publication that began `age` ago, and tells its track of the earlier ones.
     pub(crate) fn begin(&mut self, now: Instant, track: &TrackName, shared: &SharedTrack, epoch: u64, age: Duration) {
         self.register.recall(now, now_ms(), track, epoch, &mut shared.lock().epochs);
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -69,7 +69,7 @@ impl Publications {
         self.store(&text);
     }
 
-    /// Enters the end of a publication, if it has ended.
+    /// Records the end of a publication, if it has ended.
     pub(crate) fn end(&mut self, track: &TrackName, line: &Line) {
         let text = self.register.note_end(track, line.epoch, &line.lock());
         if let Some(text) = text {

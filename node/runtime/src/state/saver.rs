@@ -14,7 +14,7 @@ impl Saver {
         Self(Some((texts, banyan_system::spawn(write(file, latest, what)))))
     }
 
-    /// Has the file replaced, if `text` is not its content yet.
+    /// Schedules a rewrite of the file, unless `text` is already its content.
     pub(crate) fn save(&self, text: String) {
         if let Some((texts, _)) = &self.0
             && *texts.borrow() != text

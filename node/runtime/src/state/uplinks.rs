@@ -1,14 +1,14 @@
 //! The file `uplinks` of the data directory: the uplink that this node has measured in each of its last networks.
 //!
-//! A line has bytes a second, a space, and the name of a network. The newest line comes last.
+//! A line has a rate in bytes per second, a space, and the name of a network. The newest line comes last.
 
 use banyan_system::state_file::StateFile;
 
 use super::data_dir::{DataDir, read_lines};
 
-/// Most networks that are remembered. The one that was measured longest ago is forgotten first.
+/// Maximum number of networks that are remembered. The one that was measured longest ago is forgotten first.
 const NETWORKS_MAX: usize = 16;
-/// Bound of the file, in bytes. The largest valid file has less than 2 KiB.
+/// Maximum size of the file, in bytes. The largest valid file has less than 2 KiB.
 const BYTES_MAX: u64 = 4 * 1024;
 
 /// The remembered uplinks, and the network that the node is in.
@@ -42,7 +42,7 @@ impl Uplinks {
         Some(*rate)
     }
 
-    /// Remembers `rate` for the present network. If that is news, returns the file and the text to store in it.
+    /// Remembers `rate` for the present network. If that is a change, returns the file and the text to store in it.
     pub(crate) fn note(&mut self, rate: u64) -> Option<(StateFile, String)> {
         let network = self.network.clone()?;
         if self.here() == Some(rate) {

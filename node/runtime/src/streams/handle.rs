@@ -1,4 +1,4 @@
-//! One typed stream, as the node's user holds it.
+//! The user's handle of one typed stream.
 
 use std::{collections::VecDeque, sync::Arc, time::Instant};
 

@@ -41,19 +41,19 @@ impl ListenOptions {
     }
 }
 
-/// The counts of changes that must be in the files before a message is acknowledged.
+/// Commit marks: the numbers of changes that must be on disk before a message is acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Marks {
-    /// Of the node's note on its own epoch.
+    /// For the record of this node's own epoch.
     epoch: u64,
-    /// Of the last values and the write-ahead log, if the message is in either.
+    /// For the last values and the write-ahead log, if the message is in either.
     value: Option<u64>,
 }
 
 impl Node {
-    /// Writes a message to a topic without waiting for readers. A retained message, or one that a persistent MQTT session
-    /// needs, is on disk when the call returns; concurrent calls share one sync.
-    /// The first message below a first level waits up to 0.1 s for the disk, so that its loss by a crash is reported.
+    /// Writes a message to a topic without waiting for readers. A retained message, or one that a persistent MQTT session needs,
+    /// is on disk when the call returns; concurrent calls share one sync. The first message under each top-level topic name waits
+    /// up to 0.1 s for the disk, so that its loss by a crash is reported.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -92,7 +92,7 @@ impl Hub {
         Receipts { waiter: Waiter::new(self, handle.unwrap_or_default()), id, taken: 0 }
     }
 
-    /// Writes a message, and raises `marks` to cover it. One [`Hub::commit`] can so serve many messages.
+    /// Writes a message, and raises `marks` to cover it. One [`Hub::commit`] can then serve many messages.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -152,7 +152,7 @@ impl Node {
     }
 }
 
-/// Waits until the topics state machine has a result for one handle, such as a listener or a question.
+/// Waits until the topics state machine has a result for one handle, such as a listener or a request.
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) hub: Arc<Hub>,

@@ -1,5 +1,4 @@
-//! The file `topics-log`, in which a node's last messages outlive an orderly restart. The start removes it
-//! once it is read.
+//! The file `topics-log`, which keeps a node's recent messages across a graceful restart. It is removed once it is read.
 //!
 //! Its [body](super::sealed) has the node's id, the time of the stop, and the log of each epoch. An MQTT server saves the logs
 //! with its sessions instead.

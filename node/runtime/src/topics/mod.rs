@@ -1,4 +1,4 @@
-//! Topics and questions on a real network and disk.
+//! The driver of the topics state machine: pub/sub and requests (`Question` in the code) on a real network and disk.
 //!
 //! The state machine is behind one lock. Programs and stream tasks take that lock directly, so no message passes through the
 //! core task. The core only supplies rows and links (`core/subsystems/topics.rs`).
@@ -93,7 +93,7 @@ pub struct Hub {
     tasks: TaskTracker,
     /// Cancelled when the node has left.
     pub(crate) stopped: CancellationToken,
-    /// What could not be written when the node stopped, for people.
+    /// What could not be written when the node stopped, as text for the user.
     pub lost_at_stop: OnceLock<String>,
     /// The node's data directory.
     pub data_dir: Option<std::path::PathBuf>,
@@ -127,7 +127,7 @@ fn now() -> Now {
 pub struct Settings {
     /// The configuration of the state machine.
     pub config: Config,
-    /// How often last values are written; `None` for each before it is acknowledged.
+    /// How often last values are written; `None` to write each one before it is acknowledged.
     pub save_interval: Option<Duration>,
 }
 
@@ -137,7 +137,7 @@ pub(crate) struct Stored {
     values: Option<(Store, Loaded)>,
     logs: Option<Vec<u8>>,
     writers: Option<Vec<u8>>,
-    /// Whether the node has had a file of writers, and has lost it.
+    /// Whether the node's file of writers existed once, and is now missing or damaged.
     has_lost_writers: bool,
 }
 
@@ -147,7 +147,7 @@ impl Stored {
         let (store, loaded) = Store::open(data_dir)?;
         let (writers, has_lost_writers) = match writers::read(data_dir) {
             Ok(Some(body)) => (Some(body), false),
-            // A node that stores values has noted that.
+            // A node that stores values also writes this file, so values without it show a loss.
             Ok(None) => (None, !loaded.values.is_empty()),
             Err(_) => (None, true),
         };
@@ -204,7 +204,7 @@ impl Hub {
                  for a day"
             );
         }
-        // A rewrite of `values` ends the evidence of a loss, and changes the length that the notes have.
+        // Rewriting `values` destroys the evidence of a loss, and changes the length that the file of writers records.
         if let Some(data_dir) = &data_dir
             && (has_lost_values || values_bytes > Some(0))
         {
@@ -262,7 +262,7 @@ impl Hub {
     fn lock_state(&self) -> (MutexGuard<'_, State>, Now) {
         let mut state = lock(&self.state);
         let now = now();
-        // Before the call, which may be a request that has waited through the stall.
+        // Check before the call, which may be a request that was queued during the stall.
         if state.pulse.stall_start(now, 2 * PULSE).is_some() {
             state.topics.note_stall(now);
         }
@@ -308,7 +308,7 @@ impl Hub {
         }
     }
 
-    /// Whether the machine has slept until less than `time` ago.
+    /// Whether the machine woke from sleep less than `time` ago.
     pub(crate) fn has_woken_within(self: &Arc<Self>, time: Duration) -> bool {
         self.with_state(|state, _| state.pulse.has_woken_within(time))
     }

@@ -1,4 +1,4 @@
-//! The labels and tags of the peers on which the topics have notes. These peers are named long after their rows have gone.
+//! A cache of the labels and tags of the peers that the topics remember, so that these can be named after their rows are gone.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use banyan_gossip::{
 };
 use banyan_topics::{Packer, Tags, Topics, Unpacker};
 
-/// What a peer's last row has called it.
+/// The label and tags from a peer's last row.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     pub label: Option<String>,
@@ -17,7 +17,7 @@ pub struct Names {
     pub(crate) is_shared: bool,
 }
 
-/// The names of the noted peers.
+/// The names of the remembered peers.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     names: BTreeMap<PeerId, Names>,
@@ -49,12 +49,12 @@ impl Directory {
         }
     }
 
-    /// The names of `peer`; empty if it is not noted.
+    /// The names of `peer`; empty if it is not remembered.
     pub(super) fn get(&self, peer: &PeerId) -> Names {
         self.names.get(peer).cloned().unwrap_or_default()
     }
 
-    /// All noted peers, with their labels.
+    /// All remembered peers, with their labels.
     pub(super) fn labels(&self) -> Vec<(PeerId, Option<String>)> {
         self.names.iter().map(|(peer, names)| (*peer, names.label.clone())).collect()
     }

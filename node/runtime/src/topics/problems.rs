@@ -19,7 +19,7 @@ const MESSAGES_MISSING: Kind = Kind::loss("messages_missing");
 const MESSAGES_IN_DOUBT: Kind = Kind::warning("messages_missing").past();
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Each report of a loss is a line in the log, and a slow listener loses all the time.
+/// The rate limit on loss reports: each is a line in the log, and a slow listener loses messages continuously.
 const LOSS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Keeps the problems listed, and lets their dismissal reach the listeners too.
@@ -75,7 +75,7 @@ fn absent(name: &str) -> Report {
     )
 }
 
-/// What is dismissed. It may also be a writer that has stopped in order, or a former peer of a node that is alone.
+/// The report that a dismissal returns. The writer may also have stopped gracefully, or be a former peer of an isolated node.
 fn missed(name: &str) -> Report {
     Report::new(
         name,
@@ -107,7 +107,7 @@ fn missing(name: &str, gap: &Gap) -> (Kind, Report) {
 }
 
 impl Hub {
-    /// Sets the members that are gone for good, and ends the doubts about them.
+    /// Sets the members that are gone for good, and clears the warnings about them.
     pub(crate) fn set_forgotten(self: &Arc<Self>, peers: BTreeSet<PeerId>) {
         let names: Vec<String> = self.with_state(|state, now| {
             let is_new = |peer: &&PeerId| state.topics.has_noted(**peer) && !state.topics.is_forgotten(peer);

@@ -1,10 +1,11 @@
-//! Measures the pauses between the calls of a state machine. With regular calls, a long pause shows that the process was stalled.
+//! Stall detection: measures the pauses between the calls of a state machine. With regular calls, a long pause shows that the
+//! process was stalled.
 
 use std::time::{Duration, Instant};
 
 use banyan_topics::Now;
 
-/// A stall of this length counts as the machine's sleep. Shorter ones come from its load, and excuse nothing.
+/// A stall of this length counts as a system sleep. Shorter stalls come from load, and suppress no problems.
 const SLEEP_MIN: Duration = Duration::from_secs(5);
 
 /// The time of the last call.

@@ -1,4 +1,4 @@
-//! Asking and answering questions from Rust programs.
+//! Scatter-gather requests from Rust programs: sending them and replying. The API calls a request a *question*.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,7 +65,7 @@ impl Node {
         options: AskOptions,
     ) -> Result<Answers, TopicError> {
         let (name, payload) = (Topic::new(name)?, payload.into());
-        // A node that has just started would take itself for all.
+        // A node that has just started would assume that it is the only node.
         while self.topics.with(|topics, now| topics.awaits_peers(now)) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

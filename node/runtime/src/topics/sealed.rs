@@ -1,4 +1,5 @@
-//! Files that the topics can do without. Each has a first line with its kind, the BLAKE3 hash of its body, and the body.
+//! Checksummed state files whose loss the topics can tolerate. Each has a first line with its kind, the BLAKE3 hash of its body,
+//! and the body.
 
 use std::{fs::File, io, path::Path};
 

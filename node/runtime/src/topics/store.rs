@@ -1,4 +1,4 @@
-//! The file of last values in the data directory; [`journal`] has its format.
+//! The on-disk store of last values (retained messages): an append-only log with compaction; [`journal`] has its format.
 //!
 //! The file also has the write-ahead log. Changes are written at once. If an acknowledgement waits for them, the file is synced
 //! at once too, and what arrives meanwhile forms the next batch (group commit). Otherwise it is synced within a second, and
@@ -43,7 +43,7 @@ pub struct Saved {
     pub error: Option<String>,
 }
 
-/// The state in which a start has found the file. Until it is whole, a save interval does not apply.
+/// The state of the file at startup. Until the file is intact, the save interval does not apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Whole,
@@ -109,8 +109,8 @@ impl Store {
         Ok((loaded, Found::Damaged))
     }
 
-    /// What the file lacks. `noted_bytes` is its length in the [notes](super::writers) of the
-    /// last run, if there are any: 0 unless that run has saved all and stopped in good order.
+    /// Whether the file lacks acknowledged values. `noted_bytes` is its length in the [notes](super::writers) of the last run, if
+    /// there are any: 0 unless that run saved everything and stopped gracefully.
     pub(super) fn lack(&mut self, noted_bytes: Option<u64>, interval: Option<Duration>) -> Option<Lack> {
         // A file that is cut between two records looks whole.
         if fs::metadata(&self.path).is_ok_and(|file| Some(file.len()) < noted_bytes) {
@@ -125,7 +125,8 @@ impl Store {
         }
     }
 
-    /// Appends `records`, or replaces the file if they are all. A new file is always synced, and an old one if that `is_awaited`.
+    /// Appends `records`, or replaces the file if they are the complete set. A new file is always synced, and an old one if
+    /// `is_awaited` is set.
     fn save(&mut self, records: &[Record], is_all: bool, is_awaited: bool) -> io::Result<()> {
         let mut bytes = if is_all { journal::HEADER.to_vec() } else { Vec::new() };
         for record in records {

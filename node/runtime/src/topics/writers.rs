@@ -1,4 +1,4 @@
-//! The file `topics-writers`, in which a node's notes on writers outlive a restart or a crash.
+//! The file `topics-writers`, which keeps a node's records of writers (its *notes*) across a restart or a crash.
 //!
 //! Its [body](super::sealed) has the name of the mesh, the time of saving, the notes, the length of the file `values`
 //! at an orderly stop (else 0), and the [names](super::names).
@@ -16,13 +16,13 @@ use tokio::{task::JoinSet, time::sleep};
 
 use super::{Hub, State, names::Directory, sealed::Sealed};
 
-/// The most notes, with the largest sets of levels and tags, take half of `bytes_max`.
+/// The maximum number of notes, with the largest sets of levels and tags, take half of `bytes_max`.
 const FILE: Sealed = Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
 /// The pause after a save, for each byte of the file. The notes of a large mesh change often.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
-/// The longest time for which a slow disk delays a message that is no last value.
+/// The longest time for which a slow disk delays a message that is not a last value.
 const NOTE_WAIT: Duration = Duration::from_millis(100);
-/// Most syncs under way. A later save does not wait for them, since a message may be waiting for that save.
+/// Maximum number of concurrent syncs. A later save does not wait for them, since a message may be waiting for that save.
 const SYNCS_MAX: usize = 4;
 /// The pause after a failed save.
 const RETRY: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! Direct links in place of circuits: dialling back a peer that has failed to dial this node, and trying again later.
+//! Upgrades circuits to direct links, by connection reversal (dialling back a peer that failed to dial this node) and retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,11 +13,11 @@ use super::{
     CircuitEvent,
 };
 
-/// Maximum number of pending trial dials.
+/// Maximum number of pending trial dials: attempts at a direct link whose failure is ignored.
 const TRIAL_DIALS_MAX: usize = 8;
 /// How long an incoming circuit waits for the dial-back. A link that replaced it at once would break its first streams.
 const DIAL_BACK_HEAD_START: Duration = Duration::from_secs(1);
-/// The least interval between two dials of a peer whose link is a circuit. The longest is twice as long.
+/// The shortest interval between two dials of a peer whose link is a circuit. The longest is twice as long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of a link that is a circuit.

@@ -8,11 +8,11 @@ use banyan_proto::{
 
 use super::super::Core;
 
-/// The remark on a peer for which a search has found no forwarder.
+/// The note shown for a peer to which no forwarder was found.
 const NO_FORWARDER: &str = "; no linked peer forwards to it";
 
 impl Core {
-    /// Adds to the details of a peer who forwards its link, or that nobody does, and what this node forwards for it.
+    /// Adds to a peer's details the forwarder of its link (or that none was found), and what this node forwards for it.
     pub(in crate::core) fn explain_circuits_of_peer(&self, detail: &mut PeerDetail) {
         let Ok(peer) = detail.peer_id.parse() else { return };
         if let Some(link) = &mut detail.link {
@@ -27,7 +27,7 @@ impl Core {
         }
     }
 
-    /// Adds to each candidate parent who forwards its link, or that nobody does.
+    /// Adds to each candidate parent the forwarder of its link, or that none was found.
     pub(in crate::core) fn explain_circuits_of_track(&self, why: &mut WhyTrack) {
         for candidate in &mut why.candidates {
             let Ok(peer) = candidate.peer.peer_id.parse() else { continue };

@@ -1,8 +1,9 @@
-//! Links between nodes that cannot dial each other. See `docs/decisions/0023-circuits.md`.
+//! Relayed links (circuits) between nodes that cannot dial each other. See `docs/decisions/0023-circuits.md`.
 //!
 //! A failed dial reaches the mesh at once, so a dead peer is suspected as without this module. Two things follow:
 //!
-//! - The suspect, if it lives, dials its accuser ([`direct`]). That suffices if connections pass in one direction.
+//! - The suspect, if it is alive, dials the node that suspects it ([`direct`]). That suffices if connections pass in one
+//!   direction.
 //! - A node that needs the link asks its linked peers for a circuit ([`search`]), and one of them forwards it ([`forward`]).
 //!
 //! Either way the state machines see an ordinary link come up.

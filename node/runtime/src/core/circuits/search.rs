@@ -36,16 +36,16 @@ const DIALS_PER_ROUND: usize = 2;
 const ROUNDS_MAX: u32 = 4;
 /// The pause between rounds: the time for a dial to fail, and for the dial-back.
 const ROUND_PAUSE: Duration = Duration::from_secs(4);
-/// For this long after a long search has failed, searches for its target have one round.
+/// For this long after a long search has failed, searches for its target are limited to one round.
 const REST: Duration = Duration::from_secs(60);
-/// Maximum number of remembered peers that are likely to reach other networks.
+/// Maximum number of remembered hubs: peers that are likely to reach other networks.
 const HUBS_MAX: usize = 4;
 
 /// The searches of this node.
 #[derive(Debug, Default)]
 pub(super) struct Searches {
     running: BTreeMap<PeerId, Search>,
-    /// The targets of failed long searches, each with the end of its [`REST`].
+    /// The targets of failed long searches, each with the end of its cooldown, [`REST`].
     resting: BTreeMap<PeerId, Instant>,
     /// The last forwarders and bootstrap nodes, newest first. They are asked first.
     hubs: VecDeque<PeerId>,
@@ -62,7 +62,7 @@ struct Search {
 }
 
 impl Searches {
-    /// Whether a search for `target` is running or has lately failed.
+    /// Whether a search for `target` is running or has recently failed.
     pub(super) fn has_sought(&self, target: &PeerId) -> bool {
         self.running.contains_key(target) || self.resting.get(target).is_some_and(|until| Instant::now() < *until)
     }
@@ -156,7 +156,7 @@ impl Core {
             peers.retain(|peer| *peer != tried);
         }
         fastrand::shuffle(&mut peers);
-        // One hub leads. The others keep their random places, so that hubs which cannot help do not take all dials.
+        // Move one hub to the front. The others keep their random order, so that unhelpful hubs do not use up all dials.
         if let Some(hub) = peers.iter().position(|peer| hubs.contains(peer)) {
             peers.swap(0, hub);
         }

@@ -1,4 +1,4 @@
-//! Nodes that keep crashing: this one, by its file `members`, and its peers, by their rows.
+//! Crash-loop detection: for this node from its file `members`, and for its peers from their rows.
 //!
 //! A supervisor restarts a node so soon that it is hardly ever seen dead.
 
@@ -18,7 +18,8 @@ const SPAN_MS: u64 = 30 * 60_000;
 const CALM_MS: u64 = 10 * 60_000;
 /// Maximum number of crashes that are remembered of one node.
 const CRASHES_MAX: usize = 32;
-/// A start takes the incarnation from the clock, in milliseconds, while refuting a suspicion adds only 1.
+/// The smallest increase of an incarnation that indicates a restart. A start takes the incarnation from the clock, in
+/// milliseconds, while refuting a suspicion adds only 1.
 const RESTART_STEP: u64 = 100;
 
 /// The recent crashes of this node and its peers. Times are Unix times in milliseconds.
@@ -29,7 +30,7 @@ pub(in crate::core) struct Crashes {
     peers: BTreeMap<PeerId, (Option<u64>, Series)>,
 }
 
-/// When a node was started after its last crashes.
+/// The times at which a node restarted after its recent crashes.
 #[derive(Debug, Default)]
 struct Series(Vec<u64>);
 

@@ -1,7 +1,8 @@
-//! Whether the node has its place in the mesh.
+//! Detects membership problems: partitions, isolation, refused nodes and duplicate identities.
 //!
-//! Machines come and go, so a lost peer is no problem while most others remain. A node is harmed only if something shows that it
-//! should reach more of its mesh than it does. The texts say what the node has observed, and leave the causes to the remedy.
+//! Machines come and go, so a lost peer is no problem while most others remain. A node reports an error only if there is evidence
+//! that it should reach more of its mesh than it does. The texts say what the node has observed, and leave the causes to the
+//! remedy.
 
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
@@ -14,7 +15,7 @@ use banyan_system::{
 pub(crate) const NOT_LISTENING: Kind = Kind::error("not_listening").after(RESTART);
 pub(crate) const CUT_OFF: Kind = Kind::error("cut_off").after(RESTART);
 pub(crate) const ALONE: Kind = Kind::warning("cut_off").after(RESTART);
-/// The deaths have taken up to 15 s to show, so this delay is less than a restart.
+/// Detecting the dead peers has already taken up to 15 s, so this delay is shorter than the time allowed for a restart.
 pub(crate) const PARTITIONED: Kind = Kind::error("partitioned").after(Duration::from_secs(10));
 pub(crate) const NEVER_JOINED: Kind = Kind::error("not_joined").after(RESTART);
 pub(crate) const NOT_REJOINED: Kind = Kind::warning("not_joined").after(RESTART);
@@ -28,7 +29,7 @@ pub(crate) const IDENTITY_COPIED: Kind = Kind::error("identity_copied");
 /// Maximum number of peers that a text names.
 pub(crate) const NAMES_MAX: usize = 5;
 
-/// What the node knows of the other nodes.
+/// The evidence about other nodes, from which the membership problems are derived.
 #[derive(Debug, Default)]
 pub(super) struct Company {
     pub(super) is_listening: bool,
@@ -49,12 +50,12 @@ pub(super) struct Company {
     pub(super) is_doubled: bool,
     /// The peers that were seen running as two processes at once.
     pub(super) twins: Vec<String>,
-    /// The labels of several running nodes, each with their short ids.
+    /// The labels that several running nodes share, each with the short ids of those nodes.
     pub(super) namesakes: Vec<(String, Vec<String>)>,
     pub(super) data_dir: Option<PathBuf>,
 }
 
-/// What shows that a node is apart from much of its mesh.
+/// Evidence that a node is partitioned from much of its mesh.
 #[derive(Debug)]
 pub(super) enum Split {
     /// These peers were lost together, and `live` others are left.
@@ -63,7 +64,8 @@ pub(super) enum Split {
     Silent { names: Vec<String>, live: usize },
     /// No bootstrap address has ever led to a member.
     NeverJoined { failure: String },
-    /// None has since the start, and most former peers have not been seen either. They may all be switched off.
+    /// No bootstrap address has led to a member since the start, and most former peers have not been seen. They may all be
+    /// switched off.
     Unseen { count: usize, failure: String },
 }
 
@@ -76,7 +78,7 @@ pub(super) struct Refused {
     pub(super) is_neighbour: bool,
 }
 
-/// What has become of the address by which a node had its last links.
+/// The state of the local network address over which a node had its last links.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Cable {
     NoCarrier(IpAddr),
@@ -85,7 +87,7 @@ pub(super) enum Cable {
     Moved(IpAddr),
 }
 
-/// What is known of why a node has no link.
+/// The possible causes of a node's isolation (having no link).
 #[derive(Debug, Default)]
 pub(super) struct Solitude {
     pub(super) cable: Option<Cable>,
@@ -93,11 +95,11 @@ pub(super) struct Solitude {
     pub(super) unreachable: Vec<Unreachable>,
     /// The port on which this node listens.
     pub(super) port: Option<u16>,
-    /// Whether the last peer has left in order.
+    /// Whether the last peer has left gracefully.
     pub(super) was_left: bool,
-    /// The peers that went last, and together.
+    /// The most recent group of peers that disappeared together.
     pub(super) vanished: Vec<String>,
-    /// Whether those are several of which some are not declared dead yet, and the node was awake when they went.
+    /// Whether that group has several peers, some not yet declared dead, and this machine was not asleep when they disappeared.
     pub(super) is_losing_several: bool,
     pub(super) bootstrap_failure: Option<String>,
     /// The number of peers that the node remembers from earlier runs.
@@ -268,7 +270,8 @@ impl Solitude {
         } else if self.was_left {
             return None;
         } else if let Some(failure) = &self.bootstrap_failure {
-            // Some machine is the first to be up in the morning. But one that has never joined was told to, and cannot.
+            // One machine must be the first to start, so being alone can be normal. But a node that has never joined is failing
+            // to do what it was configured to do.
             let has_had_peers = self.former > 0 || !self.vanished.is_empty();
             (if has_had_peers { ALONE } else { CUT_OFF }, format!("the node has no mesh: {failure}"), ASK.to_owned())
         } else if !self.vanished.is_empty() {

@@ -1,4 +1,4 @@
-//! The problems that the core task can see: with the node's place in its mesh, and with its tracks.
+//! The core task's periodic health checks (*reviews*), which find problems with the node's membership and its tracks.
 
 pub(crate) mod crashes;
 pub(crate) mod mesh;
@@ -22,10 +22,10 @@ use crashes::{CRASHING, Crashes, PEER_CRASHING};
 use mesh::{Cable, Company, Refused, Solitude, Split};
 use place::Place;
 
-/// Peers that are lost this soon after the machine has woken went while it slept, and not necessarily together.
+/// Peers that are lost this soon after the machine wakes up disappeared while it slept, and not necessarily together.
 const WAKING: Duration = Duration::from_secs(30);
 
-/// What the reviews remember.
+/// The state that is kept between reviews.
 #[derive(Debug)]
 pub(super) struct Evidence {
     place: Place,
@@ -120,7 +120,7 @@ impl Core {
         name.label.or_else(last_label).unwrap_or(name.peer_id)
     }
 
-    /// Whether `peer` was stopped in order or is forgotten, and is not back.
+    /// Whether `peer` was shut down gracefully or is forgotten, and is not back.
     pub(super) fn has_left(&self, peer: &PeerId) -> bool {
         match self.mesh.table().status(peer) {
             Some(status) => self.mesh.membership(peer, status) == PeerStatus::Left,
@@ -174,7 +174,7 @@ impl Core {
         }
     }
 
-    /// What shows that the node is apart from much of its mesh.
+    /// The evidence, if any, that the node is partitioned from much of its mesh.
     fn split(&mut self, now: Instant) -> Option<Split> {
         let is_alive = |status, peer| status == PeerStatus::Alive && peer != self.mesh.me();
         let live = self.mesh.table().iter().filter(|(status, row)| is_alive(*status, row.peer)).count();
@@ -207,7 +207,7 @@ impl Core {
         }
     }
 
-    /// What is known of why the node has no link. `None` if it has one, or is set to keep none.
+    /// The possible causes of the node's isolation. `None` if it has a link, or is configured to keep none.
     fn solitude(&self, is_excused: bool) -> Option<Solitude> {
         if !self.links.is_empty() || self.mesh.config().connector.max_links == 0 {
             return None;
@@ -232,13 +232,13 @@ impl Core {
         })
     }
 
-    /// What has become of the address by which the node had its last links, if it cannot be used.
+    /// The state of the local address over which the node had its last links, if that address is unusable.
     fn cable(&self) -> Option<Cable> {
         let ip = *self.evidence.place.ips().first()?;
         if self.evidence.place.has_moved() {
             return Some(Cable::Moved(ip));
         }
-        // A machine may be started before its network is up, or anywhere.
+        // A machine may start before its network is up, or in a different network.
         if self.mesh.table().iter().all(|(_, row)| row.peer == self.mesh.me()) && self.roster.last_gone().0.is_empty() {
             return None;
         }

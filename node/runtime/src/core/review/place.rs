@@ -1,12 +1,12 @@
-//! Whether the machine is still in the network in which it had its links.
+//! Detects roaming: whether the machine is still in the network in which it had its links.
 
 use std::{
     net::IpAddr,
     time::{Duration, Instant},
 };
 
-/// After a move, the node takes its new network for its place only after this time. Until then it is still losing the peers of
-/// the old one.
+/// After a move, the node adopts the new network as its own only after this time. Until then it is still losing the peers of the
+/// old one.
 const SETTLING: Duration = Duration::from_secs(60);
 /// Maximum number of addresses that are remembered.
 const IPS_MAX: usize = 16;
@@ -14,7 +14,7 @@ const IPS_MAX: usize = 16;
 /// The addresses with which the node had its last links to other machines.
 #[derive(Debug)]
 pub(in crate::core) struct Place {
-    /// The one that it has used comes first.
+    /// The address that was in use comes first.
     ips: Vec<IpAddr>,
     /// When that address was found to be replaced by a new one.
     moved: Option<Instant>,
@@ -34,8 +34,8 @@ impl Place {
         self.moved.is_some()
     }
 
-    /// Takes the node's present `ips`, and whether it has a link to another machine. Returns whether the place has changed.
-    /// `main` finds the address in use, which is too costly for every call.
+    /// Records the node's current `ips`, and whether it has a link to another machine. Returns whether the remembered addresses
+    /// have changed. `main` finds the address in use, which is too costly for every call.
     pub(super) fn observe(
         &mut self,
         now: Instant,

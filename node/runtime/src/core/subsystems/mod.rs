@@ -84,12 +84,12 @@ impl Subsystems {
         self.sessions.is_needed(peer)
     }
 
-    /// Whether the machine has slept until less than `time` ago. Topics watch for that.
+    /// Whether the machine woke from sleep less than `time` ago. The topics subsystem detects that.
     pub(super) fn has_woken_within(&self, time: std::time::Duration) -> bool {
         self.topics.hub.has_woken_within(time)
     }
 
-    /// Passes on that the node's only bootstrap address is its own.
+    /// Tells the subsystems that the node's only bootstrap address is its own.
     pub(super) fn note_own_bootstrap(&self) {
         self.topics.hub.with(|topics, _| topics.note_own_bootstrap());
     }

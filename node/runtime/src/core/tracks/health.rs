@@ -1,7 +1,7 @@
-//! The problems of the node's tracks.
+//! Health checks for the node's tracks.
 //!
 //! A subscriber may wait for ever: for a first publication, after an end or a pause, or while the publisher's node is stopped.
-//! Harm is a publication that has broken off or does not arrive, objects that are missing, and a reader that stands still.
+//! The errors are a publication that is interrupted or does not arrive, missing objects, and a stalled reader.
 
 use std::time::{Duration, Instant};
 
@@ -19,14 +19,15 @@ use banyan_tree::State;
 use super::LocalTrack;
 use crate::core::{Core, readiness::TrackFault};
 
-/// A supervisor restarts a publisher sooner. The death of its node has taken some seconds to show, so this is less than a restart.
+/// A supervisor restarts a publisher within this delay. It is shorter than the time allowed for a restart, because detecting the
+/// death of the publisher's node has already taken some seconds.
 pub(crate) const PUBLISHER_LOST: Kind = Kind::error("publisher_lost").after(Duration::from_secs(10)).remote();
 pub(crate) const NOT_FED: Kind = Kind::error("not_fed").after(RESTART).remote();
 pub(crate) const FOLLOWER_WAITS: Kind = Kind::warning("follower_waits").after(RESTART).remote();
 pub(crate) const OBJECTS_MISSING: Kind = Kind::loss("objects_missing");
 pub(crate) const SKIPPING: Kind = Kind::error("skipping");
 pub(crate) const TOO_MUCH: Kind = Kind::error("too_much");
-/// With the 3 s that a holdup takes to be found, these two leave 20 s to act before a reader is cut off.
+/// Detecting a blocked publisher takes 3 s. With these two delays, that leaves 20 s to act before a reader is disconnected.
 pub(crate) const HELD_UP: Kind = Kind::error("held_up").after(Duration::from_secs(5)).remote();
 pub(crate) const READER_STALLED: Kind = Kind::error("reader_stalled").after(Duration::from_secs(8));
 pub(crate) const SLOWED_DOWN: Kind = Kind::warning("held_up").after(RESTART);
@@ -36,14 +37,15 @@ const SKIPPING_FOR: Duration = Duration::from_secs(20);
 /// The mesh repeats its report of an overload every 30 s, for as long as that lasts.
 const OVERLOAD_FOR: Duration = Duration::from_secs(35);
 
-/// What the reviews of a track remember.
+/// The state that is kept between the health checks of a track.
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// The origin of the last publication that this node was fed.
+    /// The origin of the last publication that this node received.
     origin: Option<PeerId>,
     /// The time of the last gap, and the objects that were missed since the last quiet spell.
     missed: Option<(Instant, u64)>,
-    /// Whether those objects were of a live track that is not kept, where the newest matter and a gap passes.
+    /// Whether those objects belong to a live track without retention, where only the newest objects matter and a gap is
+    /// temporary.
     is_skipping: bool,
     overload: Option<(Instant, Report)>,
     /// `(consumed, earlier)` of the slowest reader at the last review, if objects waited for it.
@@ -51,7 +53,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// The objects that were missed lately.
+    /// The number of objects that were missed recently.
     pub(super) fn missed(&self, now: Instant) -> u64 {
         match self.missed {
             Some((at, objects)) if now < at + SKIPPING_FOR => objects,
@@ -68,7 +70,7 @@ impl LocalTrack {
         track.mode() == Mode::Reliable || track.keep().is_some()
     }
 
-    /// The end of an interrupted publication. Its last id is the mark of the interruption, and no object.
+    /// The end of an interrupted publication. Its last id marks the interruption, and is not an object.
     fn marked_end(&self) -> Option<u64> {
         let line = self.shared.line()?;
         let track = line.lock();
@@ -117,7 +119,7 @@ impl Core {
             return;
         }
         let is_skipping = !local.wants_every_object();
-        // A machine that has slept goes on with the newest objects, as a live track should. It is back like after a restart.
+        // After sleep, a live track is expected to skip to the newest objects, just as after a restart.
         if is_skipping && self.subsystems.has_woken_within(RESTART) {
             return;
         }
@@ -162,10 +164,10 @@ impl Core {
         self.problems.replace_all(&kinds, found);
     }
 
-    /// The problems of the tracks that have a subscriber here, and do not come in.
+    /// The problems of the tracks that have a local subscriber but are not being received.
     fn supply_problems(&mut self) -> Vec<(Kind, Report)> {
         let mut found = Vec::new();
-        // That takes a walk through all rows.
+        // Return early if possible: the check below scans all rows.
         if self.tracks.iter().all(|(track, local)| self.is_plainly_supplied(track, local)) {
             return found;
         }
@@ -179,7 +181,7 @@ impl Core {
             let kind = match fault {
                 TrackFault::Unpublished | TrackFault::Ended => continue,
                 TrackFault::OriginGone if local.health.origin.is_some_and(|origin| self.has_left(&origin)) => continue,
-                // Only a position tells of that publication, and not how it has ended.
+                // That publication is known only from a saved position, which does not say how it ended.
                 TrackFault::OriginGone if local.shared.line().is_none() => FOLLOWER_WAITS,
                 TrackFault::OriginGone => PUBLISHER_LOST,
                 TrackFault::AwaitsHolder => FOLLOWER_WAITS,
@@ -222,7 +224,7 @@ fn skipping(track: &TrackName, objects: u64) -> Report {
     )
 }
 
-/// The problem of a publisher that waits for `holders`. To wait for a slow reader is what a reliable track is for.
+/// The problem of a publisher that is blocked by `holders`. Waiting for a slow reader is normal on a reliable track.
 fn holdup(track: &TrackName, holders: &[MemberLag]) -> Option<(Kind, Report)> {
     let worst = holders.iter().find(|holder| holder.state != LagState::Slow).or(holders.first())?;
     let kind = if worst.state == LagState::Slow { SLOWED_DOWN } else { HELD_UP };

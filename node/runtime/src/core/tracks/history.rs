@@ -1,4 +1,5 @@
-//! The history of the node's tracks: drives each track's [`Replica`], serves fetches, and reports missing objects.
+//! The history (retained objects) of the node's tracks: drives each track's [`Replica`], serves fetches, and reports missing
+//! objects.
 
 use std::{
     sync::Arc,
@@ -26,10 +27,10 @@ use crate::{
 /// Maximum number of fetches that this node serves on a track: in total, and to one peer. A refused peer tries again.
 const LENDINGS_MAX: usize = 64;
 const LENDINGS_OF_PEER_MAX: usize = 2;
-/// The least time between two reports of a track's missing objects. A slow subscriber may skip at every read.
+/// The minimum time between two reports of a track's missing objects. A slow subscriber may skip at every read.
 const LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The history of one track, and the tasks that move it.
+/// The history of one track, and the tasks that transfer it.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) replica: Replica,
@@ -101,7 +102,7 @@ impl Core {
         self.leave_if_handed_over();
     }
 
-    /// Begins to look for an heir of each track's kept objects, because the node stops.
+    /// Starts looking for a peer (an heir) to take over each track's kept objects, because the node is stopping.
     pub(in crate::core) fn begin_history_handovers(&mut self) {
         let now = Instant::now();
         for (track, local) in &mut self.tracks {

@@ -1,4 +1,4 @@
-//! This node's own progress in its tracks, and the members that hold up its publications.
+//! Lag measurement: this node's own progress in its tracks, and the members that hold up its publications.
 
 use std::time::{Duration, Instant};
 

@@ -117,7 +117,7 @@ impl Core {
         if self.tracks.len() * bytes_max <= RINGS_BYTES_MAX {
             self.shares = Shares::default();
         } else {
-            // What a kept track has beyond one ring is history, which has a share of its own.
+            // Memory that a kept track uses beyond one ring is history, which has a separate budget.
             let held =
                 |local: &LocalTrack| Holding { bytes: local.memory.bytes.min(bytes_max), live: local.memory.is_live };
             let holdings: Vec<Holding> = self.tracks.values().map(held).collect();
@@ -216,7 +216,7 @@ impl Core {
                 }
             }
         }
-        // Claims lapse only now, because the origin may just have begun to wait for the silent children.
+        // Expire claims only at this point, because the origin may just have begun to wait for the silent children.
         for ((child, _), feeding) in &local.feeds {
             let silence = self.mesh.links().link(child).and_then(|link| link.unanswered_for(now));
             feeding.set_lapsed(silence.is_some_and(|silence| silence >= self.track_config.hold));
@@ -255,7 +255,7 @@ impl Core {
         }
     }
 
-    /// Holds all rings of `track` to the track's share of the memory, and notes what they take.
+    /// Limits all rings of `track` to the track's share of the memory, and records their usage.
     fn limit_memory(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         let share = self.shares.of(local.memory.is_live).min(self.track_config.ring.bytes_max);
@@ -309,7 +309,8 @@ impl Core {
         };
         // Trees follow the greatest epoch, so an ended publication would hide a later one with a smaller epoch.
         let is_served = local.ended.is_some_and(|at| now.saturating_duration_since(at) >= REPUBLISH_WAIT_MAX);
-        // Followers do not go back, so a publication that was resumed too late is over, even if the later one has ended.
+        // Durable subscribers never return to an earlier epoch, so a publication that was resumed too late is over, even if the
+        // later one has ended.
         let is_outdated = local.ended.is_none() && local.shared.lock().epochs.has_successor();
         let must_yield =
             is_outdated || self.mesh.is_overtaken(track) || is_served && self.mesh.other_origin(track).is_some();
@@ -380,7 +381,7 @@ impl Core {
         let done = if local.published.is_some() {
             local.ended.is_some_and(|at| now.saturating_duration_since(at) >= local.served_for) && !fed
         } else if self.mesh.is_volunteer(track) {
-            // The tree itself decides when a volunteer is no longer needed.
+            // The tree itself decides when a volunteer (a relay without subscribers) is no longer needed.
             false
         } else if !local.is_needed(now, &self.mesh) {
             let since = *local.unused_since.get_or_insert(now);
@@ -419,7 +420,7 @@ impl Core {
             self.local_track(track).leaving = false;
         } else if let Some(local) = self.tracks.remove(track) {
             local.shared.close(End::Shutdown);
-            // Without tracks there is no periodic work that would end the problems of this one's followers.
+            // Without tracks there is no periodic work that would clear the problems of this track's durable subscribers.
             if self.tracks.is_empty() {
                 self.judge_followers(Instant::now(), true);
             }
@@ -428,7 +429,7 @@ impl Core {
 }
 
 impl LocalTrack {
-    /// This node's publication, the first time that it is found to have ended.
+    /// Returns this node's publication once, when it is first found to have ended.
     fn take_end(&mut self, now: Instant) -> Option<&Arc<Line>> {
         let line = self.published.as_ref()?;
         if self.ended.is_some() || line.lock().end().is_none() {

@@ -61,7 +61,7 @@ const ENDED_LINGER: Duration = Duration::from_secs(60);
 /// the child.
 pub(super) type StreamKey = (PeerId, u64);
 
-/// A track that this node publishes, follows or relays.
+/// A track that this node publishes, subscribes to or relays.
 #[derive(Debug)]
 pub(super) struct LocalTrack {
     shared: Arc<SharedTrack>,
@@ -71,11 +71,11 @@ pub(super) struct LocalTrack {
     ended: Option<Instant>,
     /// When this node resumed its publication; `None` if the publication began here.
     resumed: Option<Instant>,
-    /// Whether the publisher goes on at the next node.
+    /// Whether the publisher resumes the publication after a restart of this node.
     is_resumable: bool,
-    /// When a publisher with a store was found to have gone.
+    /// When a publisher with a store was found to have disconnected.
     detached: Option<Instant>,
-    /// The number of objects in that store, as a publisher has told it that stops in order; otherwise 0.
+    /// The number of objects in that store, as reported by a publisher that stopped gracefully; otherwise 0.
     stored_objects: u64,
     /// How long the publication is served after its end.
     served_for: Duration,
@@ -84,7 +84,7 @@ pub(super) struct LocalTrack {
     /// `(due, backoff)`: the time of the next search for a node that has the newest object, and the pause after that
     /// search. `None` unless a subscriber waits for that object.
     newest_search: Option<(Instant, Backoff)>,
-    /// Which followers have lost their parent, and how long the origin waits for them.
+    /// Which subscribers have lost their parent, and how long the origin waits for them.
     orphan_watch: Whereabouts,
     lag: lag::TrackLag,
     health: health::Health,
@@ -100,7 +100,8 @@ pub(super) struct LocalTrack {
     sampled: (u64, u64, Duration),
     /// Streams of children that the tree has not yet accepted or rejected.
     waiting: BTreeMap<StreamKey, (Stream, Opening)>,
-    /// `(epoch, id of the ring's oldest object, id of its next object, whether the newest is partial)`, as last reported to the tree.
+    /// `(epoch, id of the ring's oldest object, id of its next object, whether the newest is partial)`, as last reported to the
+    /// tree.
     reported_bounds: (u64, u64, u64, bool),
     /// When the last local subscriber left.
     unused_since: Option<Instant>,
@@ -182,8 +183,8 @@ impl LocalTrack {
         self.history.replica.is_needed(now, mesh, &self.shared.name, &self.shared.lock().epochs)
     }
 
-    /// Whether this node knows that the track has had an origin. A restarted node has no ring, and knows that only from a
-    /// follower's position.
+    /// Whether this node knows that the track has had an origin. A restarted node has no ring, and knows that only from a durable
+    /// subscriber's position.
     fn expects_origin(&self, now: Instant) -> bool {
         let state = self.shared.lock();
         let is_overdue = now >= self.joined + YOUNG && state.epochs.is_object_awaited();
@@ -192,7 +193,7 @@ impl LocalTrack {
 
     /// Makes `line` this node's publication.
     fn set_published(&mut self, line: &Arc<Line>, resumed: Option<Instant>, is_resumable: bool) {
-        // A kept size does not expire, so such a publication is served until the next one.
+        // Retention by size has no time limit, so such a publication is served until the next one.
         let kept_for = line.lock().keep().map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
         self.published = Some(Arc::clone(line));
         self.resumed = resumed;
@@ -204,7 +205,7 @@ impl LocalTrack {
         self.leaving = false;
     }
 
-    /// Keeps this node a member for what it holds now. Call it when the node stops being the origin.
+    /// Keeps this node a member of the track, to serve the objects that it holds. Call it when the node stops being the origin.
     fn take_charge(&mut self, now: Instant) {
         self.history.replica.take_charge(now, &self.shared.lock().epochs);
     }
@@ -276,7 +277,7 @@ impl Core {
         }
         let now = Instant::now();
         let Publishing { terms, keep, is_resumable, resumption } = publishing;
-        // The store has gone back, although this node has not.
+        // The publisher's store was rolled back, although this node was not.
         if let Some(resumed) = resumption.as_ref().filter(|resumed| resumed.track.is_stored())
             && self.followers.is_any_beyond(&track, Position::new(resumed.epoch, resumed.track.newest()))
         {
@@ -324,7 +325,7 @@ impl Core {
         self.publications.begin(now, &track, &shared, epoch, age.unwrap_or_default());
         let local = self.local_track(&track);
         if let Some(retained) = retained {
-            // A follower that was away learns from it how the former publication ended.
+            // A durable subscriber that was away learns from this how the former publication ended.
             local.shared.lock().epochs.remember(retained);
         }
         match age {
@@ -448,7 +449,7 @@ impl Core {
         self.tracks.get(track).is_some_and(|local| local.shared.lock().origin_lost)
     }
 
-    /// Whether a follower of `track` waits for a member that is out of reach.
+    /// Whether a durable subscriber of `track` waits for a member that is unreachable.
     pub(super) fn awaits_holder(&self, track: &TrackName) -> bool {
         self.tracks.get(track).is_some_and(|local| local.shared.lock().epochs.awaits_holder())
     }

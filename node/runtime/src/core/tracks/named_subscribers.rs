@@ -1,6 +1,7 @@
-//! The named subscribers of this node's publications: their file, their lag, and the problems that they cause.
+//! The origin's record of named durable subscribers, like a broker's consumer offsets: their file, their lag, and their problems.
 //!
-//! A publication with a store is not over when its publisher stops, so it is judged until somebody publishes the track again.
+//! A publication with a store is not over when its publisher stops, so its subscribers are checked until somebody publishes the
+//! track again.
 
 use std::{
     collections::BTreeMap,
@@ -23,19 +24,19 @@ use banyan_system::{
 
 use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
 
-/// A durable subscriber that returns, or comes for the oldest objects, is far behind for a moment.
+/// A grace period: a durable subscriber that returns, or starts at the oldest objects, is briefly far behind.
 const CATCHING_UP: Duration = Duration::from_secs(5);
 pub(crate) const FOLLOWER_AWAY: Kind = Kind::warning("follower_away").after(CATCHING_UP).remote();
 pub(crate) const FOLLOWER_BEHIND: Kind = Kind::error("follower_behind").after(CATCHING_UP);
 
-/// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A
+/// An absence of this length is an error if the objects wait in the publisher's store: it is unknown when the store drops them. A
 /// machine reboots in less.
 const STORE_PATIENCE: Duration = Duration::from_secs(300);
-/// The intervals at which the durable subscribers are judged, and at which new positions are written. A new name, or a durable subscriber's
-/// first digest of a publication, is written at once.
+/// The intervals at which the durable subscribers are checked, and at which new positions are written. A new name, or a durable
+/// subscriber's first digest of a publication, is written at once.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Bound of the file, in bytes. The largest valid file has 3 MiB.
+/// Maximum size of the file, in bytes. The largest valid file has 3 MiB.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum number of tracks that a problem names.
 const TRACKS_NAMED_MAX: usize = 4;
@@ -55,7 +56,7 @@ pub(super) struct Stop {
 #[derive(Debug)]
 pub(in crate::core) struct Followers {
     named: NamedSubscribers,
-    /// As of the last judgement.
+    /// The absent subscribers as of the last check.
     absent: AbsentSubscribers,
     stops: BTreeMap<TrackName, Stop>,
     file: Option<StateFile>,
@@ -65,7 +66,7 @@ pub(in crate::core) struct Followers {
     judge_at: Instant,
     /// The names whose problem the user has dismissed, and which are to be dropped.
     dismissed: Arc<Mutex<Vec<Label>>>,
-    /// The labels of the nodes that were forgotten since the last judgement. A durable subscriber is named after its node by default.
+    /// The labels of the nodes that were forgotten since the last check. A durable subscriber is named after its node by default.
     forgotten: Vec<Label>,
 }
 
@@ -97,7 +98,8 @@ impl Followers {
         }
     }
 
-    /// Has the durable subscriber dropped that is named after a forgotten node, unless another node has taken over the `label`.
+    /// Schedules the removal of the durable subscriber that is named after a forgotten node, unless another node now has the
+    /// `label`.
     pub(in crate::core) fn on_node_forgotten(&mut self, label: Label) {
         if self.named.contains(&label) && !self.forgotten.contains(&label) {
             self.forgotten.push(label);
@@ -110,7 +112,7 @@ impl Followers {
         }
     }
 
-    /// How far the durable subscribers of `line` have come, and those that are expected to follow it.
+    /// The progress of the durable subscribers of `line`, including those that are expected to read it.
     fn reached(&self, now: Instant, track: &TrackName, line: &Line) -> Vec<Reached> {
         let mut reached = self.named.reached(now, track, line.epoch);
         if line.lock().is_stored() {
@@ -119,7 +121,7 @@ impl Followers {
         reached
     }
 
-    /// Tells the publication `line` which durable subscriber it must wait for.
+    /// Tells the publication `line` which durable subscribers it must wait for.
     fn set_needed(&self, now: Instant, track: &TrackName, line: &Line) {
         let mut ring = line.lock();
         let needed = if ring.has_store() {
@@ -140,7 +142,8 @@ impl Followers {
         self.named.confirmed(track, epoch)
     }
 
-    /// Writes the last positions. A fork is repeated from them, and snapshots are often taken of a stopped machine.
+    /// Writes the last positions. After a fork, lines are published again from these positions, and disk snapshots are often
+    /// taken of a stopped machine.
     pub(in crate::core) async fn save_at_shutdown(&mut self) {
         self.finish_saving().await;
         if let Some(due) = self.save_at {
@@ -189,7 +192,7 @@ impl Followers {
 }
 
 impl Core {
-    /// Enters the reports that have reached this node for `track`, and lets its publisher go on as far as they permit.
+    /// Records the progress reports that have arrived for `track`, and lets its publisher advance as far as they permit.
     pub(super) fn take_reports(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         let reports = local.history.replica.take_reports();
@@ -251,7 +254,8 @@ impl Core {
                 }
             }
         }
-        // A durable subscriber is named after its node by default. One that was stopped in order is missed only when it is about to lose.
+        // A durable subscriber is named after its node by default. If that node left gracefully, the subscriber is reported only
+        // when it is about to lose objects.
         away.retain(|name, _| !behind.contains_key(name) && !self.roster.has_label_left(name.as_str()));
         let mut left = self.followers.left_behind(now);
         left.retain(|name, _| !away.contains_key(name) && !behind.contains_key(name));
@@ -264,8 +268,8 @@ impl Core {
         self.problems.replace(FOLLOWER_BEHIND, behind);
     }
 
-    /// Lets the publication `epoch` rest, whose store has `objects`. Returns what the named subscribers lack of them; `None` if
-    /// this node has no such publication.
+    /// Pauses the publication `epoch`, whose store has `objects`. Returns what the named subscribers lack of them; `None` if this
+    /// node has no such publication.
     pub(in crate::core) fn pause_stored(&mut self, track: &TrackName, epoch: u64, objects: u64) -> Option<Lag> {
         let now = Instant::now();
         let local = self.tracks.get_mut(track)?;
@@ -309,7 +313,7 @@ enum SubscriberHealth {
     Behind,
 }
 
-/// Judges a durable subscriber that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
+/// Assesses a durable subscriber that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
 fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> SubscriberHealth {
     let track = line.lock();
     if track.keep().is_none() || next >= track.newest() && !line.is_unread() {

@@ -1,4 +1,4 @@
-//! The newest object of a track outlasts its publication, as a retained message of MQTT does.
+//! A last-value cache: the newest object of a track outlasts its publication, like a retained message in MQTT.
 //!
 //! After a minute, an ended publication is withdrawn. It then costs the mesh nothing, and later subscribers wait for the
 //! next publication. The origin keeps the newest object. If a subscriber wants that object, its node sends an inquiry to

@@ -15,8 +15,8 @@ use super::{Core, LocalTrack, idle::MANY_TRACKS};
 const IDLE_SAMPLE_TIME: Duration = Duration::from_millis(2_500);
 /// Interval between samples while the mesh is large, all tracks have a low rate, and no connection is blocked.
 const SLOW_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between samples grows by [`SAMPLE_EVERY`] for each so many tracks in a sample, but only twice. The mesh would take
-/// a longer interval for a pause of this node.
+/// The interval between samples grows by [`SAMPLE_EVERY`] for every this many tracks in a sample, but at most twice. The mesh
+/// would mistake a longer interval for a pause of this node.
 const TRACKS_PER_INTERVAL: usize = 200;
 
 impl Core {
@@ -32,12 +32,12 @@ impl Core {
         }
     }
 
-    /// The least time between two samples. It is zero unless they have hundreds of tracks.
+    /// The minimum time between two samples. It is zero unless a sample has hundreds of tracks.
     fn sample_pause(&self) -> Duration {
         SAMPLE_EVERY * (self.sampled_tracks / TRACKS_PER_INTERVAL).min(2) as u32
     }
 
-    /// Before a peer's request for `track` is judged: samples the objects that the mesh has not been told of.
+    /// Samples the objects that the mesh has not been told of. Called before the mesh decides on a peer's request for `track`.
     pub(in crate::core) fn weigh(&mut self, track: &TrackName) {
         if self.traffic_sampled.elapsed() < self.sample_pause() {
             return;
@@ -116,7 +116,7 @@ impl LocalTrack {
             Some(Flow { child: *child, bytes, behind, reach })
         });
         let mut flows: Vec<Flow> = flows.collect();
-        // Each reader of a log takes it at its own pace. Fitting the tree to a rate would put one below another.
+        // Each subscriber reads a log at its own pace. Fitting the tree to a rate would attach one subscriber below another.
         if is_served {
             (arrived, held) = (0, Duration::ZERO);
             flows.iter_mut().for_each(|flow| flow.behind = Duration::ZERO);

@@ -1,4 +1,4 @@
-//! The evidence for a trial, in which a second parent shows whether the first withholds objects.
+//! Collects the evidence for a *trial*: pulling from a second parent (the rival) to test whether the first withholds objects.
 //!
 //! A parent whose data connection was lost in a firewall looks the same as one that withholds, since its link still
 //! answers. So the tree hears of the second parent's objects only after a round trip on that connection. If the round

@@ -1,4 +1,4 @@
-//! The problems of the node's machine: its disks, its state files and its open files.
+//! Health checks of the node's machine: its disks, its state files and its open files.
 
 use std::{
     net::UdpSocket,
@@ -54,16 +54,16 @@ const EMFILE: i32 = 24;
 const FREE_BYTES_LOW: u64 = 1 << 30;
 const FREE_BYTES_FULL: u64 = 16 << 20;
 
-/// Looks at the machine of one node.
+/// Checks the machine of one node.
 #[derive(Debug)]
 pub(crate) struct Machine {
     data_dir: Option<PathBuf>,
     problems: Problems,
-    /// Held during a review, so that an older look does not overwrite a newer one.
+    /// Held during a review, so that an older result does not overwrite a newer one.
     turn: Mutex<()>,
 }
 
-/// What a review has found.
+/// The results of a review.
 #[derive(Default)]
 struct Look {
     problems: Vec<(Kind, Report)>,
@@ -75,7 +75,7 @@ impl Machine {
         Self { data_dir, problems, turn: Mutex::new(()) }
     }
 
-    /// Raises and clears the machine's problems, given the library's `folders`. Returns what is well. It blocks.
+    /// Raises and clears the machine's problems, given the library's `folders`. Returns the checks that passed. It blocks.
     pub(super) fn review(&self, folders: &[(PathBuf, FolderState)]) -> Vec<Finding> {
         let _turn = lock(&self.turn);
         let mut look = Look::default();
@@ -114,7 +114,7 @@ impl Look {
         let limit = process::open_files_max();
         let open = match process::open_files() {
             Some(open) => open as u64,
-            // Counting the files takes a file.
+            // Counting the open files needs a file descriptor itself.
             None if is_out_of_files() => limit.unwrap_or_default(),
             None => 0,
         };
@@ -179,7 +179,7 @@ fn lost_file(loss: &Loss) -> (Kind, Report) {
     (kind, Report::new(path.display(), text, remedy))
 }
 
-/// What the loss of the state file at `path`, or of the one whose copy that is, means. `None` if it costs nothing.
+/// The consequence of losing the state file at `path`, or the file that `path` is a copy of. `None` if the loss is harmless.
 fn meaning(path: &Path) -> Option<&'static str> {
     let file = path.file_name()?.to_str()?;
     let folder = path.parent()?.file_name().and_then(|name| name.to_str()).filter(|name| STATE_FOLDERS.contains(name));

@@ -1,4 +1,4 @@
-//! The node's reviews of itself, which keep its list of problems current, and that list as the findings of `banyan doctor`.
+//! The node's periodic health checks (*reviews*), which keep its list of problems current, and the findings of `banyan doctor`.
 //!
 //! | review | of | runs |
 //! |---|---|---|
@@ -32,7 +32,7 @@ pub(crate) use machine::Machine;
 
 const MESH_INTERVAL: Duration = Duration::from_secs(2);
 const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
-/// With the 8 s that probes may take, a repair shows within 30 s.
+/// Probes take up to 8 s, so with this interval a fixed problem clears within 30 s.
 const PROBES_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The checks in their order, each with the kinds that it shows. Scripts select findings by these names. Any other kind is a
@@ -87,7 +87,7 @@ const CHECKS: [(&str, &[Kind]); 12] = [
 impl Node {
     /// Checks this node and its view of the mesh, asking a few peers. Takes up to 3 s, or 8 s if a peer does not answer.
     ///
-    /// Known harm is a finding of [`Level::Fail`], and mere doubt one of [`Level::Warn`].
+    /// An error is a finding of [`Level::Fail`], and a warning is one of [`Level::Warn`].
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
@@ -119,7 +119,7 @@ impl Node {
     /// Starts the reviews, which end with the node.
     pub(super) fn start_watch(&self) {
         let node = self.downgrade();
-        // Side by side, so that a disk which hangs does not hide a cut.
+        // Run concurrently, so that a hanging disk does not hide a network partition.
         let watch = async move { tokio::join!(watch_mesh(&node), watch_machine(&node), watch_probes(&node)) };
         banyan_system::spawn(self.topics.stopped.clone().run_until_cancelled_owned(watch));
     }
@@ -183,7 +183,7 @@ fn listed(problem: Problem) -> Finding {
     Finding::new(check.map_or(problem.kind.as_str(), |(check, _)| *check), level, problem.text, problem.remedy)
 }
 
-/// What is too young for the list, or was dismissed, is no alarm. But neither has its check passed.
+/// The finding for a problem that is too recent to be listed, or was dismissed. It is neither an alarm nor a pass.
 fn unlisted(problem: Problem) -> Finding {
     Finding { level: Level::Skipped, ..listed(problem) }
 }

@@ -1,4 +1,4 @@
-//! The problems that only questions to peers can show: clocks, versions, large packets, and members that lose objects.
+//! Health checks that query peers: clock offsets, versions, the path MTU, and members that lose objects.
 
 use banyan_proto::views::{
     checkup::{Finding, Level},
@@ -45,7 +45,7 @@ const CLOCK_OFF_MS: f64 = 2_000.0;
 type Checked = Result<Finding, (Kind, Report)>;
 
 impl Node {
-    /// Asks a few peers, and raises and clears the problems that their answers show. Returns what is well.
+    /// Asks a few peers, and raises and clears the problems that their answers show. Returns the checks that passed.
     pub(super) async fn review_by_probes(&self) -> Result<Vec<Finding>, NodeError> {
         let facts = self.facts().await?;
         let asked = facts.linked.iter().take(PROBED_PEERS_MAX).enumerate();
@@ -98,7 +98,7 @@ impl Node {
         let mut found = Vec::new();
         // An error means that the track has gone meanwhile.
         for lag in join_all(tracks.iter().take(PUBLICATIONS_MAX).map(|track| self.lag(track))).await.iter().flatten() {
-            // This node's own losses, and the members that hold it up, are listed without any question.
+            // This node's own losses, and the members that hold it up, are listed without a query.
             let others = lag.members.iter().filter(|member| member.peer_id != me && !member.holds_up);
             let mut losers = others.filter(|member| matches!(member.state, LagState::Losing | LagState::Starved));
             let Some(first) = losers.next() else { continue };

@@ -1,4 +1,4 @@
-//! Finding the files of which only the first line is known, and which have lost their inodes.
+//! Matches journal entries to files when only their first line is known and their inode has changed.
 //!
 //! That line may be a header that all files of the log have, so the content cannot tell these files apart. Two other facts can.
 //! Compressors and backups keep a file's modification time. And rotation keeps the order of the files: it deletes the oldest
@@ -9,7 +9,7 @@ use std::io;
 use super::{Rank, Survey};
 use crate::logfile::{File, Folder, journal::Role};
 
-/// A free candidate that begins with an entry's line.
+/// An unmatched file that begins with an entry's first line.
 #[derive(Debug, Clone, Copy)]
 struct Lookalike {
     at: usize,

@@ -1,4 +1,4 @@
-//! Finding the file of each entry: by its inode, or else by its content.
+//! Matches each journal entry to its file: by inode, or else by content.
 
 use std::{cmp::Reverse, io};
 
@@ -46,7 +46,8 @@ impl<D: Folder> Survey<'_, D> {
     /// Finds the files whose content has moved to another inode. With `only_rotated`, looks at names that rotation gives.
     pub(super) fn match_by_content(&mut self, only_rotated: bool) -> io::Result<()> {
         let mut lost: Vec<usize> = (0..self.journal.files.len()).filter(|index| !self.is_found(*index)).collect();
-        // Of files with equal headers, the one of which most is known chooses first. A copy keeps a name that is no rotation's.
+        // Among entries with equal headers, the one with the most known content is matched first. A copy keeps a name that
+        // rotation does not produce.
         sort::by_cached_key(&mut lost, |index| {
             let known = &self.journal.files[*index];
             ((known.role == Role::Copy) == only_rotated, Reverse(known.length()), *index)
@@ -109,7 +110,7 @@ impl<D: Folder> Survey<'_, D> {
     /// Whether the candidate has the sample of a file that is not read, and no more if the sample is the whole file.
     fn has_sample(&self, at: usize, known: &Known) -> io::Result<bool> {
         let Some(mut file) = self.open(at)? else { return Ok(false) };
-        // A copy that still grows is judged anew, and so is another program's log.
+        // A copy that still grows is classified again, and so is another program's log.
         let may_go_on = known.sample.end() == SAMPLE_BYTES;
         Ok(known.is_in(&mut file) && (may_go_on || file.read_at(known.sample.end(), 1)?.is_empty()))
     }

@@ -1,4 +1,4 @@
-//! Finding out which file on the disk is which file of the [`Journal`], and which files are new.
+//! Rotation detection: a scan (*survey*) that matches the files on disk to the entries of the [`Journal`], and finds new files.
 //!
 //! A file is recognised by its inode together with its content, or by its content alone once it was copied or compressed.
 //! Each entry gets at most one file, so equal headers cannot make a new file pass for one that was read.
@@ -20,9 +20,9 @@ use super::{
     rotated::{self, Rotated},
 };
 
-/// A new file is known by its content up to this offset, so that it need not be decompressed to its end.
+/// A new file is identified by its content up to this offset, so that it need not be decompressed to its end.
 const SAMPLE_BYTES: u64 = 64 * 1024;
-/// Maximum number of places, and of shapes, that are remembered.
+/// Maximum number of log locations, and of file name patterns, that are remembered.
 const LEARNED_MAX: usize = 8;
 
 /// Where a publisher without a position begins.
@@ -39,7 +39,7 @@ pub struct Start {
 /// What this process has seen of a known file.
 #[derive(Debug)]
 pub(super) struct Sighting<F> {
-    /// Where the last survey found the file, and how; `None` if it has no name any more.
+    /// Where the last survey found the file, and its metadata; `None` if it has no name any more.
     pub(super) named: Option<(String, About)>,
     /// The file while it is being read. It may have been deleted since.
     pub(super) open: Option<F>,
@@ -49,11 +49,11 @@ pub(super) struct Sighting<F> {
 #[derive(Debug)]
 pub(super) struct Findings {
     pub(super) journal: Journal,
-    /// The path and the facts of each file that has a name, by its key.
+    /// The path and the metadata of each file that has a name, by its key.
     pub(super) named: BTreeMap<u64, (String, About)>,
     /// The keys of the open files that no longer have their content, or were replaced by a file that has it.
     pub(super) stale: BTreeSet<u64>,
-    /// The entries whose content is nowhere. They have been taken out of the journal.
+    /// The entries whose content was not found in any file. They have been taken out of the journal.
     pub(super) gone: Vec<Known>,
     /// Whether a file still exists that had been rotated by the last survey.
     pub(super) has_old_file: bool,
@@ -74,7 +74,7 @@ struct Candidate {
     is_in_new_place: bool,
     /// The key of its entry.
     key: Option<u64>,
-    /// The prints before and after its first line, once they are read; `Some(None)` if it has none, or cannot be read.
+    /// The fingerprints before and after its first line, once they are read; `Some(None)` if it has none, or cannot be read.
     first_line: Option<Option<(Print, Print)>>,
 }
 
@@ -85,7 +85,7 @@ impl Candidate {
     }
 }
 
-/// One look at a log's files. It changes nothing but its own copy of the journal.
+/// One scan of a log's files. It changes nothing but its own copy of the journal.
 pub(super) struct Survey<'a, D: Folder> {
     folder: &'a D,
     name: &'a str,

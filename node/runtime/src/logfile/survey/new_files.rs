@@ -1,4 +1,4 @@
-//! Judging the files that have no entry: which belong to the log, and which of their lines are to be read.
+//! Classifies the files that have no journal entry: which belong to the log, and which of their lines are to be read.
 
 use std::io;
 
@@ -9,11 +9,11 @@ use crate::logfile::{
     lines, names,
 };
 
-/// So many of the last bytes that were read show that a new file is an edited version of the log.
+/// This many of the last bytes read are compared to recognise a new file as an edited version of the log.
 const COMPARED_BYTES: u64 = 256;
 
 impl<D: Folder> Survey<'_, D> {
-    /// Enters the files that belong to the log and have no entry.
+    /// Adds entries for the files that belong to the log and have none.
     pub(super) fn enter_new_files(&mut self) -> io::Result<()> {
         let first_rotated = self.first_rotated();
         if let Some(at) = first_rotated.filter(|at| self.rank(*at) != Rank::Current) {
@@ -45,7 +45,7 @@ impl<D: Folder> Survey<'_, D> {
                 Kind::Past | Kind::Foreign => (Role::Earlier, start),
             };
             let sample = sample(&mut file)?;
-            // The entry must not outlive a power cut that its content does not.
+            // Sync the file first, so that a power cut cannot leave an entry whose content is lost.
             if kind == Kind::Unread || self.candidates[at].is_current() {
                 file.sync()?;
             }
@@ -61,7 +61,7 @@ impl<D: Folder> Survey<'_, D> {
         Ok(())
     }
 
-    /// The candidate that has the oldest content that was not done with, or else the file that last had the log's name.
+    /// The candidate that has the oldest unfinished content, or else the file that last had the log's name.
     fn first_rotated(&self) -> Option<usize> {
         let pending = self.journal.files.iter().filter(|known| known.role == Role::Part && !known.is_done);
         let former = || self.candidates.iter().position(|it| self.before.current.is_some_and(|id| it.about.id.is(id)));
@@ -90,7 +90,7 @@ impl<D: Folder> Survey<'_, D> {
             first_rotated.filter(|first| !self.candidates[*first].is_current()).map(|first| at < first);
         let has_new_shape =
             candidate.rank != Rank::Usual && !self.before.shapes.contains(&names::shape(&candidate.path));
-        // Files that come into view only now were there before, unless they follow a file that was not done with.
+        // Files that come into view only now were there before, unless they follow an unfinished file.
         let is_past = match self.journal.earlier_until_ns {
             Some(until) => is_before_known.unwrap_or(candidate.about.modified_ns <= until),
             None => (candidate.is_in_new_place || has_new_shape) && is_before_known.unwrap_or(true),
@@ -196,7 +196,7 @@ impl<D: Folder> Survey<'_, D> {
     }
 }
 
-/// What a new file is.
+/// The classification of a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Unread,
