@@ -1,4 +1,4 @@
-//! Who may use which route. A route is for the node's owner alone, unless its entry in [`ROUTES`] says otherwise.
+//! Authorization of API routes. A route is for the node's owner alone, unless its entry in [`ROUTES`] says otherwise.
 
 use axum::{
     Extension,
@@ -18,7 +18,7 @@ use super::{
 pub(crate) enum Right {
     /// To read tracks and topics, and to see the mesh. A read-only token has it.
     Read,
-    /// To publish, write, ask and answer too. The socket's group and other tokens have it.
+    /// To publish, write, send requests and reply too. The socket's group and other tokens have it.
     Use,
     /// Everything. The node's user and root have it, on the socket.
     Administer,
@@ -33,12 +33,13 @@ impl Right {
         }
     }
 
-    /// Fails for a topic or filter by which nodes agree on MQTT clients, unless this is the owner. No wildcard matches those.
+    /// Fails for a topic or filter that nodes use to coordinate MQTT clients, unless this is the owner. No wildcard matches
+    /// those.
     pub(crate) fn check_topic(self, name: &str) -> Result<(), ApiError> {
         self.check_name(name, banyan_topics::RECORDS)
     }
 
-    /// The same for a question. Those below `banyan/` admit viewers.
+    /// The same for the name of a request. Names below `banyan/` are reserved, because they admit viewers.
     pub(crate) fn check_question(self, name: &str) -> Result<(), ApiError> {
         self.check_topic(name)?;
         self.check_name(name, "banyan/")
@@ -60,7 +61,7 @@ impl Right {
         let routes: Vec<_> = ROUTES.iter().filter(|route| fits(route.path, path)).collect();
         let is_meant = |known: &str| match *method {
             Method::GET | Method::HEAD => known == "get",
-            // The routes that take payloads take both.
+            // The routes that take payloads accept both methods.
             Method::PUT | Method::POST => known == "put" || known == "post",
             _ => method.as_str().eq_ignore_ascii_case(known),
         };

@@ -1,4 +1,4 @@
-//! The output for several small objects, or for one large object, on its way into a response.
+//! A response's output buffer, which batches several small objects or holds one large object.
 
 use banyan_proto::Rope;
 use bytes::{Bytes, BytesMut};

@@ -1,11 +1,11 @@
-//! `POST /v1/tracks/{prefix}/follow?below=true`: one request for all tracks below a prefix.
+//! `POST /v1/tracks/{prefix}/follow?below=true`: multiplexes all tracks below a prefix over one request.
 //!
 //! The node names each track that has a publisher. The client opens a *channel* for each track that it wants, which carries what
 //! the [response for that track alone](super::follow) would. The request's body consists of [`Command`]s, as JSON lines. The
 //! response consists of [records](super::records) whose ids are channels, and each record of [`REPORTS`] is a [`Report`].
 //!
-//! A channel is sent more only when the client has written what it was given. So the client can always read the response, and a
-//! track that cannot be written holds up no other.
+//! Flow control is per channel: more is sent only when the client has written what it was given. So the client can always read
+//! the response, and a track that cannot be written holds up no other.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -109,16 +109,16 @@ pub struct FollowRequest {
     /// The value of the header `banyan-digest`.
     #[serde(default)]
     pub digest: Option<String>,
-    /// Whether a durable durable subscriber begins in a log's files, as with the header `banyan-store`.
+    /// Whether a durable subscriber starts in a log's files, as with the header `banyan-store`.
     #[serde(default)]
     pub store: bool,
 }
 
-/// What the node says besides the tracks' records.
+/// A control message from the node, between the tracks' records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "report", rename_all = "snake_case")]
 pub enum Report {
-    /// A track below the prefix has a publisher. This may be said more than once.
+    /// A track below the prefix has a publisher. This may be reported more than once.
     Track {
         /// The track.
         track: TrackName,
@@ -130,7 +130,7 @@ pub enum Report {
         /// The reason.
         error: ErrorView,
     },
-    /// A report of a later version.
+    /// A report that this version does not know.
     #[serde(other)]
     Unknown,
 }
@@ -173,7 +173,7 @@ struct Session {
     tasks: JoinSet<u64>,
 }
 
-/// The way from the client's commands to the task of a channel.
+/// The queues from the client's commands to the task of a channel.
 struct Channel {
     written: watch::Sender<u64>,
     confirm: mpsc::Sender<()>,
@@ -204,7 +204,7 @@ impl Session {
         }
     }
 
-    /// Obeys the whole lines in `buffer`, and removes them.
+    /// Executes the complete lines in `buffer`, and removes them.
     fn obey_lines(&mut self, buffer: &mut BytesMut) -> Result<(), ApiError> {
         while let Some(end) = buffer.iter().take(COMMAND_BYTES_MAX).position(|byte| *byte == b'\n') {
             let line = buffer.split_to(end + 1);

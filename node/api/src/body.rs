@@ -33,7 +33,7 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T
     })
 }
 
-/// Reads the payload of a message, a question or an answer.
+/// Reads the payload of a message, a request or a reply.
 pub(super) async fn payload(body: Body) -> Result<Bytes, ApiError> {
     collect(body, banyan_topics::PAYLOAD_BYTES_MAX, || TopicError::TooLarge.into()).await
 }

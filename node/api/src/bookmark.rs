@@ -1,10 +1,10 @@
-//! The position of a listener of topics, as the id of its server-sent events.
+//! The resume token (*bookmark*) of a topics listener, sent as the id of its server-sent events.
 //!
-//! Writers have no common order, and the number of each would make every id as long as the list of writers. So a bookmark is
-//! a *time* before which the listener has had everything, and the last message of each writer that was heard since. A listener
-//! that comes back reads the logs from that time on, and drops what it has had.
+//! Writers have no common order, and a sequence number for each would make every id as long as the list of writers. So a bookmark
+//! is a *time* before which the listener has received everything, plus the last message of each writer that was heard since. A
+//! listener that reconnects reads the logs from that time on, and drops the duplicates.
 //!
-//! Its text is `TIME`, then `v` if the listener has had the last values, then `_WRITER-EPOCH-NUMBER` for each such writer,
+//! Its text is `TIME`, then `v` if the listener has received the last values, then `_WRITER-EPOCH-NUMBER` for each such writer,
 //! then `_WRITER-EPOCH` for each writer whose crash the listener was told of since.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
@@ -12,20 +12,21 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 use banyan_gossip::PeerId;
 use banyan_topics::MessageId;
 
-/// The time follows the clock at one to two times this distance. That is more than a node needs to notice a lost writer.
+/// The bookmark's time trails the clock by one to two times this margin. That is more than a node needs to notice a lost writer.
 pub(super) const MARGIN_MS: u64 = 15_000;
-/// While a writer is out of reach the time waits for it, but not for so long that the logs of the others no longer reach back.
+/// While a writer is unreachable, the time stands still, but not for so long that the other writers' logs no longer reach back to
+/// it.
 const WAIT_MS_MAX: u64 = 300_000;
 /// Maximum number of writers. A listener reads 256 at a time; beyond this the quietest is forgotten, and may be heard twice.
 const WRITERS_MAX: usize = 512;
 
-/// How far a listener has come. Times are Unix milliseconds on the clock of its node.
+/// A listener's position. Times are Unix milliseconds on the clock of its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Bookmark {
     pub(super) since_ms: u64,
     pub(super) has_values: bool,
     heard: BTreeMap<u64, Last>,
-    /// For each writer the last epoch whose end was told as a gap. The number is not used.
+    /// For each writer the last epoch whose end was reported as a gap. The number is not used.
     told: BTreeMap<u64, Last>,
     /// Since when no writer has been lost or late.
     calm_since_ms: Option<u64>,
@@ -51,17 +52,17 @@ impl Bookmark {
         Self { since_ms, has_values: false, heard: BTreeMap::new(), told: BTreeMap::new(), calm_since_ms: None }
     }
 
-    /// Whether the listener has lately had a message of `writer`.
+    /// Whether the listener has recently received a message of `writer`.
     pub(super) fn knows(&self, writer: &PeerId) -> bool {
         self.heard.contains_key(&key(writer))
     }
 
-    /// Whether the listener has had this message, or a later one of its writer.
+    /// Whether the listener has received this message, or a later one of its writer.
     pub(super) fn has(&self, id: MessageId) -> bool {
         self.heard.get(&key(&id.writer)).is_some_and(|last| (id.epoch, id.number) <= (last.epoch, last.number))
     }
 
-    /// Whether the listener has had the message before this one.
+    /// Whether the listener has received the message before this one.
     pub(super) fn reaches(&self, id: MessageId) -> bool {
         self.heard
             .get(&key(&id.writer))
@@ -78,7 +79,7 @@ impl Bookmark {
         }
     }
 
-    /// Whether the listener has had a message of this epoch, or of a later one.
+    /// Whether the listener has received a message of this epoch, or of a later one.
     pub(super) fn has_read(&self, writer: &PeerId, epoch: u64) -> bool {
         self.heard.get(&key(writer)).is_some_and(|last| epoch <= last.epoch)
     }
@@ -95,7 +96,7 @@ impl Bookmark {
         }
     }
 
-    /// Moves the time on, for a listener that has had all that has come. `is_calm` says that no writer is lost or late.
+    /// Advances the time, for a listener that has received all that has arrived. `is_calm` means that no writer is lost or late.
     pub(super) fn advance(&mut self, now_ms: u64, is_calm: bool) {
         match self.calm_since_ms {
             _ if !is_calm => self.calm_since_ms = None,

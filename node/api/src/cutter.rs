@@ -1,4 +1,4 @@
-//! Cuts a publisher's byte stream into objects: by its framing, or at the start points of video and sound.
+//! Splits a publisher's byte stream into objects: by its framing, or at the start points of video and sound.
 
 use banyan_proto::relay::Mark;
 use bytes::Bytes;
@@ -25,7 +25,7 @@ impl Cutter {
         }
     }
 
-    /// The same cutter for a feed, which no line ends: one that is too long for an object is cut short.
+    /// The same cutter for a feed, which must survive any input: a line that is too long for an object is truncated.
     #[must_use]
     pub fn for_feed(mut self) -> Self {
         if let Self::Framed(cutter) = &mut self {
@@ -57,7 +57,7 @@ impl Cutter {
         })
     }
 
-    /// Notes that the source has failed or was interrupted. Half a line must not pass for a whole one.
+    /// Notes that the source has failed or was interrupted. Half a line must not be mistaken for a whole one.
     pub fn break_off(&mut self) {
         if let Self::Framed(cutter) = self {
             cutter.drop_unfinished();

@@ -1,4 +1,4 @@
-//! What only the program at one end of a feed knows: `POST /v1/tracks/{track}/problem` and `…/pause`.
+//! Routes by which a feed's client reports what only it knows: `POST /v1/tracks/{track}/problem` and `…/pause`.
 
 use std::time::Duration;
 
@@ -28,10 +28,10 @@ pub const LINES_MISSING: Kind = Kind::loss("lines_missing");
 /// The remedy of [`LINES_MISSING`].
 pub const LINES_REMEDY: &str = "keep more rotated files, and compress them with gzip or not at all";
 
-/// The interval at which the client of a lasting problem gets a space. Only a write shows for sure that it has gone.
+/// The interval at which a space is sent to the client that holds a problem open. Only a write reliably detects a disconnect.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Lists a problem of `track` while the client reads the response. A mishap or a loss stays without that.
+/// Lists a problem of `track` while the client reads the response. A possible or certain loss of lines stays listed afterwards.
 pub(super) fn raise(
     node: &Node,
     track: &TrackName,
@@ -61,7 +61,8 @@ pub(super) fn raise(
     Ok(streaming::response("application/octet-stream", None, body))
 }
 
-/// Pauses a stored publication. Its body cannot say that while the node waits for a follower, and reads nothing.
+/// Pauses a stored publication. The request body cannot signal that, since the node does not read it while it waits for a durable
+/// subscriber.
 pub(super) async fn pause(node: &Node, track: &TrackName, uri: &Uri) -> Result<Response, ApiError> {
     let [epoch, objects] = query::all_of(uri, ["epoch", "objects"])?;
     let (Ok(epoch), Ok(objects)) = (epoch.parse(), objects.parse()) else {

@@ -1,10 +1,12 @@
-//! `GET /v1/tracks/{track}/follow`: a track becomes an endless body of [records](super::records), through all publications.
+//! `GET /v1/tracks/{track}/follow`: a durable subscription, as an endless body of [records](super::records) across all
+//! publications.
 //!
 //! The body ends only when the node shuts down. The client then asks the next node, with the position that it has reached.
 //!
-//! While the request's body is open, a publication counts as delivered only when the client has answered its end with a chunk.
-//! A chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written.
-//! A named subscriber has come only that far. Its node also reports a digest of what it was given, so that a fork is detected.
+//! While the request's body is open, a publication counts as delivered only when the client has answered its end with a chunk. A
+//! chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written. A
+//! named subscriber's position advances only that far. Its node also reports a digest of what it was given, so that a fork is
+//! detected.
 
 use std::sync::{Arc, Mutex};
 
@@ -64,7 +66,7 @@ impl Format for Records {
 pub(super) enum Naming {
     Nameless,
     Named {
-        /// The digest of what the client has got in earlier requests, if it tells one.
+        /// The digest of what the client has got in earlier requests, if it sends one.
         digest: Option<Digest>,
         /// Whether the oldest object of a log is the oldest one in its files.
         begins_in_store: bool,
@@ -139,11 +141,11 @@ async fn read_confirmations(mut request: Body, receipts: Receipts, confirm: mpsc
             None => drop(confirm.try_send(())),
         }
     }
-    // A client without an open body has what it is given.
+    // A client without an open body cannot confirm, so everything that is sent counts as written.
     receipts.advance(u64::MAX);
 }
 
-/// Takes what a client says about its progress.
+/// Receives a client's progress reports.
 pub(super) struct Receipts {
     written: Written,
     progress: Option<Arc<Progress>>,
@@ -200,7 +202,7 @@ pub(super) struct Feed<F> {
     /// Closed if the client confirms nothing.
     confirmations: mpsc::Receiver<()>,
     gone: CancellationToken,
-    /// Whether the last batch has told the end of a publication.
+    /// Whether the last batch has reported the end of a publication.
     is_at_end: bool,
     /// The number of objects in all batches so far.
     given: u64,
@@ -323,7 +325,8 @@ impl<F: Format> Feed<F> {
         }
     }
 
-    /// Tells the framing of the object that was just taken, if it has changed. A publication's notice may come before its ring.
+    /// Announces the framing of the object that was just taken, if it has changed. A publication's notice may come before its
+    /// ring.
     fn put_framing(&mut self) {
         let framing = self.follower.framing();
         if std::mem::replace(&mut self.source_framing, framing) != framing {

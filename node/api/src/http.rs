@@ -5,7 +5,8 @@
 //! from another web site, except for the streams that [admitted sites](Http::origins) read. Private data, such as the log, is
 //! served only on the unix socket.
 //!
-//! With a password or tokens, the port answers only those who have one. A token also lets a program use tracks, topics and questions.
+//! With a password or tokens, the port answers only those who have one. A token also lets a program use tracks, topics and
+//! requests.
 
 use std::{
     io,
@@ -151,7 +152,7 @@ impl Http {
 impl Listener for Http {
     type Stream = TcpStream;
     const CONNECTIONS_MAX: usize = 1024;
-    /// A browser keeps five idle connections after it has loaded a page, so an assembly would fill any number.
+    /// A browser keeps five idle connections after it has loaded a page, so a large audience would exhaust any connection limit.
     const KEEP_ALIVE_MAX: usize = 256;
 
     async fn accept(&self) -> io::Result<TcpStream> {
@@ -231,7 +232,7 @@ impl Guard {
     }
 }
 
-/// What answers a request once its password is checked.
+/// The handler of a request once its password is checked.
 enum Onward {
     Route(Next),
     /// The path is closed, and is answered as if it had no route.
@@ -249,11 +250,11 @@ impl Onward {
 
 async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next) -> Response {
     let needs_no_secret = guard.needs_no_secret(&request);
-    // Without a password any node with seats can make a pass, so one opens the port to nobody new.
+    // Without a password, any node with seats can create a pass, so a pass must not admit anyone who is otherwise refused.
     let trusts_passes = needs_no_secret || guard.password.is_some();
     let has_pass = guests::has_pass(&mut request, trusts_passes).await;
     let shown = guard.tokens.as_ref().map_or(Shown::Nothing, |tokens| tokens.find(request.headers(), request.uri()));
-    // Before a page of another site sends a header or a write, the browser asks without the token.
+    // Before a page of another site sends a header or a write, the browser sends a CORS preflight without the token.
     let is_preflight = request.method() == Method::OPTIONS;
     let site = match shown {
         Shown::Nothing if has_pass => Some(HeaderValue::from_static("*")),
@@ -302,7 +303,8 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
     response
 }
 
-/// Tells a browser what the pages of an admitted site may send. Each request is still checked by itself.
+/// The response to a CORS preflight: it tells a browser what the pages of an admitted site may send. Each request is still
+/// checked by itself.
 fn preflight() -> Response {
     let allowed = [
         (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
@@ -331,7 +333,8 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
     }
 }
 
-/// Middleware that passes on only requests with the invitation to a lesson. A request without any gets `refusal`.
+/// Middleware that passes on only requests with the invitation to a lesson (a screen share). A request without any gets
+/// `refusal`.
 async fn require_invitation(
     mut request: Request<Body>,
     next: Onward,
@@ -339,7 +342,7 @@ async fn require_invitation(
     refusal: Response,
 ) -> Response {
     let invited = guests::admit(&mut request).await;
-    // An invitation in vain must not make guessing the password any faster.
+    // An invalid invitation must not make guessing the password any faster.
     if has_wrong_password && matches!(invited, Invited::InVain | Invited::No) {
         tokio::time::sleep(WRONG_SECRET_DELAY).await;
     }

@@ -1,4 +1,4 @@
-//! A large payload as the content of a JSON string. It is encoded in small steps, so that a slow client holds no copy of it.
+//! A streaming encoder of a large payload as a JSON string. It works in small steps, so that a slow client holds no copy of it.
 
 use banyan_proto::Rope;
 use bytes::Bytes;

@@ -39,9 +39,9 @@ use super::{
 
 /// Pending lines are batched into one chunk up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// The interval at which the time of a bookmark is moved on.
+/// The interval at which the time of a bookmark is advanced.
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(2);
-/// A position that is older asks for no more than this, which is all that any log has.
+/// An older position is clamped to this age, which is the most that any log holds.
 const SINCE_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 pub(super) async fn listen(
@@ -134,7 +134,7 @@ async fn lost_writers(shared: &Shared, filters: &[Filter], time: Duration) -> Re
     json_lines_response(shared, &HeaderMap::new(), stream::iter([line]))
 }
 
-/// What a listener that has come back needs until it is synced.
+/// The state of a reconnected listener until it is synced.
 #[derive(Default)]
 struct Resumption {
     /// The writers whose logs no longer reach back to the bookmark's time. Their next message shows whether anything is lost.
@@ -153,7 +153,7 @@ struct Listening {
     has_events: bool,
     once: bool,
     bookmark: Bookmark,
-    /// What the listener has had before this connection.
+    /// What the listener received before this connection.
     earlier: Bookmark,
     resumption: Option<Resumption>,
     /// A moment just before the subscription was made.
@@ -162,9 +162,9 @@ struct Listening {
     recent_values: BTreeMap<PeerId, MessageId>,
     /// The writers that `synced` has named, and that are not back. The bookmark stays before what they may have saved.
     missed: Vec<PeerId>,
-    /// The last message since the bookmark's time was moved on, with the time of its delivery.
+    /// The last message since the bookmark's time was advanced, with the time of its delivery.
     newest: Option<(Arc<Message>, Instant)>,
-    /// When to do that next; `None` for JSON lines, and before the listener is synced.
+    /// When to advance the bookmark next; `None` for JSON lines, and before the listener is synced.
     advance_at: Option<Instant>,
     has_ended: bool,
     batch: Vec<u8>,
@@ -208,7 +208,7 @@ impl Listening {
                     self.write_gap(writer, None, GapReason::Expired, false).await;
                 }
                 self.bookmark.has_values |= unreached.is_empty();
-                // A message that is taken stands for its writer's earlier ones, so the past must be through.
+                // Recording a message also covers its writer's earlier ones, so that must wait until the replay is complete.
                 for id in std::mem::take(&mut self.recent_values).into_values() {
                     if unreached.is_empty() && !self.bookmark.has(id) {
                         self.bookmark.take(id, now_ms());
@@ -246,14 +246,14 @@ impl Listening {
         }
     }
 
-    /// A listener that comes back reads the past again, and so meets the crashes of writers again.
+    /// A listener that reconnects replays the past, and so sees the gaps from writers' crashes again.
     async fn handle_gap(&mut self, gap: Gap) {
         let mut is_certain = gap.is_certain;
         if let Some(epoch) = gap.ended_epoch {
             if self.earlier.was_told(&gap.writer, epoch) {
                 return;
             }
-            // The writer knows that it has written since the bookmark's time, but the listener may have had all of that.
+            // The writer knows that it has written since the bookmark's time, but the listener may have received all of that.
             if gap.is_of_past && self.earlier.has_read(&gap.writer, epoch) {
                 is_certain = false;
             }
@@ -300,14 +300,14 @@ impl Listening {
         }
     }
 
-    /// Whether a listener that has come back had this last value before.
+    /// Whether a reconnected listener has already received this last value.
     fn has_had(&self, value: &Message) -> bool {
         let Some(resumption) = &self.resumption else { return false };
         let is_old = self.bookmark.has(value.id()) || self.written_ms(value) < self.bookmark.since_ms;
         self.bookmark.has_values && is_old && !resumption.changed.contains(value.topic())
     }
 
-    /// Moves the bookmark's time on if that is due. Nothing may wait in the listener's queue.
+    /// Advances the bookmark's time if that is due. The listener's queue must be empty.
     fn advance_bookmark(&mut self) {
         if self.advance_at.is_none_or(|due| Instant::now() < due) {
             return;
@@ -341,7 +341,7 @@ impl Listening {
             content: payload_view(message.payload()),
             retained: message.is_retained(),
             last_value,
-            // The stamp of a will ranks it among other values, and is the time at which its client connected.
+            // The timestamp of an MQTT last will only orders it among other values: it is the time at which its client connected.
             unix_ms: if message.is_will() { self.written_ms(message) } else { message.unix_us() / 1000 },
         };
         self.write("message", heard);

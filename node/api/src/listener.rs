@@ -1,4 +1,4 @@
-//! Where connections come from: the local socket, or a TCP port.
+//! The trait for the API's listeners: the local socket, or a TCP port.
 
 use std::{io, net::IpAddr};
 
@@ -29,12 +29,12 @@ pub(super) trait Listener {
         None
     }
 
-    /// What else the routes learn of a connection, with each of its requests.
+    /// Further data about a connection, which is attached to each of its requests.
     fn describe(&self, _: &Self::Stream) -> Extensions {
         Extensions::new()
     }
 
-    /// Starts what runs beside the routes.
+    /// Starts the listener's background tasks.
     fn on_start(&self, _: &Shared) {}
 
     /// Wraps `routes` in this listener's middleware.

@@ -100,7 +100,7 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
     operation
 }
 
-/// A stream of views. OpenAPI 3.1 has no word for the schema of an item, so that is an extension.
+/// A stream of views. OpenAPI 3.1 has no keyword for the schema of an item, so that is an extension.
 fn items(name: &str) -> Value {
     json!({ "schema": { "type": "string" }, "x-itemSchema": reference(name) })
 }

@@ -1,4 +1,4 @@
-//! Keeps the backlog of a slow reader of a live track in the ring, where it can be skipped.
+//! Flow control for live tracks: keeps a slow reader's backlog in the ring, where it can be skipped.
 //!
 //! A socket holds minutes of small objects. So a response goes out in *rounds*, and after each the node waits until the client
 //! has read it. A round has as many objects as the client reads in most of the track's `max-delay`. Over TCP the node cannot see
@@ -40,7 +40,7 @@ impl Outlet {
     }
 }
 
-/// A connection on the local socket, which answers its [`Outlet`].
+/// A connection on the local socket, which reports to its [`Outlet`] when the client has read everything.
 #[derive(Debug)]
 pub(super) struct Watched {
     pub(super) stream: local::Stream,
@@ -142,7 +142,7 @@ impl Pace {
     fn end_round(&mut self, waited: Duration, goal: Duration) {
         let sent = std::mem::take(&mut self.sent);
         let (last_sent, last_waited) = std::mem::replace(&mut self.last, (sent, waited));
-        // A client with a buffer takes a round when it is through with the one before, so a wait may belong to either.
+        // A client with a buffer reads a round only when it has processed the previous one, so a wait may belong to either.
         let time = waited.max(last_waited).max(Duration::from_micros(1));
         let fitting = sent.min(last_sent) as f64 * goal.div_duration_f64(time);
         self.allowed = if time > goal {

@@ -5,11 +5,11 @@
 //!
 //! Unless the client names a mode, a body of bytes is live if it is audio or video. Its publication begins with its first bytes.
 //!
-//! The publication is interrupted if the body breaks off or cannot be cut into objects. Subscribers are then told that the
-//! rest is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused.
-//! With `banyan-end: paused` the client says that its source was stopped in order. An unfinished line is dropped in all cases.
+//! The publication is interrupted if the body is aborted or cannot be cut into objects. Subscribers are then told that the rest
+//! is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused. With
+//! `banyan-end: paused` the client says that its source was stopped gracefully. An unfinished line is dropped in all cases.
 //!
-//! The node's shutdown breaks a publication off too. A live one with the header `banyan-show` is paused instead.
+//! The node's shutdown interrupts a publication too. A live one with the header `banyan-show` is paused instead.
 //!
 //! With `reconnect`, the response begins as soon as the publication has, and names its epoch. The node's shutdown then leaves
 //! the publication open, and the client continues it on the next node with `resume`. With `stored` the client's own end
@@ -61,7 +61,7 @@ pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
 /// The request header with the position in an earlier publication that a stored publication's first object had.
 pub const REPEATS_HEADER: HeaderName = HeaderName::from_static("banyan-repeats");
 
-/// The request header which says that a live publication, such as a film, is to end in order when the node stops.
+/// The request header which says that a live publication, such as a film, is to end gracefully when the node stops.
 pub const SHOW_HEADER: HeaderName = HeaderName::from_static("banyan-show");
 
 /// The trailer which says that an interrupted source has not failed, but was stopped by its user.
@@ -69,8 +69,8 @@ pub const STOPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-stopped"
 
 /// How long the body of a rejected request is drained, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A client with a store always gets spaces before its answer. While its body is not read, only a write shows
-/// that the client has gone.
+/// A client with a store always gets spaces as a heartbeat before its response. While its body is not read, only a write detects
+/// a disconnect.
 const STORED_HEARTBEAT: Heartbeat = Heartbeat::SPACE.every(Duration::from_millis(500));
 /// A stream shorter than this does not count as live.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
@@ -265,7 +265,7 @@ async fn deliver(
     let mut inlet = Inlet::new(publisher);
     let sent = match &show {
         Some(show) => show.stopping.run_until_cancelled(source.publish(&mut inlet)).await,
-        // The store has objects that wait for the next publication, so its client must not have to send one more to find out.
+        // The store has objects for the next publication, so report a takeover without waiting for another object.
         None if source.is_stored => tokio::select! {
             sent = source.publish(&mut inlet) => Some(sent),
             error = taken_over => Some(Err(error.into())),
@@ -341,7 +341,7 @@ struct Source {
     reconnects: bool,
     is_stored: bool,
     end: Option<BodyEnd>,
-    /// When the first object was asked for.
+    /// When the first object was requested.
     started_at: Option<Instant>,
     /// The total time spent waiting for the body.
     waited: Duration,

@@ -29,7 +29,7 @@ use super::{
 
 /// The default timeout for other nodes to acknowledge a written message.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most messages of a batch. A node waits for the receipts of 1,024.
+/// Maximum number of messages in a batch. A node can wait for the receipts of 1,024.
 const BATCH_MESSAGES_MAX: usize = 1000;
 /// The largest body of a batch, in bytes. JSON may write a byte of the largest message as six.
 const BATCH_BYTES_MAX: usize = 8 * banyan_topics::PAYLOAD_BYTES_MAX;

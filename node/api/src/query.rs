@@ -24,7 +24,7 @@ use super::{
 /// The maximum `timeout` that a client may request: one year.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86400);
 
-/// The age of a resumed publication whose client tells none: older than any subscription that waits for a beginning.
+/// The age of a resumed publication whose client gives none: older than any subscription that waits for a beginning.
 const RESUMED_AGE: Duration = TIMEOUT_MAX;
 /// The greatest id at which a publication is resumed. It leaves room for all further objects.
 const ID_MAX: u64 = 1 << 62;
@@ -61,7 +61,7 @@ pub(super) struct Resume {
     pub(super) epoch: u64,
     /// The time since the publication began.
     pub(super) age: Duration,
-    /// The objects at the beginning of the body that earlier nodes have had: `(first id, count)` of each stretch, ascending.
+    /// The objects at the beginning of the body that earlier nodes received: `(first id, count)` of each range, ascending.
     pub(super) stretches: Vec<(u64, u64)>,
 }
 
@@ -207,7 +207,7 @@ fn check_reconnect(publish: &Publish) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Parses `FIRST:COUNT`, or two such stretches with a comma: a header, and the objects after a gap.
+/// Parses `FIRST:COUNT`, or two such ranges with a comma: a header, and the objects after a gap.
 fn parse_stretches(text: &str) -> Option<Vec<(u64, u64)>> {
     let mut stretches = Vec::new();
     let mut end = 0;
@@ -224,7 +224,7 @@ fn parse_stretches(text: &str) -> Option<Vec<(u64, u64)>> {
     Some(stretches)
 }
 
-/// Parses where a follower begins, and its name if it `may_have_name`. A position outranks `from`.
+/// Parses where a durable subscriber begins, and its name if it `may_have_name`. A position overrides `from`.
 pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Option<Label>), ApiError> {
     let mut name = None;
     let mut from = Start::default();

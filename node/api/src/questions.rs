@@ -1,4 +1,4 @@
-//! `/v1/questions/…` and `/v1/answers/…`: asking other nodes, and answering their questions.
+//! `/v1/questions/…` and `/v1/answers/…`: sending requests to other nodes, and replying to theirs.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! What the browser player reads of a recording's file: its index, and parts of it.
+//! Serves a recording's file to the browser player: its index, and byte ranges.
 
 use std::{
     fs::{self, File},

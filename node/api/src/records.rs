@@ -1,4 +1,4 @@
-//! Records: a track's objects, with notices between them, in one byte stream.
+//! The *records* wire format: a track's objects, with in-band notices between them, in one byte stream.
 //!
 //! A record is `[id: u64 BE][length: u32 BE][payload]`, as an object in `length` framing. If the id is [`NOTICE_ID`], the
 //! payload is a [`Notice`] in JSON. So a client learns of a gap at the place and at the time where it happens.
@@ -55,25 +55,25 @@ pub enum NoticeKind {
         /// The first id after the missing ones.
         to: u64,
     },
-    /// The publication has come to its end.
+    /// The publication is complete.
     Complete,
-    /// The publication is over without an end, and an unknown number of objects may be missing.
+    /// The publication stopped without an end marker, and an unknown number of objects may be missing.
     BrokenOff,
     /// No member knows the position, and objects or whole publications may be missing.
     Forgotten,
-    /// The durable subscriber has passed over a publication, or a part of one, whose members were out of reach.
+    /// The durable subscriber has skipped all or part of a publication whose members were unreachable.
     PassedOver,
     /// The publisher's node is gone.
     OriginLost,
     /// The track has a publisher again.
     OriginBack,
-    /// A notice of a later version.
+    /// A notice that this version does not know.
     #[serde(other)]
     Unknown,
 }
 
 impl NoticeKind {
-    /// The node's verdict: whether objects are known to be missing, may be missing, or neither.
+    /// The notice's severity: whether objects are known to be missing, may be missing, or neither.
     pub const fn severity(self) -> Option<Severity> {
         match self {
             Self::Gap { .. } | Self::PassedOver => Some(Severity::Error),

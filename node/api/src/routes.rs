@@ -25,7 +25,7 @@ pub(crate) enum Body {
     None,
     /// A JSON document.
     Json(fn(&mut SchemaGenerator) -> Value),
-    /// The payload of a track, a message, a question or an answer.
+    /// The payload of a track, a message, a request or a reply.
     Bytes,
 }
 
@@ -139,7 +139,7 @@ const fn delete(path: &'static str, summary: &'static str, answer: Answer) -> Ro
     Route::new("delete", path, Some(summary), answer)
 }
 
-/// A `GET` route that is no part of the documented API.
+/// A `GET` route that is not part of the documented API.
 const fn undescribed(path: &'static str) -> Route {
     Route::new("get", path, None, Answer::Bytes)
 }
@@ -427,7 +427,7 @@ pub(crate) const ROUTES: &[Route] = &[
         .body(ROOT_BODY)
         .for_library_page(),
     delete("/v1/library/roots", "Stops sharing a folder", View("banyan.library/v1")).body(ROOT_BODY).for_library_page(),
-    // What only the pages and players ask for.
+    // Routes that only the web pages and players use.
     undescribed("/").on_http_port(),
     undescribed("/page/{file}").on_http_port(),
     undescribed("/live/{*track}.seats").on_http_port(),

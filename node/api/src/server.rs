@@ -1,4 +1,4 @@
-//! Accepts connections and serves the routes on them.
+//! The HTTP server: accepts connections and serves the routes on them.
 
 use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 

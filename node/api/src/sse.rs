@@ -72,8 +72,8 @@ pub(super) fn response(batches: impl Stream<Item: Into<Bytes> + 'static> + Send 
     streaming::response(MEDIA_TYPE, Some(Heartbeat::COMMENT), streaming::body(chunks))
 }
 
-/// The answer to a request for events that has failed. An `EventSource` gives up for good at any status but 200, so a node that is
-/// only stopping or busy says so in a stream that ends at once.
+/// The answer to a request for events that has failed. An `EventSource` gives up for good at any status but 200, so a node that
+/// is only stopping or busy says so in a stream that ends at once.
 pub(super) fn refusal(error: ApiError) -> Response {
     if error.status != StatusCode::SERVICE_UNAVAILABLE {
         return error.into_response();
@@ -95,7 +95,7 @@ pub(super) async fn follow(
     if let Some(id) = last_id(headers) {
         let position: Position =
             id.parse().map_err(|_| invalid("Last-Event-ID", id, "the id of an event of this track"))?;
-        // Of two positions the later in the query counts.
+        // If the query has two positions, the last one counts.
         let query = uri.query().map(|query| format!("{query}&")).unwrap_or_default();
         uri = format!("{}?{query}position={position}", uri.path())
             .parse()
@@ -109,7 +109,7 @@ pub(super) async fn follow(
     Ok(chunks.map_or_else(refusal, response))
 }
 
-/// The objects and notices of a follower as events.
+/// The objects and notices of a durable subscriber as events.
 struct Events {
     position: Position,
     /// Whether the client wants the oldest object, and has got none. A position at a publication's beginning would turn the
@@ -131,7 +131,7 @@ impl Format for Events {
         if payload.bytes() <= COPY_BYTES_MAX {
             return put(payload_view(&payload.join()));
         }
-        // The event is written with an empty payload, which is its last string, and is then opened there.
+        // The event is written with an empty payload, which is its last string, and the real payload is then spliced in there.
         let is_text = json_string::is_text(&payload);
         put(Payload { payload: is_text.then(String::new), payload_base64: (!is_text).then(String::new) });
         let quote = batch.bytes.iter().rposition(|byte| *byte == b'"').expect("the payload has quotes");

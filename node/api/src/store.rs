@@ -52,16 +52,17 @@ struct Dialogue {
     store: Store,
     body: Body,
     buffer: BytesMut,
-    /// The question that has no answer yet.
+    /// The requested id that has no answer yet.
     wanted: Option<u64>,
 }
 
 impl Dialogue {
-    /// Reads the answer to the last question, and waits for the next one. `None` if the client has gone or talks nonsense.
+    /// Reads the answer to the last request for lines, and waits for the next request. `None` if the client has gone or its
+    /// answer is malformed.
     async fn next_question(&mut self) -> Option<Bytes> {
         if let Some(wanted) = self.wanted.take() {
             let (first, lines) = self.read_answer().await?;
-            // An answer without news would be asked for again at once, for ever.
+            // An answer without progress would cause the same request again at once, for ever.
             if first < wanted || first == wanted && lines.is_empty() {
                 return None;
             }

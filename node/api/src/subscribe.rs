@@ -52,9 +52,9 @@ pub const DIGEST_HEADER: HeaderName = HeaderName::from_static("banyan-digest");
 pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
 /// The value of [`END_TRAILER`] for a published body whose source has failed.
 pub const INTERRUPTED: &str = "interrupted";
-/// The value of [`END_TRAILER`] for a published body whose source was stopped in order.
+/// The value of [`END_TRAILER`] for a published body whose source was stopped gracefully.
 pub const PAUSED: &str = "paused";
-/// The trailer with the number of publications that broke off. [`MISSING_TRAILER`] counts each of them as one object.
+/// The trailer with the number of publications that were interrupted. [`MISSING_TRAILER`] counts each of them as one object.
 pub const BROKEN_TRAILER: HeaderName = HeaderName::from_static("banyan-broken");
 /// The trailer with the number of missing objects.
 pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing");
@@ -71,7 +71,7 @@ const LATE_END_WINDOW: Duration = Duration::from_secs(1);
 pub(super) struct Form {
     /// Whether the client accepts no trailers, so that an incomplete response must be aborted.
     pub(super) aborts_on_loss: bool,
-    /// Whether the client accepts records, which tell each gap in its place.
+    /// Whether the client accepts records, which report each gap in-band.
     pub(super) has_records: bool,
     /// Only records have room for it.
     pub(super) heartbeat: Option<Heartbeat>,
@@ -326,7 +326,7 @@ impl Feed {
         let is_reliable = subscriber.is_reliable();
         // A reliable track in `bytes` framing is treated as a file, which is useless without its beginning.
         let is_file = is_bytes && is_reliable && self.from != Some(Start::Newest);
-        // A track that has come to its end was no endless feed, and the client has not asked for only a part of it.
+        // A track that has ended was not an endless feed, and the client has not asked for only a part of it.
         let needs_beginning = is_file || is_reliable && self.from.is_none() && !subscriber.is_paused();
         let may_be_file = is_reliable || is_bytes && !subscriber.has_start_points();
         let may_skip = matches!(self.from, None | Some(Start::Latest | Start::Oldest));

@@ -1,8 +1,8 @@
-//! The tokens that open the HTTP port to programs.
+//! Bearer tokens, which authenticate programs on the HTTP port.
 //!
 //! Each line of their file is `TOKEN` or `TOKEN read-only`. The node keeps only hashes, which are compared in constant time, and
-//! no message quotes a line. The file is read again every second, since a mounted secret changes without a signal. Requests end
-//! with their token.
+//! no message quotes a line. The file is read again every second, since a mounted secret changes without a signal. Revoking a
+//! token ends its requests.
 
 use std::{
     io::Read,
@@ -40,7 +40,7 @@ use super::{
 
 /// The maximum size of the file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
-/// The least length of a token. A port answers about a thousand guesses a second.
+/// The minimum length of a token. A port answers about a thousand guesses a second.
 const TOKEN_BYTES_MIN: usize = 16;
 /// The interval at which the file is read.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -90,7 +90,8 @@ impl Tokens {
         Ok(Self { path: path.to_owned(), state: Arc::new(Mutex::new(state)) })
     }
 
-    /// Reads the file again, and returns whether it has changed. One that is gone has no tokens; one with an error changes nothing.
+    /// Reads the file again, and returns whether it has changed. One that is gone has no tokens; one with an error changes
+    /// nothing.
     pub async fn reload(&self) -> bool {
         let listed = self.read_again().await;
         if listed == lock(&self.state).listed {
@@ -109,7 +110,7 @@ impl Tokens {
         true
     }
 
-    /// Follows the file for ever, and lists its error among `problems`.
+    /// Watches the file for ever, and lists its error among `problems`.
     pub(super) async fn keep_current(self, problems: Problems) {
         loop {
             sleep(READ_INTERVAL).await;
@@ -225,7 +226,7 @@ pub(super) fn refusal(message: &str) -> Response {
     ([(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"Banyan\""))], error).into_response()
 }
 
-/// A response body that breaks off when its token is revoked.
+/// A response body that is aborted when its token is revoked.
 struct Revocable {
     body: Body,
     revoked: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -1,4 +1,4 @@
-//! The routes of topics, and what [writing](super::put), [listening](super::listen) and questions share.
+//! The routes of topics, and what [writing](super::put), [listening](super::listen) and requests share.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,10 +1,11 @@
-//! The objects that a durable subscriber's client was given and has not confirmed, which turn a count of written objects into a position.
+//! Tracks the objects that a durable subscriber's client has not confirmed, to convert its count of written objects into a
+//! position.
 
 use std::collections::VecDeque;
 
 use banyan_proto::history::Position;
 
-/// Maximum number of runs. Beyond it a client that confirms nothing is placed too early, until it has caught up.
+/// Maximum number of runs. Beyond it, the position of a client that confirms nothing is too low, until it has caught up.
 const RUNS_MAX: usize = 4096;
 
 /// The unconfirmed objects of one response.

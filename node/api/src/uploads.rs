@@ -1,7 +1,7 @@
-//! A publication's body that arrives in parts, each in a request of its own.
+//! Chunked uploads: a publication's body arrives in parts, each in a request of its own.
 //!
 //! Proxies pass a request on only when its body is complete, limit its size, and close it when it is quiet. So one request only
-//! carries the long response, and short ones carry the body. Each part names its offset, so that a repeat does no harm.
+//! carries the long response, and short ones carry the body. Each part names its offset, so that retries are idempotent.
 
 use std::{
     collections::BTreeMap,

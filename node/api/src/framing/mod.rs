@@ -57,7 +57,7 @@ pub struct Cutter {
     chunk: Bytes,
     /// The mark of the last object returned.
     mark: Mark,
-    /// What becomes of a line that is too long for an object.
+    /// How to handle a line that is too long for an object.
     overlong: Overlong,
 }
 
@@ -65,7 +65,7 @@ pub struct Cutter {
 enum Overlong {
     Fails,
     IsCut,
-    /// `held` has what is left of such a line, whose end is awaited.
+    /// `held` has the truncated start of such a line, whose end has not arrived yet.
     IsBeingCut,
 }
 
@@ -84,7 +84,7 @@ impl Cutter {
         }
     }
 
-    /// Makes a line that is too long for an object keep its beginning and get a mark, instead of ending the stream.
+    /// Truncates and marks a line that is too long for an object, instead of ending the stream.
     pub(crate) const fn cut_overlong_lines(&mut self) {
         self.overlong = Overlong::IsCut;
     }

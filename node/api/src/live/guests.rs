@@ -1,5 +1,5 @@
-//! Requests that need no password: those with an [invitation](banyan_video::live::invitation) or a
-//! [pass](banyan_video::live::audience).
+//! Guest access to a lesson (a screen share) without the password: requests with an [invitation](banyan_video::live::invitation)
+//! or a [pass](banyan_video::live::audience).
 //!
 //! An invitation comes as `?only=CODE`, or at another node as `?pass=CODE`. A cookie carries it to the page's files.
 
@@ -23,8 +23,8 @@ const COOKIE_PREFIX: &str = "banyan-only-";
 const COOKIES_MAX: usize = 16;
 /// How long a browser keeps the cookie: a school day.
 const COOKIE_AGE_S: u64 = 12 * 3600;
-/// What a browser shows for an invitation that opens nothing. The lesson may only be interrupted, so it tries again.
-/// It brings its style along, because the browser may not fetch the page's files.
+/// The page for an invalid invitation. It retries, since the lesson may only be interrupted. Its style is inline, because the
+/// browser may not fetch the page's files.
 const CLOSED_PAGE: &str = concat!(
     "<!doctype html><html lang=en class=dark><meta charset=utf-8><meta name=viewport content='width=device-width'>\
     <meta http-equiv=refresh content=5><link rel=icon href=data:,><title>No lesson</title><style>",
@@ -33,7 +33,7 @@ const CLOSED_PAGE: &str = concat!(
     <h1>This lesson is over, or its address is mistyped</h1><p class=soft>Each lesson has an address of its own."
 );
 
-/// An invitation that a request shows. It may be worthless.
+/// An invitation that a request presents. It may be invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Invitation {
     track: TrackName,
@@ -81,7 +81,7 @@ impl Invitation {
         format!("{COOKIE_PREFIX}{name}={code}:{track}; {rules}").try_into().expect("both are plain ASCII")
     }
 
-    /// Makes `request` that of a [`Guest`], if the invitation's lesson is on.
+    /// Makes `request` that of a [`Guest`], if the invitation's lesson is running.
     async fn admit(&self, request: &mut Request) -> bool {
         let extensions = request.extensions_mut();
         let (Some(node), Some(audience)) = (extensions.get::<Node>().cloned(), extensions.get::<Audience>().cloned())
@@ -94,14 +94,14 @@ impl Invitation {
     }
 }
 
-/// What the invitations of a request achieve.
+/// The result of checking a request's invitations.
 #[derive(Debug)]
 pub(in super::super) enum Invited {
     /// Its URL admits it. The response sets this cookie.
     Url(HeaderValue),
     /// A cookie admits it.
     Cookie,
-    /// Its URL has one that opens nothing.
+    /// Its URL has an invalid invitation.
     InVain,
     No,
 }
@@ -140,7 +140,8 @@ pub(in super::super) async fn has_pass(request: &mut Request, trusts_passes: boo
     }
 }
 
-/// The answer to an invitation that opens nothing. It is no challenge, or every pupil's browser would ask for the password.
+/// The response to an invalid invitation. It is not an authentication challenge, or every guest's browser would ask for the
+/// password.
 pub(in super::super) fn refusal(headers: &HeaderMap) -> Response {
     if header_contains(headers, header::ACCEPT, "text/html") {
         return (StatusCode::FORBIDDEN, Html(CLOSED_PAGE)).into_response();

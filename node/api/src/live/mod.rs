@@ -123,7 +123,7 @@ async fn segment(State(shared): State<Shared>, uri: Uri, extensions: Extensions)
     Ok(media_response(content_type, data.into()))
 }
 
-/// The viewer at `ip` who asks for seats with `uri`.
+/// The viewer at `ip` who asks for the nodes that serve a track (its seats) with `uri`.
 fn viewer_of(uri: &Uri, ip: IpAddr) -> Viewer {
     let avoids = query_value(uri, "avoid").unwrap_or_default();
     let avoids = avoids.split(',').filter_map(|peer| peer.parse().ok()).take(balancer::NODES_MAX).collect();

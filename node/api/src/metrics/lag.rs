@@ -1,4 +1,4 @@
-//! The metrics of lag. Each node shows its own figures, so a scrape sends nothing to the mesh.
+//! Lag metrics. Each node shows its own figures, so a scrape sends nothing to the mesh.
 
 use std::sync::atomic::AtomicU64;
 

@@ -104,7 +104,7 @@ fn register_mesh(registry: &mut Registry, figures: &Figures, problems: &[Problem
             if track.here.as_ref()?.depth.is_some() {
                 return Some(1.0);
             }
-            // People alert on a zero. A node that waits for a publication has nothing to be attached to.
+            // Operators alert on a zero. A node that waits for a publication has nothing to attach to.
             let is_due = track.state == "live" || problems.iter().any(|problem| problem.subject == track.track);
             is_due.then_some(0.0)
         },
@@ -222,7 +222,7 @@ async fn register_library(registry: &mut Registry, node: &Node) {
     registry.register("library_bytes_per_second", help, ConstGauge::new(rate));
 }
 
-/// Registers the metrics of topics and questions. Topic names are not used as metric labels: there may be 100,000 topics.
+/// Registers the metrics of topics and requests. Topic names are not used as metric labels: there may be 100,000 topics.
 fn register_topics(registry: &mut Registry, node: &Node) {
     let (stats, view) = (node.hub().with(|topics, _| topics.stats()), super::topics::view(node));
     for (name, help, count) in [

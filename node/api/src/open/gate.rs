@@ -30,7 +30,7 @@ pub(super) struct Gate {
     closed: bool,
 }
 
-/// What a gate needs to admit its browsers again after a restart: the hashes of their tokens, and their users.
+/// The state for readmitting browsers after a restart: the hashes of their tokens, and their users.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Admitted {
     tokens: Vec<[u8; 32]>,

@@ -1,4 +1,4 @@
-//! The library's page, on which the local user gets, installs, updates and removes packages.
+//! The library's web page, on which the local user gets, installs, updates and removes packages.
 //!
 //! Unlike the [read-only port](super::http), this page changes state. So the node serves it only on a loopback address. A
 //! `POST /v1/open` on the unix socket opens the page, and an idle timeout closes it. Every API request must carry a token
@@ -84,7 +84,7 @@ pub(super) struct Sharing {
     pub(super) file: Option<PathBuf>,
 }
 
-/// Bound of the file of a [`Kept`] page, in bytes.
+/// Maximum size of the file of a [`Kept`] page, in bytes.
 const KEPT_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An open page, as its file holds it.

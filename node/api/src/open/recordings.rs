@@ -26,10 +26,10 @@ use super::super::{
     recording_file::{self, on_disk, open},
 };
 
-/// The bytes of a version file that are read. That of a recording is shorter.
+/// Maximum number of bytes read from a version file. That of a recording is shorter.
 const VERSION_FILE_BYTES_MAX: u64 = 1024;
 
-/// The fields are missing for a recording of version 0.2.0.
+/// The fields are missing for a recording that version 0.2.0 stored.
 #[derive(Debug, Serialize)]
 struct About {
     length_s: Option<u64>,
@@ -72,7 +72,7 @@ async fn bytes(State(node): State<Node>, package: Package, uri: Uri) -> Result<R
     recording_file::part(file_of(&node, &package).await?, range).await.map_err(unplayable)
 }
 
-/// The path of the MP4 file that is named as `package` is.
+/// The path of the MP4 file that has the name of `package`.
 async fn file_of(node: &Node, package: &str) -> Result<PathBuf, ApiError> {
     let library = node.library().ok_or_else(|| unplayable("the node has no library"))?;
     let package = library.package(&package.into()).await?;

@@ -15,7 +15,7 @@ use banyan_library::{
 };
 use banyan_system::platform::files::canonical;
 
-/// The bytes that are read of a package's home and of a transfer's version file, which are shorter.
+/// Maximum number of bytes read from a package's home record or a transfer's version file, which are shorter.
 const RECORD_BYTES_MAX: u64 = 1024;
 
 /// Why a path cannot be sent.

@@ -1,4 +1,4 @@
-//! `POST /v1/send`: the dialogue between `banyan send` and its node.
+//! `POST /v1/send`: the bidirectional protocol between `banyan send` and its node.
 //!
 //! Both bodies are open at the same time, and consist of frames: a length (u32 BE), then that many bytes. The request
 //! begins with an [`Order`] as CBOR. The response has a [`Said`] as CBOR in each frame. The command answers each
@@ -38,9 +38,9 @@ pub const UNREAD: u8 = 1;
 const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Largest frame after the order, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
-/// Maximum number of choices of nodes in an order, and the length of each in bytes.
+/// Maximum number of node selectors (choices) in an order, and the length of each in bytes.
 pub const CHOICES_MAX: (usize, usize) = (4096, 256);
-/// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
+/// The lowest rate limit, in bytes per second. Below it, receivers would consider the sender stalled.
 pub const RATE_MIN: u64 = 64 * 1024;
 /// The time that the command has for its order, and for each answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -191,7 +191,7 @@ async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say
                 None if has_begun => return Some(()),
                 None => {}
             },
-            // The command says nothing unasked, so it has gone.
+            // The command sends nothing unprompted, so it has disconnected.
             _ = answers.next(0) => return None,
         }
     }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{Shared, body, error::ApiError, json_view, query, streaming};
 
-/// Answers when the files are hashed and the job has begun. Until then, the client's end cancels the transfer.
+/// Answers when the files are hashed and the job has begun. Until then, a disconnect cancels the transfer.
 pub(crate) async fn send(
     State(shared): State<Shared>,
     uri: Uri,

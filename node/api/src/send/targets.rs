@@ -1,4 +1,4 @@
-//! The words that select the receivers of a transfer, and the host files of Ansible, MPI and pdsh.
+//! Parses the selectors (*choices*) for the receivers of a transfer, and the host files of Ansible, MPI and pdsh.
 //!
 //! A word that is not understood is an error and never a name: `all,!pc2` must not reach everybody.
 
@@ -205,7 +205,7 @@ fn checked_group(word: &str) -> Understood<&str> {
 /// `name` without the user before it, and without the port or number of processes after it.
 fn host_of(name: &str) -> &str {
     let host = match name.split_once('@') {
-        // The user may follow a way to log in, as in `ssh:root@pc1`.
+        // The user may follow a login method, as in `ssh:root@pc1`.
         Some((user, host)) if user.split(':').all(is_word) => host,
         _ => name,
     };

@@ -1,4 +1,4 @@
-//! The HTTPS port on which browsers of other machines share. It is off by default, and always needs a key.
+//! The HTTPS port for screen sharing from browsers on other machines. It is off by default, and always needs a key.
 
 use std::{
     fmt, io,
@@ -33,7 +33,7 @@ use super::super::{control::Controls, listener::Listener, live::Audience, server
 /// Maximum number of handshakes in progress, and the time for each. Further connections are closed.
 const HANDSHAKES_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which the files of the certificate are read again: well within the delay of their problem.
+/// The interval at which the files of the certificate are read again: well before an error in them is listed as a problem.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 type Stream = Compat<TlsStream<Compat<TcpStream>>>;

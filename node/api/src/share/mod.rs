@@ -101,7 +101,7 @@ struct Sharing {
 struct Report {
     #[serde(flatten)]
     viewer_count: ViewerCount,
-    /// What opens the lesson on ports with a password.
+    /// The invitation that opens the lesson (the screen share) on ports with a password.
     invitation: String,
 }
 
@@ -203,7 +203,7 @@ async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) ->
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The lesson that a session's first request begins, or goes on with.
+/// The lesson that a session's first request begins, or continues.
 fn lesson_of(uri: &Uri) -> Result<Lesson, ApiError> {
     let code = match query_value(uri, "invitation") {
         Some(text) => Code::parse(&text).ok_or_else(|| {
