@@ -1,4 +1,4 @@
-//! Reads the ledgers of recordings that version 0.2.0 has stored.
+//! Reads the ledgers of recordings that version 0.2.0 stored.
 //!
 //! Their entries name neither a track nor a disk, and have no length. Such a recording belongs to the track whose recordings have
 //! the same *stem*, which is the track's part of their names.

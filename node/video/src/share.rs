@@ -1,8 +1,8 @@
-//! The running shares. Each is a task that publishes the bodies of a page's requests in their order.
+//! The running screen shares. Each is a task that publishes the bodies of a page's requests in their order.
 //!
-//! A page repeats a request whose answer it has not got, so requests are numbered, and a repeated one is only confirmed.
-//! However a session ends, its pictures are taken back: the node cannot tell a closed tab from one that is cut off.
-//! A lesson lasts from the teacher's Share to Stop. After an interruption the page goes on with it in a new session.
+//! A page repeats a request whose answer it has not got, so requests are numbered, and a repeated one is only confirmed. However
+//! a session ends, viewers' screens are cleared: the node cannot tell a closed tab from one that is cut off. A *lesson* lasts
+//! from the presenter's click on Share to that on Stop. After an interruption the page continues it in a new session.
 
 use std::{
     collections::BTreeMap,

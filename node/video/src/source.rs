@@ -1,9 +1,9 @@
 //! A player's subscription to a track, which continues across pauses and restarts of the source.
 //!
-//! The pictures of a share are shown only while it has a publisher. Its node takes them back when it stops, but that node may
-//! be gone or cut off. So every other node takes them back too.
+//! The pictures of a screen share are shown only while it has a publisher. Its node clears them when it stops, but that node may
+//! be gone or cut off. So every other node clears them too.
 //!
-//! The last pictures of a source that has failed are not shown to a new viewer, who would take them for the present.
+//! The last pictures of a source that has failed are not shown to a new viewer, who would mistake them for live video.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the publisher is gone, a track counts as paused after this long without an object. The delay is needed because the
 /// track's last objects may arrive after the notice that the publisher is gone.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The longest time by which a look at the end of a publication delays a new viewer.
+/// The maximum delay of a new viewer by the check of how a publication has ended.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
@@ -72,7 +72,8 @@ pub enum SourceEvent {
     Pause,
     /// Another publication begins.
     Restart,
-    /// The source has taken back all that it has shown: the publication begins with an empty object, or a share has lost its publisher.
+    /// The source has withdrawn its pictures, so viewers must clear their screens: the publication begins with an empty object,
+    /// or a share has lost its publisher.
     Clear,
     /// The subscription has ended, for the reason in [`Source::end`].
     End,

@@ -1,4 +1,4 @@
-//! The loop that publishes what a cutter has cut, and the publication of live media on top of it.
+//! Publishes the objects that a cutter splits off a byte stream, and builds live media tracks on that.
 
 use banyan_gossip::TrackName;
 use banyan_media::{Cutter, Piece};
@@ -62,7 +62,7 @@ impl Inlet {
 
     /// Says that the coming pause of live media is [`Parting::Lost`], by an empty last object. Players skip it.
     pub async fn mark_source_lost(&mut self) -> Result<(), NodeError> {
-        // An empty first object would clear the screens.
+        // An empty first object would clear the viewers' screens.
         if self.objects > 0 {
             self.publisher.send(Bytes::new()).await?;
         }
@@ -103,7 +103,7 @@ impl LiveTrack {
         self.inlet.publish(&mut self.media).await
     }
 
-    /// The number of the publication.
+    /// The publication's epoch.
     pub(super) fn epoch(&self) -> u64 {
         self.inlet.publisher.epoch()
     }

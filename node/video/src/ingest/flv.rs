@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::cutting::{LiveTrack, Parting};
 
-/// The longest wait for the end of a share to reach its receivers, before the publication that clears it replaces it.
+/// The maximum wait for the end of a screen share to reach its receivers, before the clearing publication replaces it.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A pushed stream and its track.
@@ -39,13 +39,13 @@ impl Publication {
         Ok(Self { track, live, pushed: Pushed::default(), left_out_logged: 0 })
     }
 
-    /// Marks the stream as a share, whose pictures no node shows once it has lost its publisher.
+    /// Marks the stream as a screen share, whose pictures no node shows once it has lost its publisher.
     pub fn into_share(mut self, title: &str) -> Self {
         self.pushed.mark_as_share(title);
         self
     }
 
-    /// The number of the publication.
+    /// The publication's epoch.
     pub fn epoch(&self) -> u64 {
         self.live.epoch()
     }
@@ -80,7 +80,7 @@ impl Publication {
         let _ = self.live.pause(parting).await;
     }
 
-    /// Like [`Self::end`], and takes back what was shown: another publication follows, of one empty object. It replaces the stored
+    /// Like [`Self::end`], and clears what was shown: another publication follows, of one empty object. It replaces the stored
     /// objects on every node, and players [clear their screens](crate::source::SourceEvent::Clear) at it.
     ///
     /// # Errors
@@ -88,7 +88,7 @@ impl Publication {
     pub async fn end_and_clear(mut self, node: &Node, parting: Parting) -> Result<(), NodeError> {
         // Recorders want the last frames.
         self.flush().await?;
-        // Screens do not wait for this: each node takes a share back as soon as it has paused.
+        // Screens do not wait for this: each node clears a screen share as soon as it has paused.
         let ending = self.live.close(parting).await?.deliver_within(END_TIMEOUT, true);
         if let Ok(Err(error)) = timeout(END_TIMEOUT, ending).await {
             return Err(error);

@@ -1,4 +1,4 @@
-//! From a source to a track: reading it, cutting it into objects, and restarting it.
+//! Video ingest: reading a source, splitting it into objects, and restarting it.
 
 pub mod cutting;
 pub mod film;

@@ -1,4 +1,4 @@
-//! Starts a source again whenever it fails.
+//! Restarts a source whenever it fails, with exponential backoff.
 
 use std::{io, ops::ControlFlow, time::Duration};
 
@@ -24,7 +24,7 @@ pub trait Restart {
     /// Starts the source, and publishes it until it ends or fails.
     fn run_once(&mut self) -> impl Future<Output = ControlFlow<Self::Output, FailedRun>>;
 
-    /// Tells of a failed run, and waits for `pause`.
+    /// Reports a failed run, and waits for `pause`.
     fn rest(
         &mut self,
         failed: FailedRun,
@@ -42,7 +42,7 @@ pub struct FailedRun {
     pub had_begun: bool,
 }
 
-/// How an error compares with that of the run before. Retries are frequent, so an error is not told twice.
+/// How an error compares with that of the run before. Retries are frequent, so an error is not reported twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum News {
     /// There was no run before.
@@ -53,7 +53,7 @@ pub enum News {
     Repeated,
 }
 
-/// Runs `source` until it breaks off, with `pauses` between the runs.
+/// Runs `source` until it asks to stop, with `pauses` between the runs.
 pub async fn keep_running<R: Restart>(mut source: R, mut pauses: RestartPauses) -> R::Output {
     let mut last_error: Option<String> = None;
     loop {
@@ -91,7 +91,7 @@ impl RestartPauses {
         Self(Backoff::new((BACKOFF_MIN, PROGRAM_BACKOFF_MAX)))
     }
 
-    /// The pauses of a camera, and of any other source that is no program.
+    /// The pauses of a camera, and of any other source that is not a program.
     pub fn of_camera() -> Self {
         Self(Backoff::new((BACKOFF_MIN, CAMERA_BACKOFF_MAX)))
     }

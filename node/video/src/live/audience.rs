@@ -1,10 +1,10 @@
-//! The viewers of one HTTP port, and the seats that it offers to the viewers of other nodes.
+//! The viewers of one HTTP port, and the *seats* (viewer capacity) that it offers to the load balancers of other nodes.
 //!
-//! A node with seats has the tag [`TAG`], and answers the question [`QUESTION`] with an [`Offer`]. The
-//! [balancer](super::balancer) of another node gives its viewers a *pass* for the offer. A request with a pass may read one
-//! track, from a page of any origin. The pass is a keyed hash of the offer's nonce and the track. Its key comes from the port's
-//! password, so the passes of a node with another password are worthless, and the password never travels between nodes. A guest
-//! gets no pass, which would outlast the lesson: every node checks the [invitation](super::invitation) itself.
+//! A node with seats has the tag [`TAG`], and answers the request [`QUESTION`] with an [`Offer`]. The [balancer](super::balancer)
+//! of another node gives its viewers a *pass* for the offer. A request with a pass may read one track, from a page of any origin.
+//! The pass is a keyed hash of the offer's nonce and the track. Its key comes from the port's password, so the passes of a node
+//! with another password are invalid, and the password never travels between nodes. A guest gets no pass, which would outlast the
+//! lesson (screen share): every node checks the [invitation](super::invitation) itself.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -140,7 +140,7 @@ impl Audience {
         let Some(Ok(mut responder)) = self.has_seats().then(|| node.answer(QUESTION)) else { return };
         while let Some(question) = responder.next().await {
             let offer = serde_json::to_vec(&self.offer(&node).await).expect("an offer has no maps");
-            // The asker may have given up.
+            // The requester may have given up.
             let _ = responder.reply(&question, offer);
         }
     }

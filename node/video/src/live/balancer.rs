@@ -1,9 +1,9 @@
 //! A load balancer for viewers. It answers `GET /live/{track}.seats` with the nodes from which a viewer can get a track, the
 //! best first.
 //!
-//! The best node has room, is near the viewer by its address, and is the least full. A class opens a page within a second, faster
-//! than nodes report their viewers. So the balancer also counts the viewers that it has just sent somewhere. Each page has a
-//! random id, so that none is counted twice.
+//! The best node has room, is near the viewer by its address, and is the least full. A whole audience opens a page within a
+//! second, faster than nodes report their viewers. So the balancer also counts the viewers that it has just sent somewhere. Each
+//! page has a random id, so that none is counted twice.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,14 +31,14 @@ use super::{
 pub const NODES_MAX: usize = 16;
 /// The time that nodes have to answer, and the time after which a node is asked again.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long an offer counts if its node does not answer, and how long a viewer counts at the node that it was sent to.
+/// How long an offer stays valid if its node does not answer, and how long a viewer counts at the node that it was sent to.
 const MEMORY: Duration = Duration::from_secs(5);
 /// Maximum number of viewers remembered as sent.
 const SENT_MAX: usize = 4096;
 /// Maximum number of viewers taken from an offer. A port has fewer connections.
 const VIEWERS_MAX: usize = 1024;
 
-/// What a node knows of the seats of others.
+/// The load balancer: this node's view of the seats (viewer capacity) of other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
     /// When each node was last asked.
@@ -178,7 +178,7 @@ impl Balancer {
         self.asked.extend(due.into_iter().map(|peer| (peer, Instant::now())));
     }
 
-    /// The nodes that `viewer` can reach, the best first, and notes that it is sent to the first. `own` wins a tie.
+    /// The nodes that `viewer` can reach, the best first. Also records that the viewer is sent to the first. `own` wins a tie.
     fn rank(&mut self, viewer: &Viewer, own: PeerId, now: Instant) -> Vec<(PeerId, SocketAddr)> {
         self.sent.retain(|id, (at, _)| now.duration_since(*at) < MEMORY && Some(*id) != viewer.id);
         let rated = self.offers.iter().filter_map(|(peer, (_, offer))| {

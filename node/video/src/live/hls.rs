@@ -66,7 +66,7 @@ struct Playlist {
 #[derive(Debug)]
 struct State {
     segments: Segments,
-    /// The publication of the last lesson. All earlier segments were dropped when it began.
+    /// The publication of the last lesson (screen share). All earlier segments were dropped when it began.
     lesson: Option<u64>,
     last_request: Instant,
     failed: Option<Unplayable>,

@@ -1,7 +1,7 @@
-//! Invitations, which open one lesson on ports with a password, and nothing else.
+//! Guest invitations: codes that open one *lesson* (a screen share) on ports with a password, and nothing else.
 //!
-//! An invitation is a random code that belongs to a running share. The sharing node [vouches](vouch) for it: it answers a question
-//! with the number of its publication and a hash of the code. A port that is shown a code asks the track's publisher once, and then
+//! An invitation is a random code that belongs to a running share. The sharing node [vouches](vouch) for it: it answers a request
+//! with its publication's epoch and a hash of the code. A port that is shown a code asks the track's publisher once, and then
 //! admits the code to that one publication. So the nodes need no common secret, nothing is stored, and nothing has to expire.
 
 use std::{
@@ -28,7 +28,7 @@ const LETTERS: usize = 12;
 const GROUP_LETTERS: usize = 4;
 const HASH_CONTEXT: &str = "banyan 2026 invitation to a lesson";
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A publisher that has not vouched is not asked again for this long, however many strangers knock.
+/// A publisher that has not vouched is not asked again for this long, however many invalid codes arrive.
 const ASK_PAUSE: Duration = Duration::from_millis(500);
 
 /// An invitation, written as `kqmt-rtxa-pwde`.
@@ -89,16 +89,16 @@ pub(crate) async fn vouch(node: Node, track: TrackName, epoch: u64, code: Code) 
     };
     let voucher = serde_json::to_vec(&Voucher { epoch, hash: code.hash() }).expect("it has no maps");
     while let Some(question) = responder.next().await {
-        // The asker may have given up.
+        // The requester may have given up.
         let _ = responder.reply(&question, voucher.clone());
     }
 }
 
-/// What a port knows of the invitations to the tracks that are on.
+/// A port's cache of the invitations to running tracks.
 #[derive(Debug, Default)]
 pub struct Invitations(Mutex<BTreeMap<TrackName, Arc<Inquiry>>>);
 
-/// One question to a publisher. All requests that come meanwhile wait for the same answer.
+/// One request to a publisher. All HTTP requests that come meanwhile wait for the same answer.
 #[derive(Debug)]
 struct Inquiry {
     epoch: u64,
@@ -113,7 +113,7 @@ impl Inquiry {
 }
 
 impl Invitations {
-    /// The publication of `track` that `code` opens; `None` unless its lesson is on.
+    /// The publication of `track` that `code` opens; `None` unless its lesson is running.
     pub async fn check(&self, node: &Node, track: &TrackName, code: Code) -> Option<u64> {
         let mut live = node.known_tracks().await.ok()?.tracks;
         live.retain(|known| known.state == "live");

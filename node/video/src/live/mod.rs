@@ -1,4 +1,4 @@
-//! Tracks for the players and pages that ask by HTTP. The routes are in `banyan-api`.
+//! Serves live tracks to players and web pages over HTTP. The routes are in `banyan-api`.
 
 pub mod audience;
 pub mod balancer;

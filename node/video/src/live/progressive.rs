@@ -49,7 +49,8 @@ pub struct Progressive {
     writer: Writer,
     ready: Vec<u8>,
     has_ended: bool,
-    /// Whether the viewer is a page of Banyan. It wants a still picture at once, and takes the second header that this may cost.
+    /// Whether the viewer is a page of Banyan. It wants a still picture at once, and accepts the second header that this may
+    /// need.
     is_page: bool,
     /// Whether objects have come since the newest picture was last released.
     may_hold_picture: bool,

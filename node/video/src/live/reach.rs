@@ -1,11 +1,12 @@
-//! Which of this machine's addresses are offered to viewers, and in which order.
+//! Ranks this machine's addresses by how likely viewers are to reach them.
 
 use std::net::{IpAddr, SocketAddr};
 
 use banyan_gossip::sort;
 use banyan_system::platform::{Medium, network};
 
-/// How the interfaces of containers and virtual machines begin, in lower case. Only this machine reaches their networks.
+/// The name prefixes of the interfaces of containers and virtual machines, in lower case. Only this machine reaches their
+/// networks.
 const HOST_ONLY: [&str; 11] =
     ["docker", "br-", "virbr", "veth", "vmnet", "vboxnet", "lxc", "lxd", "podman", "cni", "bridge1"];
 
@@ -39,12 +40,13 @@ pub(super) fn sort(addresses: &mut [SocketAddr]) {
     });
 }
 
-/// The less, the likelier. An address without an interface was named by the operator. `routed` have a default route.
+/// A lower rank is more likely to be reachable. An address without an interface was named by the operator. `routed` have a
+/// default route.
 fn rank(ip: IpAddr, interface: Option<&str>, routed: &[String]) -> (u8, IpAddr) {
     let rank = match interface {
         _ if ip.is_loopback() => 5,
         None => 0,
-        // A VPN often has the default route, but the class is not in it.
+        // A VPN often has the default route, but the viewers are not in it.
         Some(name) if network::medium(name) == Medium::Tunnel => 3,
         Some(name) if routed.iter().any(|routed| routed == name) => 1,
         Some(name) if HOST_ONLY.iter().any(|prefix| name.to_lowercase().starts_with(prefix)) => 4,

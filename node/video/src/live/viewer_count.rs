@@ -1,6 +1,6 @@
-//! How many watch a track in the whole mesh, and whether it is recorded. The page for sharing shows both.
+//! Counts a track's viewers and recorders in the whole mesh, for the screen sharing page.
 //!
-//! The sharing node asks the members of the track's tree by the question [`QUESTION`], whose payload is the track's name.
+//! The sharing node sends the members of the track's tree the request [`QUESTION`], whose payload is the track's name.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub async fn answer(node: Node) {
     let Ok(mut responder) = node.answer(QUESTION) else { return };
     while let Some(question) = responder.next().await {
         let count = ViewerCount::here(&node, str::from_utf8(&question.payload).unwrap_or_default()).await;
-        // The asker may have given up.
+        // The requester may have given up.
         let _ = responder.reply(&question, serde_json::to_vec(&count).expect("it has no maps"));
     }
 }

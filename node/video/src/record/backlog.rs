@@ -1,4 +1,5 @@
-//! The buffer between a recorded track and the disk. The track is read at its own pace, however slow the disk is.
+//! A bounded write-behind buffer between a recorded track and the disk. The track is read at its own pace, however slow the disk
+//! is.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ pub(super) enum Notice {
     Pause,
     /// The publisher was lost before the end of its publication arrived. Nobody knows for how long the publication went on.
     LostEnd,
-    /// The publication has ended in order, so nothing is missing until the next one begins.
+    /// The publication has ended gracefully, so nothing is missing until the next one begins.
     MeantEnd,
     /// The next object begins another stream.
     Restart,
@@ -43,7 +44,7 @@ pub(super) enum Item {
 /// An item, and the Unix time of its arrival in milliseconds.
 pub(super) type Timed = (Item, u64);
 
-/// The entrance of one track's queue. Nothing here waits.
+/// The sending end of one track's queue. No call blocks.
 #[derive(Debug)]
 pub(super) struct Backlog {
     room: Arc<Semaphore>,
@@ -58,7 +59,7 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) const FULL: &str = "the disk has fallen behind by more than the buffer holds";
 
-    /// A queue whose objects take their bytes from `room`, which has `room_bytes` in all; and its exit.
+    /// A queue whose objects take their bytes from `room`, which has `room_bytes` in all; and its receiving end.
     #[expect(clippy::disallowed_methods, reason = "the permits of `room` bound the queue")]
     pub(super) fn new(room: Arc<Semaphore>, room_bytes: usize) -> (Self, mpsc::UnboundedReceiver<Timed>) {
         let (queue, exit) = mpsc::unbounded_channel();

@@ -44,7 +44,7 @@ pub(crate) struct Entry {
     #[serde(default)]
     #[serde(rename = "lacks_sentinel")]
     pub(super) lacks_version_file: bool,
-    /// Whether the recording was not [intact](Self::is_intact) at the last look.
+    /// Whether the recording was not [intact](Self::is_intact) at the last check.
     #[serde(skip)]
     pub(super) is_absent: bool,
     /// Until when a full disk does not delete the recording.
@@ -141,7 +141,8 @@ impl Entry {
         if !file.is_file() || file.len() != self.bytes || !fs::symlink_metadata(&self.folder)?.is_dir() {
             return Ok(false);
         }
-        // An archive may round times down, and a copy renews those of both files. Only an edit renews that of the video alone.
+        // An archive tool may round modification times down, and a copy updates those of both files. Only an edit updates that of
+        // the video alone.
         let has_own_time = file.modified()? <= closed;
         let path = self.folder.join(VERSION_FILE);
         let text = self.version_file();
@@ -156,7 +157,8 @@ impl Entry {
         }
     }
 
-    /// Follows the recording into `archive`, whose disk is at `mount`, if it was moved or copied there. Returns whether it was.
+    /// Updates the entry to point into `archive`, whose disk is at `mount`, if the recording was moved or copied there. Returns
+    /// whether it was.
     pub(super) fn follow_into(&mut self, archive: &Path, mount: &Path) -> bool {
         if self.folder.parent() == Some(archive) {
             return false;

@@ -1,4 +1,5 @@
-//! The index of a recording: its length, and where a player can begin. The file may come from any node, so nothing is trusted.
+//! The seek index of a recording: its length, and where a player can begin. The file may come from any node, so nothing is
+//! trusted.
 
 use std::io::{self, Read, Seek, SeekFrom};
 

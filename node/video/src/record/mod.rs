@@ -1,12 +1,12 @@
-//! Recording: the node follows tracks, and writes them into files by time.
+//! Recording: the node subscribes to tracks, and writes them into files of a fixed duration.
 //!
 //! ```text
 //! track ─► reader ─► backlog ─► writer ─► archive
 //! ```
 //!
-//! The [reader] tells an end in order from a loss. The [backlog] bridges a slow or absent disk. The [writer] cuts a track into
-//! files, and accounts for what they lack. The [archive] keeps the files within their quota and age, and knows how far each
-//! track is recorded. So a recorder that starts again reads all that the mesh still has, and goes on where it has left off.
+//! The [reader] distinguishes a graceful end from a loss. The [backlog] bridges a slow or absent disk. The [writer] cuts a track
+//! into files, and accounts for what they lack. The [archive] keeps the files within their quota and age, and knows how far each
+//! track is recorded. So a recorder that starts again reads all that the mesh still has, and resumes where it left off.
 
 mod archive;
 mod backlog;
@@ -54,9 +54,10 @@ use self::{
 
 /// Maximum number of tracks that are recorded at a time.
 pub const TRACKS_MAX: usize = 64;
-/// The interval at which patterns are compared with the tracks that are on. Rings hold a new track's beginning for much longer.
+/// The interval at which patterns are compared with the tracks that are being published. Rings hold a new track's beginning for
+/// much longer.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest time between two looks for recordings beyond their age.
+/// The longest time between two checks for recordings beyond their age.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The recorders of a node.
@@ -78,7 +79,7 @@ struct Running {
     release: CancellationToken,
     writing: JoinHandle<()>,
     status: RecorderStatus,
-    /// When the track was last on; `None` if it is named, and so is waited for.
+    /// When the track was last being published; `None` if it is named, and so is waited for.
     seen: Option<Instant>,
 }
 
@@ -149,7 +150,7 @@ impl Recorders {
         status.retire();
     }
 
-    /// Starts a recorder for each track that is on, and begins with one of the `prefixes`.
+    /// Starts a recorder for each track that is being published, and begins with one of the `prefixes`.
     async fn search(&mut self, node: &Node, prefixes: &[(String, RecorderStatus)], stop: &CancellationToken) {
         let Ok(known) = node.known_tracks().await else { return };
         for (prefix, status) in prefixes {
@@ -172,7 +173,7 @@ impl Recorders {
         }
     }
 
-    /// Gives up the tracks of patterns that have been off for longer than a short outage lasts.
+    /// Gives up the tracks of patterns that have had no publisher for longer than a short outage lasts.
     fn release_those_that_are_off(&mut self) {
         self.running.retain(|_, running| {
             if running.seen.is_some_and(|seen| seen.elapsed() > SHORT_OUTAGE) {

@@ -1,4 +1,4 @@
-//! Tells the reboot of a camera from an outage that somebody should hear of. No IO.
+//! Distinguishes a camera's reboot from an outage worth reporting, by the total downtime in a sliding window. No IO.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Reads a track into its backlog, and tells how each publication has ended.
+//! Reads a track into its backlog, and reports how each publication has ended.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) struct Reader {
     pub(super) status: RecorderStatus,
 }
 
-/// The last thing that the current publication has brought.
+/// The last thing that the current publication has delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Last {
     /// Nothing to record.
@@ -31,7 +31,7 @@ enum Last {
 }
 
 impl Reader {
-    /// Reads until `stop` is cancelled. A publication that is on already is read `from` there.
+    /// Reads until `stop` is cancelled. A publication that is already running is read starting at `from`.
     pub(super) async fn run(mut self, node: Node, mut from: Start, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let followed = match Source::open(&node, self.track.clone(), from).await {
@@ -83,7 +83,7 @@ impl Reader {
                     }
                     last = Last::Nothing;
                 }
-                // A recording is no screen: it keeps what was shown, and needs no black end.
+                // Unlike a screen, a recording keeps what was shown, and needs no black final frame.
                 SourceEvent::Clear => has_objects = true,
                 SourceEvent::End => {
                     self.backlog.notify(Notice::Restart, now_ms());
@@ -111,7 +111,7 @@ impl Reader {
         }
     }
 
-    /// Tells how the publication has ended. `has_end`: whether its end has arrived.
+    /// Reports how the publication has ended. `has_end`: whether its end has arrived.
     fn tell_end(&mut self, last: Last, has_end: bool) {
         match (last, has_end) {
             (Last::Media, true) => self.backlog.notify(Notice::MeantEnd, now_ms()),
@@ -121,8 +121,8 @@ impl Reader {
     }
 }
 
-/// The number of the first recording that `node` begins in a second. Two nodes that record one track begin in the same second
-/// and may end differently, and a library takes equal names for one package. So only the publisher's node counts from 1.
+/// The number of the first recording that `node` begins in a second. Two nodes that record one track begin in the same second and
+/// may end differently, and a library treats equal names as one package. So only the publisher's node counts from 1.
 async fn first_number(node: &Node, track: &TrackName) -> usize {
     let own_id = node.peer_id().to_string();
     if let Ok(known) = node.known_tracks().await

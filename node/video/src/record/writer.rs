@@ -1,4 +1,4 @@
-//! Turns the backlog of one track into files, and tells whatever they lack.
+//! Writes the backlog of one track into files, and reports the gaps in them.
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use super::{
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Recording has recovered when it has worked for this long. A full disk may take the first bytes of every file.
 const RECOVERY_MS: u64 = 2000;
-/// A track counts as unreadable when it has come for this long without a file. No demuxer waits as long for a key frame.
+/// A track counts as unreadable when it has been arriving for this long without a file. No demuxer waits as long for a key frame.
 const UNREADABLE_MS: u64 = 20_000;
 const SHORT_OUTAGE_MS: u64 = SHORT_OUTAGE.as_millis() as u64;
 /// If a source ends within this time after a silence of this length, its last objects have only waited in a buffer.
@@ -36,7 +36,7 @@ const NO_END: &str = "the end of a publication did not arrive";
 const LATE_KEY: &str = "the recording may lack up to one key interval, where it went on after an interruption";
 const UNREADABLE: &str = "it has no key frame, or no codec that MP4 carries";
 
-/// A stretch of the track that is in no file. Times are Unix times of arrival, in milliseconds.
+/// A part of the track that is in no file. Times are Unix times of arrival, in milliseconds.
 #[derive(Debug)]
 struct Gap {
     reason: String,
@@ -69,7 +69,7 @@ pub(super) struct Writer {
     key_id: Option<u64>,
     /// The time for the name of the next file, if that continues an earlier one.
     begins_ms: Option<u64>,
-    /// The title of the lesson in that publication, if it has one.
+    /// The title of the lesson (screen share) in that publication, if it has one.
     title: Option<String>,
     /// Whether that publication is a lesson. One that stays away is over, whereas a camera is meant to come back.
     is_lesson: bool,
@@ -121,7 +121,7 @@ impl Writer {
                     let is_other = self.newest.epoch != object.epoch;
                     if is_other {
                         self.key_id = None;
-                        // The time between two lessons is missing in neither, however the first has ended.
+                        // The time between two lessons is not a gap in either, however the first one ended.
                         if self.has_other_title(&payload)
                             && let Some(left_off) = &mut self.left_off
                         {
@@ -151,7 +151,7 @@ impl Writer {
         }
     }
 
-    /// Whether `payload` has a title that the last publication had not. A writer that has just started cannot tell.
+    /// Whether `payload` has a title that the last publication did not have. A writer that has just started cannot tell.
     fn has_other_title(&self, payload: &[u8]) -> bool {
         let Some(title) = share_title(payload) else { return false };
         self.newest.epoch != 0 && !title.is_empty() && self.title.as_deref() != Some(title)
@@ -197,11 +197,11 @@ impl Writer {
         self.segmenter.take_from(&mut self.follower, &mut Vec::new());
     }
 
-    /// Goes on recording with the newest object. If that is not where recording has `left_off`, there may be a gap.
+    /// Resumes recording with the newest object. If that is not where recording has `left_off`, there may be a gap.
     fn go_on(&mut self, left_off: LeftOff, at_ms: u64) {
         self.left_off = None;
         let is_first = self.segmenter.played().is_zero();
-        // What was passed over goes into no file.
+        // What was skipped goes into no file.
         self.segmenter.take_from(&mut self.follower, &mut Vec::new());
         self.segmenter.end(&mut Vec::new());
         self.segmenter.take_dropped();
@@ -286,7 +286,7 @@ impl Writer {
         }
         let recorded_ms = self.recorded_ms.unwrap_or(at_ms);
         let told_ms = match (&self.gap, self.silence_ms.take()) {
-            // An open gap is told up to now.
+            // An open gap is reported up to now.
             (Some(Gap { until_ms: None, .. }), _) => at_ms,
             (_, Some(silence_ms)) if recorded_ms.saturating_sub(silence_ms.end) < SILENCE_MS => silence_ms.start,
             _ => recorded_ms,
@@ -294,10 +294,10 @@ impl Writer {
         self.left_off =
             Some(LeftOff { epoch: self.newest.epoch, next_id: self.key_id, at_ms: told_ms, is_meant: false });
         self.begins_ms = None;
-        // An end in order takes this back, long before it is listed.
+        // A graceful end clears this long before it is listed as a problem.
         self.status.set_away(!self.is_lesson);
         if self.has_file && self.stop.is_cancelled() {
-            // What this costs is known, and told, when the node is back.
+            // The size of the loss is known, and reported, when the node is back.
             logging::info!(track = %self.track, "the recording ends, because the node stops");
         }
         self.end_gap(at_ms).await;
@@ -307,7 +307,7 @@ impl Writer {
         self.recorded_ms = None;
     }
 
-    /// Stores the samples that the follower has ready.
+    /// Stores the samples that the demuxer (`follower`) has ready.
     async fn cut(&mut self, at_ms: u64) {
         if !self.follower.left_out().is_empty() {
             self.status.leave_out(self.follower.left_out());
@@ -435,7 +435,7 @@ impl Writer {
         }
     }
 
-    /// Tells of the gap, if there is one, and notes it in the open recording.
+    /// Reports the gap, if there is one, and notes it in the open recording.
     async fn end_gap(&mut self, at_ms: u64) {
         let Some(Gap { reason, from_ms, until_ms, is_first, is_outage }) = self.gap.take() else { return };
         let mut until_ms = until_ms.unwrap_or(at_ms);

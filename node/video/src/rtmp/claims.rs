@@ -1,5 +1,5 @@
-//! Which connection has which track. An encoder that has lost its network connects again while its old connection still looks
-//! open, so a connection that has fallen silent gives way to a new one.
+//! Tracks which RTMP connection owns which track. An encoder that has lost its network connects again while its old connection
+//! still looks open, so a connection that has fallen silent gives way to a new one.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +46,7 @@ impl Claims {
         Claim { heard: sender, ousted }
     }
 
-    /// Waits until the connection that has `track` shows a sign of life, or else ends it.
+    /// Waits until the connection that has `track` shows a sign of life, or else closes that connection.
     pub(super) async fn oust_if_silent(&self, track: &TrackName) {
         let Some(Holder { mut heard, ousted }) = lock(&self.0).get(track).cloned() else { return };
         let deadline = *heard.borrow_and_update() + SILENCE;

@@ -205,7 +205,7 @@ impl Encoder {
     async fn serve(mut self) {
         let result = self.run().await;
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
-        // An encoder that is stopped says goodbye first.
+        // An encoder that stops gracefully ends its stream first, so this is a lost source.
         self.unpublish(Parting::Lost).await;
         let Err(error) = result else { return };
         if self.has_ended_stream && track.is_none() && !matches!(error, SessionError::Refused(..)) {

@@ -1,4 +1,4 @@
-//! Logins by Basic and Digest (RFC 7616, and RFC 2069 for challenges without `qop`).
+//! Basic and Digest authentication (RFC 7616, and RFC 2069 for challenges without `qop`).
 //!
 //! Challenges are read leniently, since cameras omit quotes, vary the case of names, and put any text into the realm.
 

@@ -1,9 +1,9 @@
-//! The recordings on the disk, and their quota. Every call blocks.
+//! The store of recordings on disk, with a quota and an age limit. Every call blocks.
 //!
-//! A recording is a package: a folder with one MP4 file, and a `version.ini` that is written when the file is complete. The folder
-//! may hold anything else too, so nothing is deleted for its name or place. A *ledger* in the data directory lists what this node
-//! has written. A recording that is absent or changed stays in the ledger, but takes no room and is never deleted. It counts again
-//! when it is back, in its old place or in the folder that the node records into now.
+//! A recording is a package: a folder with one MP4 file, and a `version.ini` that is written when the file is complete. The
+//! folder may hold anything else too, so nothing is deleted for its name or place. A *ledger* in the data directory lists what
+//! this node has written. A recording that is absent or changed stays in the ledger, but takes no room and is never deleted. It
+//! counts again when it is back, in its old place or in the folder that the node records into now.
 
 mod positions;
 mod shares;
@@ -41,7 +41,7 @@ use crate::legacy;
 /// As many absent ones are remembered besides.
 const RECORDINGS_MAX: usize = 10_000;
 const LEDGER: &str = "recordings.json";
-/// Bound of the ledger, in bytes; enough for a full one with paths of 4 KiB.
+/// Maximum size of the ledger, in bytes; enough for a full one with paths of 4 KiB.
 const LEDGER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of recordings with the same name and second.
 const NAMESAKES_MAX: usize = 100;
@@ -49,7 +49,7 @@ const NAMESAKES_MAX: usize = 100;
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// Deleting stops when a disk stays full after this many bytes were deleted: snapshots or another program take the room.
 const FUTILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// A file ends early when it has taken this part of its track's share of the room, so that older files can make room.
+/// A file ends early when it reaches its track's share of the space divided by this, so that older files can be evicted.
 const ROOM_PARTS: u64 = 4;
 
 const DISK_FULL: &str = "the disk is full before the quota is, so the oldest recordings are deleted";
@@ -112,8 +112,8 @@ impl Archive {
         data_dir.join(LEDGER).exists()
     }
 
-    /// Opens the archive, and completes the recordings that a crash has left open. A damaged ledger is begun anew, so
-    /// its recordings stay for good.
+    /// Opens the archive, and completes the recordings that a crash has left open. A damaged ledger is replaced by an empty one,
+    /// so its recordings are never deleted.
     pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
         let was_missing = !folder.exists();
         make_private_dir(folder)?;
@@ -240,7 +240,8 @@ impl Archive {
     pub(super) fn write(&mut self, track: &TrackName, bytes: &[u8]) -> io::Result<()> {
         self.make_room(track, bytes.len() as u64)?;
         if let Err(error) = self.with_disk_space(track, |archive| archive.append(track, bytes)) {
-            // The file ends now. Deleting it would trade most of a lesson for its rest, so it stays as long as it would have been open.
+            // The file ends now. Deleting it would lose most of a lesson to record its remainder, so it stays as long as it would
+            // have been open.
             let length = self.length;
             if let Some((open, entry)) = self.open_recording(track) {
                 entry.spared_until = open.begun.checked_add(length);
@@ -267,13 +268,13 @@ impl Archive {
         }
     }
 
-    /// Notes that a publication of `track` has ended in order, before the object `next`.
+    /// Notes that a publication of `track` has ended gracefully, before the object `next`.
     pub(super) fn note_meant_end(&mut self, track: &TrackName, next: ObjectId) {
         self.positions.advance(track, next, true);
         self.positions.save(&mut self.warning);
     }
 
-    /// Deletes the recording in `folder` at the user's wish. Returns `false` if that is no untouched recording of this node.
+    /// Deletes the recording in `folder` at the user's wish. Returns `false` if that is not an untouched recording of this node.
     pub(super) fn remove(&mut self, folder: &Path) -> io::Result<bool> {
         let is_meant = |entry: &Entry| {
             entry.folder.file_name() == folder.file_name() && canonical(&entry.folder).ok() == canonical(folder).ok()
@@ -288,7 +289,8 @@ impl Archive {
         Ok(true)
     }
 
-    /// Deletes the untouched recordings that ended before `time`, and reports those that it cannot. The next call tries those again.
+    /// Deletes the untouched recordings that ended before `time`, and reports those that it cannot. The next call tries those
+    /// again.
     pub(super) fn expire(&mut self, time: SystemTime) {
         let (has_moved, count) = (self.follow_moved(), self.entries.len());
         let mut overdue = BTreeMap::new();
@@ -367,7 +369,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Fails while the folder's disk is away. Files in its bare mount point would fill another disk, and vanish at the next mount.
+    /// Fails while the folder's disk is away. Files in its bare mount point would fill another disk, and vanish at the next
+    /// mount.
     fn check_disk(&mut self) -> io::Result<()> {
         let away = |why: String| io::Error::other(format!("the folder {} is away: {why}", self.folder.display()));
         let mount = mount_point(&self.folder).map_err(|error| away(error.to_string()))?;
@@ -378,7 +381,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Follows the recordings that were moved or copied into the folder. Returns whether there were any.
+    /// Updates the ledger for the recordings that were moved or copied into the folder. Returns whether there were any.
     fn follow_moved(&mut self) -> bool {
         let mut has_moved = false;
         for entry in &mut self.entries {
@@ -461,7 +464,8 @@ impl Archive {
         }
     }
 
-    /// Stops counting the chosen recording, and deletes it if it is untouched. Returns the number of bytes deleted. A warning names the `cause`.
+    /// Stops counting the chosen recording, and deletes it if it is untouched. Returns the number of bytes deleted. A warning
+    /// names the `cause`.
     fn delete(&mut self, Choice { at, is_last }: Choice, cause: &str) -> io::Result<u64> {
         let entry = &mut self.entries[at];
         if !entry.is_intact() {

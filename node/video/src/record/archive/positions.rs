@@ -1,4 +1,5 @@
-//! How far each track is recorded. That outlives the recordings, so one that was deleted is not made again. Every call blocks.
+//! Checkpoints of how far each track is recorded. They outlive the recordings, so a deleted one is not recorded again. Every call
+//! blocks.
 
 use std::{collections::BTreeMap, path::Path, time::Instant};
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{SYNC_INTERVAL, save_json};
 use crate::record::{TRACKS_MAX, backlog::ObjectId};
 
-/// Maximum number of positions. A pattern meets ever new names, so the oldest position is forgotten.
+/// Maximum number of positions. A pattern can match ever more names, so the oldest position is forgotten.
 const POSITIONS_MAX: usize = 4 * TRACKS_MAX;
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -17,12 +18,12 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::record) struct LeftOff {
     pub(in crate::record) epoch: u64,
-    /// The object with which recording goes on: the one that has completed the last key frame, since a file must begin with one.
-    /// After an end in order it is the one behind that end.
+    /// The object with which recording resumes: the one that has completed the last key frame, since a file must begin with one.
+    /// After a graceful end, it is the first id after that end.
     pub(in crate::record) next_id: Option<u64>,
     /// A Unix time.
     pub(in crate::record) at_ms: u64,
-    /// Whether the publication has ended there in order.
+    /// Whether the publication has ended there gracefully.
     pub(in crate::record) is_meant: bool,
 }
 

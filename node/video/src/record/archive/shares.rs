@@ -1,4 +1,4 @@
-//! The choice of the recording that makes room. No IO.
+//! The eviction policy for recordings: fair shares per track, oldest first. No IO.
 //!
 //! The track that takes the most room loses its oldest recording. A track within its *share*, an equal part of the limit, never
 //! loses one to a larger track, and never loses its last one to another track.
@@ -37,7 +37,7 @@ impl Limit {
         }
     }
 
-    /// The share of each of so many `tracks`.
+    /// The share of each of this many `tracks`.
     fn share(self, tracks: usize) -> u64 {
         let total = match self {
             Self::Bytes(bytes) => bytes,
@@ -47,7 +47,7 @@ impl Limit {
     }
 }
 
-/// The recording that is to make room.
+/// The recording to evict.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Choice {
     /// Its index in the ledger.
@@ -56,7 +56,7 @@ pub(super) struct Choice {
     pub(super) is_last: bool,
 }
 
-/// Chooses among the `entries`, which come oldest first, the closed one that makes room for the track `writer`.
+/// Chooses among the `entries`, which come oldest first, the closed one to evict for the track `writer`.
 pub(super) fn choose(
     entries: &VecDeque<Entry>,
     writer: &TrackName,
