@@ -87,7 +87,8 @@ impl Client {
         }
     }
 
-    /// Sets up TLS and WebSocket. The connection counts as one without CONNECT meanwhile, with the same limits of number and time.
+    /// Sets up TLS and WebSocket. The connection counts as one without CONNECT meanwhile, with the same limits of number and
+    /// time.
     async fn handshake(&self, stream: TcpStream, listen: Listen, tls: Option<&Certificate>) -> Option<Stream> {
         let deadline = self.port.with(|server, _, _| server.deadline(self.id))?;
         let is_own_connection = ports::is_owner(&stream);

@@ -1,4 +1,4 @@
-//! The limit that a small device puts on TLS records, which rustls does not read.
+//! Parses the TLS ClientHello for the record size limit that a small device requests, which rustls does not read.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 const MAX_FRAGMENT_LENGTH: &[u8] = &[0, 1];
 const RECORD_SIZE_LIMIT: &[u8] = &[0, 28];
 const HEADER_BYTES: usize = 5;
-/// The least limit that a client may set, and the largest record, in bytes.
+/// The smallest limit that a client may set, and the largest record, in bytes.
 const RECORD_BYTES_MIN: usize = 63;
 const RECORD_BYTES_MAX: usize = 1 << 14;
 

@@ -1,4 +1,4 @@
-//! The files that say who may connect: passwords, rights and the certificate. They are read again when they change.
+//! The MQTT server's access files: passwords, ACL and certificate. They are reloaded when they change.
 
 use std::{
     convert::Infallible,
@@ -33,7 +33,7 @@ pub struct Files {
     pub certificate: Option<Arc<Certificate>>,
 }
 
-/// What the last looks at one file have found.
+/// The results of the last reads of one file.
 #[derive(Debug)]
 struct Watched<T> {
     /// The setting that names the file.
@@ -105,9 +105,9 @@ impl<T: Clone + PartialEq> Watched<T> {
         Self { setting, last: None }
     }
 
-    /// Takes the result of another look. Returns whether it has replaced what is `in_force`.
+    /// Takes the result of another read. Returns whether it has replaced what is `in_force`.
     fn update(&mut self, problems: &Problems, read: Result<T, String>, in_force: &mut T) -> bool {
-        // A file that is being written may be empty or cut off, so it counts when it has been read alike twice.
+        // A file that is being written may be empty or cut off, so it counts when two reads in a row are equal.
         let is_steady = self.last.as_ref() == Some(&read);
         let read = self.last.insert(read);
         if !is_steady {

@@ -1,4 +1,4 @@
-//! Cuts the binary WebSocket frames of a client into small whole messages.
+//! Splits a client's binary WebSocket frames into small complete messages.
 //!
 //! `tokio-websockets` holds a message until it is complete, and closes the connection beyond its limit. MQTT does not care where
 //! messages end, so the server sees a large packet arrive, and can skip it as it does over TCP.

@@ -1,4 +1,4 @@
-//! The state machine of a server behind its lock, and what it asks for after each call: wake-ups and lines in the log.
+//! The MQTT server's state machine behind its lock, and the handling of its outputs after each call: wake-ups and log lines.
 
 use std::{
     collections::BTreeMap,

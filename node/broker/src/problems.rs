@@ -1,4 +1,4 @@
-//! What an MQTT server adds to the node's list of problems. The subject of each is a client id.
+//! The MQTT server's entries in the node's list of problems. The subject of each is a client id.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -19,10 +19,10 @@ const SESSION_REPEATS: Kind = Kind::warning("session_repeats").past();
 const SESSION_ABANDONED: Kind = Kind::warning("session_abandoned");
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Each report of a violation is a line in the log, and a slow client loses all the time.
+/// The rate limit on reports of violations: each is a line in the log, and a slow client loses messages continuously.
 const VIOLATION_INTERVAL: Duration = Duration::from_secs(20);
-/// A session counts as abandoned if its client has been away for as long as one of these, with so many queued messages.
-/// The first is mosquitto's limit of a queue. The delay lets a client restart.
+/// A session counts as abandoned if its client has been away for as long as one of these, with that many queued messages. The
+/// first is mosquitto's limit of a queue. The delay lets a client restart.
 const ABANDONED: [(Duration, usize); 2] = [(Duration::from_secs(10), 1000), (Duration::from_hours(24), 100)];
 
 /// Keeps the problems of the server listed.
@@ -46,7 +46,7 @@ pub(super) async fn keep_listed(port: &Port) -> Infallible {
             problems.raise(kind, report);
             false
         });
-        // The alarms that are left over end their problems.
+        // Dropping the alarms that are left over clears their problems.
         let mut former = std::mem::take(&mut alarms);
         for ClientStatus { id, queued, .. } in abandoned {
             let alarm = former.remove(&id).unwrap_or_else(|| problems.alarm(SESSION_ABANDONED, &id));

@@ -1,4 +1,4 @@
-//! The file of persistent sessions in the data directory. It exists only between an orderly stop and the next start: sessions
+//! The file of persistent sessions in the data directory. It exists only between a graceful stop and the next start: sessions
 //! that were restored from an old file after a crash would deliver their messages again.
 
 use std::{
@@ -12,7 +12,7 @@ use banyan_system::{logging, spawn_blocking, state_file::StateFile};
 
 use super::port::Port;
 
-/// Bound of the file, in bytes.
+/// Maximum size of the file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 
 pub(super) fn path(data_dir: &Path) -> PathBuf {

@@ -1,4 +1,4 @@
-//! The layers below MQTT. A port has TLS or has not; on either, a client's first byte says whether it speaks WebSocket.
+//! The transport layers below MQTT. TLS is set per port; a client's first byte shows whether it speaks WebSocket.
 
 use std::io;
 

@@ -23,7 +23,7 @@ use super::{
     transport::Duplex,
 };
 
-/// Largest opening request, in bytes, and most headers in it.
+/// Largest opening request, in bytes, and maximum number of headers in it.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 const HEADERS_MAX: usize = 64;
 /// Largest message that is sent, in bytes.
@@ -57,7 +57,8 @@ pub(super) async fn accept<S: Duplex>(mut stream: S) -> io::Result<(WebSocket<S>
     Ok((WebSocket { socket, unread: Bytes::new(), owes_pong: false }, is_foreign))
 }
 
-/// The answer to an opening request, and whether a proxy or a page from another machine has sent it. `None` for any other request.
+/// The answer to an opening request, and whether a proxy or a page from another machine has sent it. `None` for any other
+/// request.
 fn answer(head: &[u8]) -> Option<(String, bool)> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
