@@ -1,7 +1,8 @@
-//! Topics and questions: small messages from any node to any node. `docs/reference/topics.md` says what is guaranteed.
+//! Topics (pub/sub) and requests (scatter-gather, called questions in the API): small messages from any node to any node.
+//! `docs/reference/topics.md` says what is guaranteed.
 //!
-//! Begin at [`Node::put`](crate::Node::put), [`Node::listen`](crate::Node::listen), [`Node::ask_peers`](crate::Node::ask_peers) and
-//! [`Node::answer`](crate::Node::answer).
+//! Begin at [`Node::put`](crate::Node::put), [`Node::listen`](crate::Node::listen), [`Node::ask_peers`](crate::Node::ask_peers)
+//! and [`Node::answer`](crate::Node::answer).
 #![doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/counter.rs"), "```")]
 
 #[doc(inline)]

@@ -1,7 +1,7 @@
-//! `banyan subscribe PREFIX/`: all tracks below a prefix, into a folder or into one stream.
+//! `banyan subscribe PREFIX/`: a collector that writes all tracks below a prefix into a folder or into one stream.
 //!
-//! Each track has a [durable subscriber](super::follow) of its own, so none holds up another. They share one [connection](Below) to the
-//! node, and a fixed number of [threads](Pool).
+//! Each track has a [durable subscriber](super::follow) of its own, so none holds up another. They share one [connection](Below)
+//! to the node, and a fixed number of [threads](Pool).
 
 use std::{
     cmp::Reverse,
@@ -45,7 +45,7 @@ const TRACKS_MAX: usize = banyan_proto::mesh::TRACKS_MAX / 4 * 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The user is told after this time if the prefix has no tracks.
 const EMPTY_AFTER: Duration = Duration::from_secs(10);
-/// A position file of either form names its track within so many bytes.
+/// A position file of either form names its track within this many bytes.
 const POSITION_BYTES_MAX: u64 = 16 * 1024;
 
 /// Follows the tracks below `prefix` until a signal comes, or until one cannot be written.
@@ -137,7 +137,7 @@ impl<'a> Collector<'a> {
                 Some(news) = news.recv() => match news {
                     News::Connected => {
                         absence.end();
-                        // Retired machines must leave room for new ones.
+                        // The tracks of retired machines must leave room for new ones.
                         for track in std::mem::take(&mut remembered).into_iter().take(TRACKS_MAX / 2) {
                             self.open(track);
                         }
@@ -246,7 +246,8 @@ fn has_files_of(names: &BTreeSet<String>, stem: &str) -> bool {
     rests.any(|rest| rest.starts_with(['.', '-', '_']))
 }
 
-/// The tracks that have a position file, the most recent first. Another member may have their last lines, though no publisher.
+/// The tracks that have a position file, the most recent first. Another member may hold their last lines even if they have no
+/// publisher.
 fn remembered(args: &Subscribe, prefix: &TrackName) -> Vec<TrackName> {
     let (folder, before, after) = match (&args.position, &args.output) {
         (Some(folder), _) => (folder, "", ".position"),

@@ -1,4 +1,4 @@
-//! `banyan dismiss`: takes problems off the node's list.
+//! `banyan dismiss`: removes problems from the node's list.
 
 use hyper::Method;
 

@@ -1,4 +1,4 @@
-//! What only a feed's command knows of its files. It is said on standard error, and entered into the node's list of problems.
+//! Reports problems with a feed's files, which only its command can see, on standard error and in the node's list of problems.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,11 +23,11 @@ const TEXT_CHARS_MAX: usize = 600;
 /// For each track, the request that raises its problem.
 type Requests = BTreeMap<TrackName, String>;
 
-/// The troubles of one command. Clones share them, and no call waits.
+/// The problem reporter of one command. Clones share it, and no call blocks.
 #[derive(Debug, Clone)]
 pub(super) struct Troubles {
     lasting: watch::Sender<Requests>,
-    /// The mishaps that no node has heard of yet.
+    /// The warnings of missing or repeated lines (mishaps) that no node has received yet.
     mishaps: watch::Sender<Requests>,
     had_mishap: watch::Sender<bool>,
     /// The same for losses, so that a later mishap of the track does not replace one.
@@ -36,7 +36,7 @@ pub(super) struct Troubles {
 }
 
 impl Troubles {
-    /// Troubles that are told to the node of `client`, and to its successors, for as long as the command runs.
+    /// A reporter to the node of `client`, also after restarts of that node, for as long as the command runs.
     pub(super) fn new(client: &Client) -> Self {
         let troubles = Self {
             lasting: watch::Sender::default(),
@@ -51,45 +51,45 @@ impl Troubles {
         troubles
     }
 
-    /// Says that a file of `track` cannot be used, until [`Troubles::end`]. The same words are said only once.
+    /// Reports that a file of `track` cannot be used, until [`Troubles::end`]. The same text is printed only once.
     pub(super) fn stuck(&self, track: &TrackName, text: &str, remedy: &str) {
         if enter(&self.lasting, track, request(track, FEED_STUCK, text, remedy)) {
             eprintln!("warning: {}", one_line(text));
         }
     }
 
-    /// Says that the log of `track` is not there, until [`Troubles::end`].
+    /// Reports that the log of `track` is not there, until [`Troubles::end`].
     pub(super) fn missing(&self, track: &TrackName, text: &str) {
         eprintln!("{}", one_line(text));
         enter(&self.lasting, track, request(track, LOG_MISSING, text, "check the path"));
     }
 
-    /// Ends the lasting trouble of `track`.
+    /// Clears the ongoing problem of `track`.
     pub(super) fn end(&self, track: &TrackName) {
         self.lasting.send_if_modified(|requests| requests.remove(track).is_some());
     }
 
-    /// Says that lines of `track` may be missing, or may come twice.
+    /// Reports that lines of `track` may be missing, or may come twice.
     pub(super) fn mishap(&self, track: &TrackName, text: &str) {
         eprintln!("warning: {}", one_line(text));
         enter(&self.mishaps, track, request(track, FEED_MISHAP, text, MISHAP_REMEDY));
         self.had_mishap.send_replace(true);
     }
 
-    /// Says that lines of `track` are missing for good.
+    /// Reports that lines of `track` are missing for good.
     pub(super) fn loss(&self, track: &TrackName, text: &str) {
         eprintln!("warning: {}", one_line(text));
         enter(&self.losses, track, request(track, LINES_MISSING, text, LINES_REMEDY));
         self.had_loss.send_replace(true);
     }
 
-    /// Enters a mishap into the list of the node, for a command that is about to end.
+    /// Adds a warning to the node's list, for a command that is about to exit.
     pub(super) async fn leave_word(client: &Client, track: &TrackName, text: &str, remedy: &str) {
         let request = request(track, FEED_MISHAP, text, remedy);
         let _ = tokio::time::timeout(RETRY_PAUSE, client.post_for_stream(&request, Bytes::new())).await;
     }
 
-    /// A loss is a failure. A mishap is doubt, and so a failure only if the command `is_strict`.
+    /// A certain loss is a failure. A possible loss is a warning, and so a failure only if the command `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
         if *self.had_loss.borrow() {
             return Err(Failure::new(Exit::Partial, "lines are missing", "the warnings above say where"));
@@ -148,7 +148,7 @@ async fn hold(client: &Client, request: &str) {
     sleep(RETRY_PAUSE).await;
 }
 
-/// Makes each request until a node has answered it.
+/// Retries each request until a node has answered it.
 async fn tell_once(client: Client, requests: watch::Sender<Requests>) {
     loop {
         let (_, request) = first(&requests).await;

@@ -1,4 +1,5 @@
-//! `banyan subscribe --follow`: a subscription that outlives its node, its publisher and, with a position file, itself.
+//! `banyan subscribe --follow`: a durable subscriber, which survives restarts of its node, its publisher and, with a position
+//! file, itself.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -76,7 +77,7 @@ impl Stops {
         Ok(Self { signals, end: end.clone() })
     }
 
-    /// Waits for the next reason to end. SIGHUP is none for a durable subscriber that owns its output. Cancel-safe.
+    /// Waits for the next reason to end. SIGHUP does not end a durable subscriber that owns its output. Cancel-safe.
     pub(super) async fn next(&mut self, output: Option<&Reopener>) {
         loop {
             let signal = tokio::select! {
@@ -124,7 +125,7 @@ pub(super) struct Follower<'a> {
     /// The position to continue from; `None` as long as `from` says where to begin.
     position: Option<Position>,
     from: Start,
-    /// The position that the node has told.
+    /// The position that the node has reported.
     reached: Option<Position>,
     /// The digest of the objects that have come, by which the publisher's node detects a fork.
     digest: Digest,
@@ -132,7 +133,7 @@ pub(super) struct Follower<'a> {
     overlap: Option<Overlap>,
     /// Whether `--from oldest` counts, and no object has come yet.
     awaits_oldest: bool,
-    /// Whether the output is a new file, which its user takes for the whole feed.
+    /// Whether the output is a new file, which its user expects to hold the whole feed.
     is_new_file: bool,
     output: Output,
     notices: Notices,
@@ -142,7 +143,8 @@ pub(super) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    /// A durable subscriber that begins at `position`, or else where the arguments say. [`Position::FIRST`] means the oldest object.
+    /// A durable subscriber that begins at `position`, or else where the arguments say. [`Position::FIRST`] means the oldest
+    /// object.
     pub(super) fn new(
         args: &'a Subscribe,
         client: &'a Client,
@@ -175,12 +177,12 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// The same durable subscriber, as one of the tracks of `below`. Its command tells by itself when the node is away.
+    /// The same durable subscriber, as one of the tracks of `below`. The collector itself reports when the node is away.
     pub(super) fn one_of(self, below: &'a Below) -> Self {
         Self { below: Some(below), absence: Absence::silent(), ..self }
     }
 
-    /// Follows the track to the command's end, and returns the verdict.
+    /// Follows the track until the command ends, and returns the outcome.
     pub(super) async fn run(mut self, mut stops: Stops) -> Outcome {
         let reopener = self.output.reopener();
         let (ended, patience) = tokio::select! {
@@ -199,7 +201,7 @@ impl<'a> Follower<'a> {
             () = stops.next(None), if patience == Duration::MAX => None,
         };
         let is_torn = written.transpose()?.is_none() && !valve.close(FLUSH_TIMEOUT).await;
-        // The next run mends a file of its own, and gives a program again what it has not answered.
+        // The next run repairs its own output file, and resends to a program what that has not acknowledged.
         if is_torn && args.output.is_none() && args.program.is_empty() {
             let message = "the reader of the output has stalled, and the output may end within an object";
             return Err(Failure::new(
@@ -216,7 +218,7 @@ impl<'a> Follower<'a> {
 }
 
 impl Follower<'_> {
-    /// Follows the track on one node after the other. Succeeds only if the output fails.
+    /// Follows the track across restarts of the node. Succeeds only if the output fails.
     async fn follow_nodes(&mut self) -> Outcome {
         loop {
             match self.follow_node().await {
@@ -255,7 +257,7 @@ impl Follower<'_> {
             },
             None => None,
         };
-        // The next node takes all before the position for written.
+        // The next node assumes that everything before the position is written.
         if self.args.output.is_some() {
             self.output.written().await;
         }
@@ -281,7 +283,7 @@ impl Follower<'_> {
             Chunks::Own(self.request(&query, confirmations).await?)
         };
         self.absence.end();
-        // Each response tells the framing anew.
+        // Each response announces the framing again.
         self.output.set_source(None);
         let mut records = RecordReader::default();
         loop {

@@ -1,6 +1,6 @@
-//! Hints for people who come from NATS or mosquitto, or who take a track for a topic.
+//! Hints for people who come from NATS or mosquitto, or who confuse tracks with topics.
 //!
-//! A habit is never a second name for a command or a flag. It is refused as before, and only the hint knows it.
+//! A command or flag of another tool is never an alias here. It is refused, and only the hint recognises it.
 
 use std::ffi::OsString;
 
@@ -14,7 +14,7 @@ use super::client::Client;
 const PUT: &str = "`banyan put TOPIC VALUE` writes a message; `banyan publish TRACK` streams standard input or a file";
 const LISTEN: &str = "`banyan listen FILTER` reads topics; `banyan subscribe TRACK` reads one track";
 
-/// Words that are no commands here, and what to use instead.
+/// Words that are not commands here, and what to use instead.
 const COMMANDS: &[(&str, &str)] = &[
     ("start serve server broker daemon agent up", "`banyan run` starts the node of this machine"),
     ("stop quit shutdown kill down", "`banyan leave` ends the node of this machine"),
@@ -122,7 +122,7 @@ fn has(list: &str, word: &str) -> bool {
     list.split(' ').any(|listed| listed == word)
 }
 
-/// The hint for a command line that cannot be parsed, if its mistake is a known habit.
+/// The hint for a command line that cannot be parsed, if its mistake is a known habit from another tool.
 pub(super) fn hint(words: &[OsString], error: &clap::Error) -> Option<String> {
     let command = words.get(1)?.to_str()?;
     let context = |kind| match error.get(kind) {
@@ -163,7 +163,7 @@ fn as_filter(pattern: &str) -> Option<String> {
     Some(levels.collect::<Vec<_>>().join("/"))
 }
 
-/// Says which of a listener's filters are valid but probably not meant. The hints end when the result is dropped.
+/// Prints which of a listener's filters are valid but probably not meant. The hints end when the result is dropped.
 pub(super) fn check_filters(client: &Client, filters: &[Filter]) -> AbortOnDropHandle<()> {
     for filter in filters.iter().map(Filter::as_str) {
         if let Some(meant) = as_filter(filter) {
@@ -185,7 +185,7 @@ pub(super) fn check_filters(client: &Client, filters: &[Filter]) -> AbortOnDropH
     }))
 }
 
-/// Says so if the `track` that nobody publishes is a topic with a last value or recent messages.
+/// Prints a hint if the `track` that nobody publishes is a topic with a last value or recent messages.
 pub(super) async fn check_track(client: &Client, track: &str) {
     const MESSAGE: &[u8] = br#""kind":"message""#;
     let Ok(mut heard) = client.stream(&format!("/v1/topics?filter={track}&since=10m&once")).await else { return };

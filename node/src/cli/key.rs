@@ -1,4 +1,4 @@
-//! `banyan key` and `banyan invite`: who is admitted to the mesh.
+//! `banyan key` and `banyan invite`: manage the keys and invitations that admit nodes to the mesh.
 
 use std::{
     fs, io,

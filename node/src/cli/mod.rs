@@ -1,5 +1,5 @@
-//! The command line. Except for `run`, `demo` and `bench fanout`, it parses arguments, calls a client of the [local API](banyan_api),
-//! and prints.
+//! The command line. Except for `run`, `demo` and `bench fanout`, it parses arguments, calls a client of the [local
+//! API](banyan_api), and prints.
 
 mod args;
 mod bench;

@@ -1,4 +1,4 @@
-//! What `banyan subscribe` says on standard error while it runs: missing objects, and the fate of the publisher.
+//! The notices that `banyan subscribe` prints on standard error: missing objects, and the loss or return of the publisher.
 
 use std::{future::pending, time::Duration};
 
@@ -9,16 +9,16 @@ use tokio::time::{Instant, sleep_until};
 use super::exit::{Exit, Failure, Outcome};
 use crate::views::problems::Severity;
 
-/// The least time between two warnings of missing objects. A slow reader may skip at every read.
+/// The minimum time between two warnings of missing objects. A slow reader may skip at every read.
 const GAP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The notices of one subscription. Dropping the value prints what is still unsaid.
+/// The notices of one subscription. Dropping the value prints those that are pending.
 #[derive(Debug)]
 pub(super) struct Notices {
     track: TrackName,
     /// The number of missing objects so far.
     missing: u64,
-    /// Whether the node knows of a loss, of which it may not know the size.
+    /// Whether the node knows of a loss, possibly of unknown size.
     has_error: bool,
     /// Whether further objects may be missing.
     pub(super) is_in_doubt: bool,
@@ -28,7 +28,7 @@ pub(super) struct Notices {
     quiet_until: Instant,
 }
 
-/// Gaps that are told in one line.
+/// Gaps that are reported in one line.
 #[derive(Debug)]
 struct Gaps {
     objects: u64,
@@ -54,7 +54,7 @@ impl Notices {
         self.is_origin_lost = notice == NoticeKind::OriginLost;
         match notice.severity() {
             Some(Severity::Error) => self.has_error = true,
-            // That doubt ends when the publisher returns.
+            // That warning is cleared when the publisher returns.
             Some(Severity::Warning) if !self.is_origin_lost => self.is_in_doubt = true,
             Some(Severity::Warning) | None => {}
         }
@@ -91,7 +91,7 @@ impl Notices {
         }
     }
 
-    /// The outcome of a durable subscriber, by what its node has told. Doubt is a failure only if it `is_strict`.
+    /// The outcome of a durable subscriber, from its node's notices. A possible loss is a failure only if it `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
         const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable. Only running nodes retain a \
              track; after a reboot, a log can be recovered only from its remaining rotated files";
@@ -119,7 +119,7 @@ impl Notices {
         }
     }
 
-    /// Waits until unsaid gaps are due, and tells them. Cancel-safe.
+    /// Waits until pending gaps are due, and prints them. Cancel-safe.
     pub(super) async fn say_when_due(&mut self) {
         if self.unsaid.is_none() {
             return pending().await;

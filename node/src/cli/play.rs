@@ -1,4 +1,4 @@
-//! `banyan publish --play`, `--loop` and `--service`.
+//! `banyan publish --play`, `--loop` and `--service`: plays a media file in real time, or selects an MPEG-TS service.
 
 use clap::Args;
 

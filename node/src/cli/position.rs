@@ -1,4 +1,4 @@
-//! The file of `banyan subscribe --position`: one line with the track and the position that the output has reached.
+//! The checkpoint file of `banyan subscribe --position`: one line with the track and the position that the output has reached.
 
 use std::{
     fs::{File, TryLockError},
@@ -17,7 +17,7 @@ use super::{
 use crate::Position;
 pub(super) use crate::client::cannot_use;
 
-/// A longer file is no position file.
+/// A longer file is not a position file.
 const BYTES_MAX: u64 = 1024;
 
 /// An open position file, locked against other subscribers.
@@ -39,7 +39,7 @@ enum Found {
 }
 
 impl PositionFile {
-    /// Opens the file, if there is a path. Also returns where to go on; `None` if `--from` says.
+    /// Opens the file, if there is a path. Also returns the position to resume from; `None` if `--from` decides.
     pub(super) fn open_if_named(
         path: Option<&Path>,
         track: &TrackName,
@@ -89,7 +89,7 @@ impl PositionFile {
             self.file.rewind()?;
             self.file.write_all(line.as_bytes())?;
             if self.length == 0 {
-                // After a power failure, an empty file would pass for a new one, and `--from` would skip what was missed.
+                // After a power failure, an empty file would be mistaken for a new one, and `--from` would skip what was missed.
                 self.file.sync_data()?;
             }
             if std::mem::replace(&mut self.length, line.len()) > line.len() {
@@ -100,7 +100,7 @@ impl PositionFile {
         write().map_err(|error: io::Error| io::Error::other(format!("{}: {error}", self.path.display())))
     }
 
-    /// Opens the file anew if an editor or a backup tool has put another one in its place, or has removed it.
+    /// Reopens the file if an editor or a backup tool has put another one in its place, or has removed it.
     fn follow_path(&mut self) -> io::Result<()> {
         let own = identity(&self.file.metadata()?);
         if self.path.metadata().is_ok_and(|there| identity(&there).inode == own.inode) {
@@ -116,7 +116,8 @@ impl PositionFile {
     }
 }
 
-/// Tells of a damaged position file. Returns where to go on: before everything, since an object twice is the lesser harm.
+/// Reports a damaged position file. Returns the position to resume from: the very beginning, since a duplicate is better than a
+/// loss.
 pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles: &Troubles) -> Position {
     let (path, copy) = (path.display(), copy.display());
     let text = format!(

@@ -60,8 +60,8 @@ impl Receivers {
         }
     }
 
-    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only those count that
-    /// were owed all of it, unless it `is_strict`: not a late one, and none of a feed, where it can catch up.
+    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, and unless it
+    /// `is_strict`, late receivers are ignored, and so are those of a feed, which can catch up.
     pub(super) fn report(&self, published: &Published, is_feed: bool, is_strict: bool) -> Outcome {
         let receivers = published.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {

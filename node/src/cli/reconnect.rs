@@ -1,4 +1,4 @@
-//! What a command says while it waits for its node, or for its track.
+//! The messages that a command prints while it waits for its node, or for its track.
 
 use super::exit::{Failure, one_line};
 
@@ -10,7 +10,7 @@ pub(super) struct Absence {
 }
 
 impl Absence {
-    /// An absence that somebody else tells of.
+    /// An absence that other code reports.
     pub(super) const fn silent() -> Self {
         Self { is_away: false, is_silent: true }
     }

@@ -1,4 +1,4 @@
-//! `banyan repairs`: how this node found other parents.
+//! `banyan repairs`: lists how this node replaced lost parents.
 
 use super::{
     exit::Outcome,

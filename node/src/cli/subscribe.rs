@@ -154,7 +154,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         let hint = waiting::print_hint(client.clone(), track.to_string());
         return super::cast::cast(&client, track, args.timeout, target, hint).await;
     }
-    // Nothing tells how much of a pipe its reader has dealt with.
+    // There is no way to know how much of a pipe its reader has processed.
     if args.position.is_some() && args.output.is_none() && args.program.is_empty() && console::is_output_piped() {
         return Err(Failure::usage(
             "with a pipe, --position would pass lines that its reader has not handled",

@@ -1,4 +1,4 @@
-//! `banyan publish --follow`: [publishes a log](crate::client::log) until a signal comes, and says what happens.
+//! `banyan publish --follow`: [publishes a log](crate::client::log) until a signal comes, and prints its status.
 
 use std::{
     io,
@@ -130,7 +130,7 @@ async fn open(args: &Publish, path: &Path, tell: &Tell) -> Outcome<SharedTail> {
     SharedTail::open(path, notes, &args.track, keep, Start::default()).map_err(unusable)
 }
 
-/// A file in the user's state folder, since the log's own folder seldom takes one.
+/// A file in the user's state folder, since the log's own folder is seldom writable.
 fn default_position(args: &Publish, log: &Path) -> Outcome<PathBuf> {
     let Some(state) = folders::state() else {
         return Err(Failure::usage(
@@ -138,7 +138,7 @@ fn default_position(args: &Publish, log: &Path) -> Outcome<PathBuf> {
             "name a file with --position",
         ));
     };
-    // No mesh has a dot in its name, so this is no node's data directory.
+    // No mesh has a dot in its name, so this cannot be a node's data directory.
     let folder = state.join("banyan").join("positions.d");
     make_private_dir(&folder).map_err(|error| cannot_use(&folder, "a folder for --position", &error))?;
     let log = std::path::absolute(log).map_err(|error| cannot_use(log, "a log", &error))?;

@@ -84,8 +84,8 @@ fn names(mut all: Vec<&str>) -> String {
     if all.is_empty() { "-".to_owned() } else { one_line(&banyan_system::text::some_of(&all, NAMES_MAX, " ")) }
 }
 
-/// Warns on standard error of what the publication of `published` cannot notice itself: a node that has stopped to answer, and
-/// a track that needs more bandwidth than the mesh or a link between sites has. The publication reports connection errors.
+/// Warns on standard error of what the publication of `published` cannot notice itself: a node that has stopped responding, and a
+/// track that needs more bandwidth than the mesh or a link between sites has. The publication reports connection errors.
 pub(super) async fn warn_publisher(client: &Client, published: &TrackName) -> Infallible {
     let mut since = Since::Ago(POLL_INTERVAL);
     let mut absence = Absence::default();

@@ -60,7 +60,7 @@ pub(crate) async fn wait(args: Args) -> Outcome {
     let client = Client::new(args.at.path())?;
     let Some(limit) = args.timeout else { return poll(&client, &args.condition, None).await };
     let polling = poll(&client, &args.condition, Some(Instant::now() + limit));
-    // The node keeps the deadline, unless it is frozen.
+    // The node enforces the deadline, unless it is frozen.
     let patience = limit + LAST_LOOK_TIMEOUT + ANSWER_DELAY;
     timeout(patience, polling).await.unwrap_or_else(|_| Err(client.frozen(patience)))
 }

@@ -1,4 +1,4 @@
-//! Finds and follows the tracks below a prefix, on one node after the other.
+//! Finds and follows the tracks below a prefix, across restarts of the node.
 //!
 //! All tracks share [one request](banyan_api::below).
 
@@ -31,12 +31,12 @@ const QUEUED_MAX: usize = 1024;
 /// Maximum number of records that wait for the reader of a channel. The node sends only a few batches until they are written.
 const CHANNEL_RECORDS_MAX: usize = 65_536;
 
-/// What the search for tracks has to tell.
+/// An event of the search for tracks.
 #[derive(Debug)]
 pub(crate) enum News {
     /// A node answers.
     Connected,
-    /// A track has a publisher. This may be said more than once.
+    /// A track has a publisher. This may be reported more than once.
     Track(TrackName),
     /// The node is away, and is waited for.
     Away(Failure),

@@ -31,11 +31,11 @@ use crate::views::{Envelope, ErrorView, Status, View};
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The timeout for a node's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for the response to a request that needs no work. Peers give up a node that is silent for so long.
+/// The timeout for the response to a request that needs no work. Peers declare a node dead after such a silence.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending the acknowledgement of a received stream.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The least time between two reports of a subscriber's progress.
+/// The minimum time between two reports of a subscriber's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum size of a connection's read buffer, in bytes.
 const READ_BYTES_MAX: usize = 1024 * 1024;
@@ -186,7 +186,7 @@ impl Client {
         }
     }
 
-    /// Awaits `answer`, which the node owes after `wait`. Fails if the node is not prompt then.
+    /// Awaits `answer`, which is due after `wait`. Fails if the node is unresponsive at that time.
     pub(crate) async fn in_time<T>(&self, wait: Duration, answer: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         let wait = wait.saturating_add(PROMPT_TIMEOUT);
         timeout(wait, answer).await.unwrap_or_else(|_| Err(self.frozen(wait)))
@@ -233,7 +233,8 @@ impl Client {
         self.open_stream(request).await
     }
 
-    /// Follows a track after the objects that `digest` covers. Each of the `confirmations` says that a publication was written to its end.
+    /// Follows a track after the objects that `digest` covers. Each of the `confirmations` says that a publication was written to
+    /// its end.
     pub(crate) async fn stream_with_confirmations(
         &self,
         method: Method,
@@ -276,7 +277,7 @@ impl Client {
         let mut bytes = Vec::new();
         while let Some(frame) = stream.body.frame().await {
             let chunk = frame.map_err(|error| self.connection_lost(&error))?.into_data().unwrap_or_default();
-            // Spaces may come for years before the answer.
+            // Drop the heartbeat spaces, which may precede the response for years.
             bytes.extend_from_slice(if bytes.is_empty() { chunk.trim_ascii_start() } else { &chunk });
             if bytes.len() > VIEW_BYTES_MAX {
                 return Err(self.not_understood());

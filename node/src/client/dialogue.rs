@@ -46,7 +46,7 @@ fn gone() -> Failure {
     Failure::new(Exit::Unreachable, "the node went away", "start it again with `banyan run`")
 }
 
-/// Follows what the node says, until it says no more.
+/// Handles the node's messages until they end.
 async fn answer(
     listing: Arc<Listing>,
     mut response: Streamed,

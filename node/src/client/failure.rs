@@ -1,4 +1,4 @@
-//! Why a request or a command has failed.
+//! The error type of requests and commands, and their exit codes.
 
 use banyan_proto::history::Fault;
 

@@ -1,4 +1,5 @@
-//! The client of a node's [local API](banyan_api), on which the commands are built. It parses no arguments, and prints no messages.
+//! The client of a node's [local API](banyan_api), on which the commands are built. It parses no arguments, and prints no
+//! messages.
 //!
 //! | module | job |
 //! |---|---|

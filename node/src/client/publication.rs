@@ -86,7 +86,8 @@ impl Publication {
         self.ends.failed.cancel();
     }
 
-    /// Makes the request end with a trailer that reports an orderly stop. Call this method before dropping the sender of the chunks.
+    /// Makes the request end with a trailer that reports a graceful stop. Call this method before dropping the sender of the
+    /// chunks.
     pub(crate) fn pause(&self) {
         self.ends.paused.cancel();
     }
@@ -130,8 +131,8 @@ impl Client {
         self.publish_with(&path, chunks, HeaderMap::new())
     }
 
-    /// Like `publish`, but asks the node to list the receivers in its response.
-    /// With `is_show`, the node's stop ends the publication in order.
+    /// Like `publish`, but asks the node to list the receivers in its response. With `is_show`, the node's stop ends the
+    /// publication gracefully.
     pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>, is_show: bool) -> Publication {
         let mut headers = HeaderMap::new();
         headers.insert(PREFER, HeaderValue::from_static(PREFER_RECEIVERS));

@@ -1,4 +1,4 @@
-//! `banyan publish --reconnect`: a publication that outlives its node.
+//! `banyan publish --reconnect`: a publication that survives restarts of its node.
 //!
 //! The command cuts its source into objects itself, and holds the recent ones. A restarted node gets them again, with their
 //! ids, and continues the same epoch. Members drop the objects that they already have.
@@ -48,7 +48,7 @@ pub(crate) enum News<'a> {
 /// The receiver of [`News`].
 pub(crate) type Tell = Arc<dyn Fn(News<'_>) + Send + Sync>;
 
-/// Publishes the data from `chunks` as [`Client::deliver`] does, on one node after the other. `path` has the query.
+/// Publishes the data from `chunks` as [`Client::deliver`] does, across restarts of the node. `path` has the query.
 pub(super) fn publish(
     client: Client,
     path: String,
@@ -102,7 +102,7 @@ impl Input {
         }
     }
 
-    /// The next write of objects that no node has had yet.
+    /// The next write of objects that no node has received yet.
     fn next_write(&mut self) -> Bytes {
         let now = std::time::Instant::now();
         let mut bytes = BytesMut::new();
@@ -143,7 +143,7 @@ impl Publishing {
         }
     }
 
-    /// The failure with which the command ends. If it was stopped, the objects that have reached no node are its verdict.
+    /// The failure with which the command ends. If it was stopped, the failure reports the objects that reached no node.
     async fn give_up(&mut self, failure: Failure) -> Failure {
         if let Some(Err(error)) = self.input.ended {
             return banyan_api::framing_failure(error).into();
@@ -245,7 +245,7 @@ impl Retry for Publishing {
     }
 }
 
-/// Sends the objects that earlier nodes have had. Never returns: the node accepts or refuses afterwards.
+/// Sends the objects that earlier nodes received. Never returns: the node accepts or refuses afterwards.
 async fn send_replay(replay: &Replay, body: &BodySender) -> std::convert::Infallible {
     let mut bytes = BytesMut::new();
     let mut objects = replay.sent().peekable();

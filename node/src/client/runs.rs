@@ -30,11 +30,11 @@ const INCOMPLETE: &str =
 /// and the node decides whether to pause or interrupt the track. An earlier failure aborts the request.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(3);
 
-/// After a signal, a source that is silent for so long has nothing more in its pipe. One that goes on for longer is cut off.
+/// After a signal, a source that is silent for this long has nothing more in its pipe. One that goes on for longer is cut off.
 const DRAIN_SILENCE: Duration = Duration::from_millis(100);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A feed's last line counts without its newline only if the source ends within this time of it, and no signal follows within
-/// as much. Otherwise the source was stopped in the middle of the line.
+/// A feed's last line counts without its newline only if the source ends within this time of it, and no signal follows within the
+/// same time. Otherwise the source was stopped in the middle of the line.
 const LAST_LINE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How a source is published.
@@ -48,13 +48,13 @@ pub(crate) struct Plan {
     pub(crate) object_bytes: Option<usize>,
     /// The number of receivers that must get exactly what is published.
     pub(crate) receivers: Option<usize>,
-    /// Whether the publication goes on at the next node.
+    /// Whether the publication is resumed after a restart of the node.
     pub(crate) reconnects: bool,
     pub(crate) is_standby: bool,
     /// Whether it is a failure that objects might be missing.
     pub(crate) is_strict: bool,
     pub(crate) tell: Tell,
-    /// Gets remarks that ask for no action.
+    /// The callback for informational messages.
     pub(crate) say: fn(&str),
 }
 
@@ -111,7 +111,7 @@ fn begin(client: &Client, plan: &Plan, source: &Source, chunks: mpsc::Receiver<B
     client.deliver(&format!("{target}&framing={framing}{object_size}{receivers}"), chunks, is_show)
 }
 
-/// Publishes a source, restarting it after each failure if it is restartable. Returns `None` if it was stopped in order, and no
+/// Publishes a source, restarting it after each failure if it is restartable. Returns `None` if it was stopped gracefully, and no
 /// node has answered.
 pub(crate) async fn run_until_ended(client: &Client, plan: Plan, source: &Source) -> Outcome<Option<Published>> {
     let signals = if plan.reconnects { Signals::listen_for_end()? } else { Signals::listen()? };

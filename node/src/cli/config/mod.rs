@@ -135,7 +135,8 @@ fn init(args: &Init) -> Outcome {
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             fs::create_dir_all(folder)?;
         }
-        // The packaged service and all users read the machine's file. A node refuses it if a secret is added to it like that.
+        // The packaged service and all users read the machine's file. A node refuses a file with such permissions if it holds a
+        // secret.
         let is_shared = file::is_shared(&path);
         let mut options = if is_shared { fs::OpenOptions::new() } else { private() };
         options.write(true).create_new(!args.force).create(true).truncate(args.force);

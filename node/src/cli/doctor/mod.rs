@@ -82,8 +82,8 @@ fn has_mesh(checkup: &Checkup) -> bool {
     checkup.findings.iter().any(|finding| finding.check == "peers" && finding.level == Level::Ok)
 }
 
-/// Takes back the warnings and the advice about the machine's interfaces. They explain why a node finds no peers, but a node
-/// that has its peers does not need multicast, nor each bridge and tunnel.
+/// Withdraws the warnings and the advice about the machine's interfaces. They explain why a node finds no peers, but a node that
+/// has its peers does not need multicast, nor each bridge and tunnel.
 fn excuse(findings: &mut [Finding]) {
     for finding in findings.iter_mut().filter(|finding| matches!(finding.level, Level::Warn | Level::Skipped)) {
         finding.level = Level::Skipped;

@@ -1,4 +1,4 @@
-//! Progress on a terminal.
+//! Progress bars on a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 

@@ -1,4 +1,4 @@
-//! Lists that `banyan send` reads from files as people save them: in UTF-8 or UTF-16, with any line ends, and with comments.
+//! Reads the host and exclude lists of `banyan send`: in UTF-8 or UTF-16, with any line ends, and with comments.
 
 use std::{
     collections::BTreeMap,

@@ -150,7 +150,7 @@ async fn running_job(client: &Client, kind: &str, selector: &str) -> Option<JobV
     let is_same = match kind {
         // A restart of the node makes `get --install` a job of the kind `install`.
         "get" => job.kind == "get" || job.kind == "install",
-        // The node itself joins the updates of transfers, and refuses only if one of them cannot begin.
+        // The node itself merges concurrent updates of transfers, and refuses only if one of them cannot begin.
         "update" => job.kind == kind && job.version.as_deref().and_then(Sender::of_version).is_none(),
         _ => job.kind == kind,
     };

@@ -1,6 +1,6 @@
 //! `banyan send`: sends files or folders to other nodes.
 //!
-//! The command lists what is to be sent, and the node reads it where it lies. The transfer is a job of the node.
+//! The command lists what is to be sent, and the node reads it in place. The transfer is a job of the node.
 
 use std::{
     io::{self, Write},
@@ -293,7 +293,7 @@ impl From<Unlisted> for Failure {
 }
 
 /// The patterns that apply to the name of `given`. A folder that ends in a slash stands for its content, as for rsync. Among
-/// others it keeps its name all the same, so `course/*/` does not pass by a pattern.
+/// several paths it still keeps its name, so `course/*/` does not bypass a pattern.
 fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
     if given.file_name().is_none() {
         return NameRules::None;
@@ -324,7 +324,8 @@ async fn send_one(
         warn("these links lead out of the folder; --copy-unsafe-links sends their targets", &listing.stray_links);
         let (to, mut options) = (args.to.clone(), options.clone());
         if args.delete_excluded {
-            // Receivers spare only what they know to be excluded. An offer would list its source by the same patterns.
+            // Receivers exempt from deletion only what they know to be excluded. An offer would list its source by the same
+            // patterns.
             options.excludes = Excludes::default();
         }
         let order = Order {
@@ -410,7 +411,7 @@ impl Output {
     }
 }
 
-/// The node's verdict on the ended job, as the command's outcome.
+/// The result of the ended job, as the command's outcome.
 fn outcome(job: &JobView) -> Outcome {
     match &job.verdict {
         Some(verdict) if verdict.result == "complete" => Ok(()),

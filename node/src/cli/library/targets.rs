@@ -1,4 +1,4 @@
-//! The words of `--to`, and the files that they name.
+//! Parses the receiver selectors of `--to`, and reads the files that they name.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The file of `banyan subscribe --output` as a target.
+//! The output target of `banyan subscribe --output`: a file.
 
 use std::{
     io,
@@ -45,8 +45,8 @@ pub(in crate::cli) struct FileTarget {
 }
 
 impl FileTarget {
-    /// Opens the output at `path`. Its position lies beside it, hidden from the patterns of logrotate, unless it is named.
-    /// Also returns where to go on; `None` if `--from` says.
+    /// Opens the output at `path`. Its position lies beside it, hidden from the patterns of logrotate, unless it is named. Also
+    /// returns the position to resume from; `None` if `--from` decides.
     pub(in crate::cli) fn open(
         path: &Path,
         position: Option<&Path>,
@@ -89,7 +89,7 @@ impl FileTarget {
         Ok((target, start))
     }
 
-    /// Returns whether `result` is a success. A full disk is no error, and is told when it begins and ends.
+    /// Returns whether `result` is a success. A full disk is not an error, and is reported when it begins and ends.
     fn has_room(&mut self, result: io::Result<()>) -> io::Result<bool> {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         match result {

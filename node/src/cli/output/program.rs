@@ -1,5 +1,5 @@
-//! A program as a target. It gets the objects on its standard input, and answers each line that it is done with by a line.
-//! In another framing it answers each object.
+//! A program as an output target. It gets the objects on its standard input, and acknowledges each processed line by printing a
+//! line. In another framing it acknowledges each object.
 
 use std::{
     collections::VecDeque,
@@ -18,7 +18,7 @@ use crate::cli::{
     position::PositionFile,
 };
 
-/// No more objects are given to a program while it owes so many answers.
+/// No more objects are sent to a program while this many are unacknowledged.
 const UNANSWERED_MAX: u64 = 16_384;
 
 /// Feeds a program, and notes the position that its answers have reached.
@@ -62,7 +62,7 @@ impl ProgramTarget {
         Ok(Self { input: child.stdin.take(), child, answers: Arc::new((Mutex::new(answers), Condvar::new())) })
     }
 
-    /// Waits until the program owes fewer than `count` answers. Returns `false` if it has ended before.
+    /// Waits until fewer than `count` records are unacknowledged. Returns `false` if the program exits first.
     fn wait_for_fewer_than(&self, count: u64) -> bool {
         let (answers, changed) = &*self.answers;
         let answers = changed.wait_while(lock(answers), |it| it.given - it.answered >= count && it.end.is_none());

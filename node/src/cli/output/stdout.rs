@@ -1,4 +1,4 @@
-//! Standard output as the target of one track or of many.
+//! Standard output as the output target of one track or of many.
 
 use std::{
     io::{self, IoSlice, Write},
@@ -31,7 +31,7 @@ impl StdoutTarget {
         Ok(Self { output: Box::new(output), position, is_shared, is_regular_file: console::is_output_regular_file() })
     }
 
-    /// Writes all of `batch`, or else takes back what a file has got of it.
+    /// Writes all of `batch`, or else truncates a partial write to a file.
     fn write_whole(&mut self, batch: &Batch) -> io::Result<()> {
         let parts = batch.parts.iter().chain([&batch.bytes]).filter(|part| !part.is_empty());
         let mut slices: Vec<IoSlice<'_>> = parts.map(|part| IoSlice::new(part)).collect();

@@ -1,4 +1,4 @@
-//! Events as sentences.
+//! Renders events as sentences.
 
 use super::{Labels, bit_rate, clock::Clock, milliseconds, short};
 use crate::{

@@ -12,7 +12,7 @@ use crate::views::lag::{Lag, LagState, MemberLag};
 
 /// Maximum number of other members that an explanation lists.
 const LISTED_MAX: usize = 8;
-/// The words about a publisher that has not come to its end.
+/// The text for a publisher that was lost before its publication ended.
 const GONE: &str = "was lost before the end of its publication; no new objects will arrive";
 
 fn name(member: &MemberLag) -> &str {
@@ -49,7 +49,7 @@ pub(crate) fn members(style: Style, lag: &Lag) -> String {
     table(style, &["MEMBER", "SUBSCRIBERS", "OBJECTS BEHIND", "TIME BEHIND", "STATE"], &rows) + &followers(style, lag)
 }
 
-/// A table of the followers that have a name, if there are any.
+/// A table of the durable subscribers that have a name, if there are any.
 fn followers(style: Style, lag: &Lag) -> String {
     let mut rows = Vec::new();
     for follower in &lag.followers {

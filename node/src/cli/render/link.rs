@@ -3,7 +3,7 @@
 use super::bit_rate;
 use crate::views::{LinkSpeed, UplinkSource};
 
-/// Describes an uplink of `rate` bytes a second.
+/// Describes an uplink of `rate` bytes per second.
 pub(super) fn uplink(rate: Option<u64>, link: &LinkSpeed) -> String {
     let Some((rate, source)) = rate.zip(link.uplink_source) else {
         return match link.uplink_at_least_bytes_per_s {

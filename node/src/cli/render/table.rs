@@ -1,4 +1,4 @@
-//! Columns of text.
+//! Renders text tables with aligned columns.
 
 use banyan_system::text::is_unprintable;
 

@@ -1,4 +1,4 @@
-//! Tables of the views.
+//! Renders a node's status and its tracks as tables.
 
 use banyan_system::text::is_unprintable;
 

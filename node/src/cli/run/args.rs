@@ -213,7 +213,7 @@ pub(crate) fn parse_http(text: &str) -> Result<SocketAddr, &'static str> {
     local.or_else(|_| text.parse()).map_err(|_| "write 127.0.0.1:7070, or 0.0.0.0:7070 for other machines too")
 }
 
-/// Parses bits a second with a unit, as in `20mbit` or `20 Mbit/s`. Returns bytes a second.
+/// Parses bits per second with a unit, as in `20mbit` or `20 Mbit/s`. Returns bytes per second.
 fn parse_uplink(text: &str) -> Result<NonZeroU64, &'static str> {
     let text = text.trim().to_ascii_lowercase();
     let in_unit = |(prefix, factor): (&str, f64)| {

@@ -1,4 +1,4 @@
-//! The greeting that `banyan run` prints when the node has started.
+//! The banner that `banyan run` prints when the node has started.
 
 use std::{
     io::{self, IsTerminal, Write},

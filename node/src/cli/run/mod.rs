@@ -114,7 +114,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     let config = Arc::new(RwLock::new(config));
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
-    // `feeding` stops before the node leaves, so that its last messages get out. `ports` answer until it has left.
+    // `feeding` stops before the node leaves, so that its last messages are sent. `ports` answer until it has left.
     let (feeding, ports) = (Services::default(), Services::default());
     if let Some(http) = http {
         ports.start(&node, http);

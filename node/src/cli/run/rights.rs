@@ -1,4 +1,4 @@
-//! The settings that let other programs than the owner's use the node: a group on the socket, and tokens on the HTTP port.
+//! Access settings for programs of other users: a group on the socket, and tokens on the HTTP port.
 
 use std::io::ErrorKind;
 

@@ -126,7 +126,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     Ok(builder.forget_after(args.forget_after))
 }
 
-/// The label for a machine called `host`: its name without the domain. `None` if that is no name of its own, or no label.
+/// The label for a machine called `host`: its name without the domain. `None` if that name is generic, or not a valid label.
 fn label_of_host(host: &str) -> Option<Label> {
     host.trim().split('.').next().filter(|name| *name != "localhost")?.parse().ok()
 }
@@ -136,7 +136,7 @@ pub(super) fn rules(args: &Run) -> Outcome<Rules> {
     Rules::new(args.rule.clone()).map_err(|error| Failure::usage(error.to_string(), "a trailing * matches many tracks"))
 }
 
-/// The node's tags: the user's, and the one by which nodes with seats find each other.
+/// The node's tags: the user's, and the one by which nodes with seats (room for other nodes' viewers) find each other.
 pub(super) fn tags(args: &Run) -> std::collections::BTreeMap<String, String> {
     let tags = args.tag.iter().cloned();
     let tags = tags

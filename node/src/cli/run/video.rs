@@ -1,4 +1,4 @@
-//! The parts of `banyan run` that take video in and give it out: RTMP, RTSP, recording, and the HTTPS port for sharing.
+//! The video services of `banyan run`: RTMP, RTSP, recording, and the HTTPS port for sharing.
 
 use std::{
     net::SocketAddr,
@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// Longer than a double lesson or a lecture, so that each is one file.
+/// The default length of a recording: longer than a double lesson or a lecture, so that each is one file.
 const RECORD_LENGTH: Duration = Duration::from_hours(3);
 
 #[derive(Debug, Default, Args)]

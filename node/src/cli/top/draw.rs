@@ -85,7 +85,8 @@ fn site_lines(sites: &Sites) -> Vec<(String, String)> {
     sites.sites.iter().filter(|_| sites.are_several()).map(line).collect()
 }
 
-/// Whether programs use topics here. The nodes keep streams to each other, and ask each other about viewers, also if none does.
+/// Whether programs use topics here. The nodes keep streams to each other, and query each other about viewers, even if no program
+/// does.
 const fn are_topics_used(view: &TopicsView) -> bool {
     view.written + view.received > 0 || view.listeners + view.mqtt_clients + view.stored_values > 0
 }

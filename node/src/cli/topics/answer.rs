@@ -1,4 +1,4 @@
-//! `banyan answer`: runs a program for each question.
+//! `banyan answer`: runs a program for each request.
 
 use std::{ffi::OsString, io, process::Stdio, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::{
 
 /// If the program fails, at most this many bytes of its standard error are sent to the asking node.
 const REASON_BYTES_MAX: usize = 900;
-/// Maximum number of questions queued in this process while all `--jobs` are busy. Further questions wait in the node.
+/// Maximum number of requests queued in this process while all `--jobs` are busy. Further requests wait in the node.
 const WAITING_MAX: usize = 64;
 
 #[derive(Debug, clap::Args)]

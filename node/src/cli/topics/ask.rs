@@ -1,4 +1,4 @@
-//! `banyan ask`: sends a question to nodes, and prints each node's answer or failure.
+//! `banyan ask`: sends a request to nodes, and prints each node's reply or failure.
 
 use std::{ffi::OsString, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `banyan clients`.
+//! `banyan clients`: lists this node's MQTT clients, or ends a session.
 
 use banyan_api::clients::{ClientView, ClientsView};
 use clap::Args;

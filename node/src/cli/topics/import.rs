@@ -1,4 +1,4 @@
-//! `banyan import`.
+//! `banyan import`: imports retained messages from a mosquitto database.
 
 use std::{
     fs::File,
@@ -21,7 +21,7 @@ use crate::{
 
 /// Largest database, in bytes. It is read into memory.
 const FILE_BYTES_MAX: u64 = 2 << 30;
-/// Most refused messages that are named.
+/// Maximum number of refused messages that are named.
 const NAMED_MAX: usize = 20;
 
 pub(in crate::cli) const EXAMPLES: &str = "EXAMPLES:

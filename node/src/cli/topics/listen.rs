@@ -74,13 +74,14 @@ struct ListenState<'a> {
     args: &'a Args,
     out: Vec<u8>,
     messages: u64,
-    /// Whether `--count` waits for `synced`, which tells of what may be missing: with `--once` or `--since`, or if it has a last value.
+    /// Whether `--count` waits for `synced`, which reports what may be missing: with `--once` or `--since`, or if it has a last
+    /// value.
     needs_sync: bool,
     is_synced: bool,
     /// The remedy for the last known loss.
     loss_hint: Option<&'static str>,
     has_doubt: bool,
-    /// The ids of the writers that have been named. A doubt about one of them is not said again.
+    /// The ids of the writers that have been named. A warning about one of them is not repeated.
     named: BTreeSet<String>,
 }
 
@@ -258,7 +259,8 @@ impl ListenState<'_> {
         Ok(!is_last)
     }
 
-    /// Notes a doubt about `writers`. Returns the names of those that have not been named yet, if there are any.
+    /// Records a possible loss of messages from `writers`. Returns the names of those that have not been named yet, if there are
+    /// any.
     fn note_doubt(&mut self, writers: &[PeerName]) -> Option<String> {
         self.has_doubt |= !writers.is_empty();
         let names: Vec<_> =
@@ -266,13 +268,13 @@ impl ListenState<'_> {
         (!names.is_empty()).then(|| names.join(", "))
     }
 
-    /// Says a doubt that concerns no single writer.
+    /// Prints a warning that concerns no single writer.
     fn doubt(&mut self, why: &str) {
         self.has_doubt = true;
         warn(&format!("messages may be missing: {why}"));
     }
 
-    /// Names the writers that were lost in the last `time`. The node waits for them, and would have told a gap only later.
+    /// Names the writers that were lost in the last `time`. The node waits for them, and would have reported a gap only later.
     async fn check_writers(&mut self, client: &Client, time: Duration) {
         let path = path(&self.args.filters, time) + "&lost";
         let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };

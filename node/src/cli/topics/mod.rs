@@ -1,4 +1,4 @@
-//! The commands of topics and questions.
+//! The commands of topics and requests.
 
 pub(super) mod answer;
 pub(super) mod ask;

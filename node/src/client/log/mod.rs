@@ -1,4 +1,4 @@
-//! A log file → a track that outlives its publisher, its node and its machine.
+//! Publishes a log file as a track that survives restarts of its publisher, its node and its machine.
 //!
 //! Each request resumes the one publication of the log. It begins with the recent lines, read from the file again, and the
 //! members drop what they already have. Older lines are [read on demand](store).
@@ -37,7 +37,7 @@ use crate::{
     views::{Published, lag::Lag},
 };
 
-/// At a stop, the followers have this long to report that they have the last line. A report takes up to 2 s.
+/// At a stop, the durable subscribers have this long to report that they have the last line. A report takes up to 2 s.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Then the node has this long to end the request. What it has not taken stays in the file.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,15 +53,15 @@ pub(crate) struct Plan {
     pub(crate) target: String,
     /// Whether to wait while the track has another publisher.
     pub(crate) is_standby: bool,
-    /// The interval at which the log is looked at once it has not grown for a while.
+    /// The polling interval once the log has not grown for a while.
     pub(crate) idle_interval: Duration,
     pub(crate) tell: Tell,
 }
 
-/// Takes the news of a publisher.
+/// The callback for a publisher's status events.
 pub(crate) type Tell = Arc<dyn Fn(News<'_>) + Send + Sync>;
 
-/// What the user should know. The same news may come several times.
+/// A status event for the user. The same event may come several times.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum News<'a> {
     NodeAway(&'a Failure),
@@ -119,18 +119,18 @@ impl SharedTail {
     }
 }
 
-/// The steps of an orderly stop.
+/// The steps of a graceful stop.
 #[derive(Clone, Default)]
 struct Stopping {
     /// A stop is asked for.
     asked: CancellationToken,
     /// The lines that the log had then are sent.
     drained: CancellationToken,
-    /// The followers have them, or are not waited for any longer.
+    /// The durable subscribers have them, or are not waited for any longer.
     over: CancellationToken,
 }
 
-/// Publishes a log until `asked` is cancelled. Returns what the followers lack then, if they lack anything.
+/// Publishes a log until `asked` is cancelled. Returns what the durable subscribers lack then, if they lack anything.
 pub(crate) async fn publish(
     client: Client,
     plan: Plan,
@@ -157,7 +157,7 @@ pub(crate) async fn publish(
     })
 }
 
-/// Says which lines have not arrived. Unless the log `is_drained`, it has more than `lag` counts.
+/// Describes which lines have not arrived. Unless the log `is_drained`, it has more than `lag` counts.
 fn undelivered(lag: &Lag, is_drained: bool) -> Option<String> {
     let track = &lag.track;
     let behind: Vec<_> = lag.followers.iter().filter(|follower| follower.behind_objects > 0).collect();

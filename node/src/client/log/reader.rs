@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Log, News};
 use crate::client::BodySender;
 
-/// The interval at which a log is looked at while it grows.
+/// The polling interval while the log grows.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// A log that has not grown for this long is idle.
 const IDLE_AFTER: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ const BUSY_BYTES: usize = 64 * 1024;
 /// The pause after the log or the position has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 
-/// How far one request has got the log's lines.
+/// How far one request has sent the log's lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
     /// The log is drained after a stop was asked for, or the request is over.

@@ -13,9 +13,9 @@ use tokio::{sync::mpsc, time::sleep};
 use super::{Log, News, READ_ATTEMPTS};
 use crate::client::Outcome;
 
-/// Maximum number of places at which reading can go on. A compressed file would otherwise be read from its start each time.
+/// Maximum number of cached read cursors. A compressed file would otherwise be read from its start each time.
 const CURSORS_MAX: usize = 8;
-/// The files of these places are closed after so long without a question.
+/// The files of these cursors are closed after this long without a request.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The pause before the request is made again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 type Cursor = (u64, History<DiskFile>);
 
 impl Log {
-    /// Answers the node's questions for lines of the publication `epoch`. Never returns.
+    /// Answers the node's requests for lines of the publication `epoch`. Never returns.
     pub(super) async fn serve_store(&self, epoch: u64) {
         loop {
             // The publication's own request reports a lost node.

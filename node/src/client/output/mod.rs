@@ -26,8 +26,8 @@ use crate::Position;
 /// Objects are gathered into writes of up to this size, in bytes. A larger payload is not copied.
 const WRITE_BYTES: usize = 64 * 1024;
 const COPY_BYTES_MAX: usize = 8 * 1024;
-/// The same limit if a position is saved after each write. A pipe takes so many bytes whole or not at all, so a subscriber
-/// that is killed while its reader stalls has written exactly what its position says.
+/// The same limit if a position is saved after each write. A pipe writes this many bytes atomically, so a subscriber that is
+/// killed while its reader stalls has written exactly what its position says.
 const ATOMIC_WRITE_BYTES: usize = 4 * 1024;
 /// The same limit for a regular file. Each write costs a switch of threads, and wakes whoever watches the folder.
 const VECTORED_WRITE_BYTES: usize = 512 * 1024;
@@ -81,7 +81,7 @@ impl Batch {
     }
 }
 
-/// What a target can tell from any thread.
+/// The signals that a target can send from any thread.
 #[derive(Debug, Clone)]
 pub(crate) struct Reports {
     /// The number of objects that have reached their destination.
@@ -97,7 +97,7 @@ pub(crate) enum Writes {
     Atomic,
     /// Whole objects.
     Whole,
-    /// An object may be parted.
+    /// An object may be split.
     Any,
     /// As many objects as have arrived, in several buffers. Not for a pipe: a slow reader would lag further behind a live track.
     Vectored,
@@ -126,7 +126,7 @@ pub(crate) trait Target: Send + 'static {
     /// Writes a batch. Returns `false` if nothing was written, and the write is to be repeated later.
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool>;
 
-    /// Whether the write of this batch will also wait until it is safe.
+    /// Whether the write of this batch will also wait until it is durable.
     fn settles_after(&self, _: &Batch) -> bool {
         false
     }
@@ -136,7 +136,7 @@ pub(crate) trait Target: Send + 'static {
         false
     }
 
-    /// Waits until all that was written is safe.
+    /// Waits until all that was written is durable.
     fn settle(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -158,7 +158,7 @@ enum Order {
     Reopen,
 }
 
-/// Ends an output between two writes. The flag says whether writing may go on, and is locked during a write.
+/// A switch that ends an output between two writes. The flag says whether writing may go on, and is locked during a write.
 #[derive(Debug, Clone)]
 pub(crate) struct Valve(Arc<Mutex<bool>>);
 
@@ -342,7 +342,7 @@ impl Output {
 
     /// Records the position after the objects that were added, and their digest.
     pub(crate) fn set_position(&mut self, position: Position, digest: Digest) {
-        // A run that began within a line would take its rest for a whole one.
+        // A run that began within a line would mistake its rest for a whole line.
         if !self.open_line.is_empty() {
             return;
         }
@@ -358,7 +358,7 @@ impl Output {
     /// See [`Target::overlap`]. All that was added is written first.
     pub(crate) async fn overlap(&mut self, count: u64) -> Option<Overlap> {
         let (reply, overlap) = oneshot::channel();
-        // Only logs are repeated, and the framing of the new publication is not told yet.
+        // Only logs are repeated, and the framing of the new publication is not known yet.
         if matches!(self.layout, Layout::Framed(Framing::Bytes | Framing::Length)) || !self.flush().await {
             return None;
         }
@@ -396,7 +396,7 @@ impl Output {
         self.writes == Writes::Vectored && self.queued < self.objects && !self.has_failed
     }
 
-    /// Waits until everything that was added is safe. Returns `false` if writing has failed.
+    /// Waits until everything that was added is durable. Returns `false` if writing has failed.
     pub(crate) async fn drain(&mut self) -> bool {
         let (waiter, settled) = oneshot::channel();
         self.flush().await && self.orders.send(Order::Settle(waiter)).await.is_ok() && settled.await.is_ok()

@@ -41,7 +41,7 @@ struct Lane {
     idle: Arc<Semaphore>,
 }
 
-/// The right to make one call.
+/// A permit for one call.
 #[derive(Debug)]
 pub(crate) struct Turn {
     jobs: mpsc::Sender<Job>,

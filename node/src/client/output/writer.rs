@@ -1,4 +1,4 @@
-//! Carries out the orders of one output on its target, one at a time.
+//! The writer task of one output: executes its commands (orders) on its target, one at a time.
 
 use std::{
     io,
@@ -105,7 +105,7 @@ impl Writer {
                 Written::All => return Ok(true),
                 Written::ValveClosed => return Ok(false),
                 Written::Nothing => {
-                    // A turn that is given to it would stay unused for as long as the disk is full.
+                    // A permit that is granted to the pending sync would stay unused for as long as the disk is full.
                     self.settling = None;
                     sleep(RETRY_PAUSE).await;
                 }

@@ -52,7 +52,7 @@ fn retained_in(mut chunks: &[u8], unix_s: u64) -> Option<Vec<Retained<'_>>> {
             _ => {}
         }
     }
-    // Like mosquitto, this passes over a mark without a message.
+    // Like mosquitto, this skips a mark without a message.
     retained.iter().filter_map(|id| stored.remove(id)).map(|chunk| message(chunk, unix_s)).collect()
 }
 

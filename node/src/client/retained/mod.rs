@@ -12,7 +12,7 @@ use std::{
 
 /// Longest wait for the node.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Most messages that await their acknowledgements.
+/// Maximum number of messages that await their acknowledgements.
 const WINDOW: usize = 128;
 /// Largest packet from the node, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;

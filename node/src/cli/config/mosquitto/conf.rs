@@ -11,10 +11,10 @@ use banyan_system::text::to_utf8;
 
 use super::options::{Fate, Reach, classify};
 
-/// Largest file, in bytes, and most files in a folder of `include_dir`.
+/// Largest file, in bytes, and maximum number of files in a folder of `include_dir`.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const FILES_MAX: usize = 256;
-/// Most lines with an option in all files.
+/// Maximum number of lines with an option in all files.
 const LINES_MAX: usize = 10_000;
 /// The translated options whose values are paths, and those whose values begin with a number.
 const PATHS: [&str; 6] = ["acl_file", "cafile", "certfile", "include_dir", "keyfile", "password_file"];
@@ -41,7 +41,7 @@ pub(super) struct Conf {
     pub(super) default_listener: Section,
     /// Each begins with its line `listener`.
     pub(super) listeners: Vec<Section>,
-    /// The paths that do not exist, each with the file or folder that is taken for it.
+    /// The paths that do not exist, each with the file or folder that is used instead.
     pub(super) found: Vec<(String, String)>,
     /// The folder of the main file.
     folder: PathBuf,
@@ -80,10 +80,11 @@ pub(super) fn read(path: &Path) -> Result<Conf, String> {
 
 impl Conf {
     /// The absolute path of what a line has `named`. A mosquitto in a container names the paths there, such as
-    /// `/mosquitto/certs/ca.pem`. So if the path does not exist, its longest end is looked for in and beside the main file's folder.
+    /// `/mosquitto/certs/ca.pem`. So if the path does not exist, its longest suffix is looked for in and beside the main file's
+    /// folder.
     fn locate(&mut self, named: &str) -> String {
         let path = std::path::absolute(named).unwrap_or_else(|_| named.into());
-        // A path that this user may not look at is the right one, and the trial says that it cannot be read.
+        // A path that this user may not access is assumed to be right, and the later check reports that it cannot be read.
         if !matches!(path.try_exists(), Ok(false)) {
             return path.display().to_string();
         }

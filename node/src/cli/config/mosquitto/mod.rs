@@ -1,6 +1,7 @@
-//! `banyan config from-mosquitto`. The settings never admit more than mosquitto did: a listener is left out if a node cannot
-//! restrict it in the same way, or if it is not known to have served MQTT at that address. Exit code 0 means the same rights
-//! on every port, and settings that a node starts with on any machine that has the files.
+//! `banyan config from-mosquitto`: converts a mosquitto configuration to node settings. The settings never admit more than
+//! mosquitto did: a listener is left out if a node cannot restrict it in the same way, or if it is not known to have served MQTT
+//! at that address. Exit code 0 means the same rights on every port, and settings that a node starts with on any machine that has
+//! the files.
 
 mod conf;
 mod options;

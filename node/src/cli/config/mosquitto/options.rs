@@ -1,6 +1,6 @@
-//! What the options of mosquitto mean to a node.
+//! Classifies the options of mosquitto by how they map to a node's settings.
 
-/// What becomes of an option.
+/// How an option is translated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     /// It becomes a setting, or a part of one.

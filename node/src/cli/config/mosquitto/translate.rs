@@ -68,7 +68,7 @@ pub(super) fn translate(conf: &Conf) -> Translation {
     out
 }
 
-/// Why a node cannot keep out of the listener in `section` all whom mosquitto keeps out.
+/// Why a node cannot enforce the same access restrictions as mosquitto on the listener in `section`.
 fn restriction(conf: &Conf, section: &Section, has_default: bool) -> Option<String> {
     // Which listener such lines belong to depends on the version of mosquitto.
     let stray = if has_default { &[][..] } else { &conf.default_listener.0 };
@@ -180,7 +180,8 @@ impl Translation {
         self.settings.iter().find(|(known, _)| *known == key).map(|(_, path)| path.into())
     }
 
-    /// A node has one file of passwords and one of rights. Removes the listeners that have others, and exempts those that have none.
+    /// A node has one file of passwords and one of rights. Removes the listeners that have others, and exempts those that have
+    /// none.
     fn set_access(&mut self, listeners: &mut Vec<Listener<'_>>) {
         let passwords = self.keep_alike(listeners, "password_file", |listener| listener.passwords);
         let acl = self.keep_alike(listeners, "acl_file", |listener| listener.acl);

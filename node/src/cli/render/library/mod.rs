@@ -214,7 +214,7 @@ pub(crate) fn changes(job: &JobView) -> String {
     lines.concat()
 }
 
-/// How far a transfer has come at `target`, where it lies at `path`.
+/// A transfer's progress at `target`, where its destination is `path`.
 fn delivery(target: &SourceView, path: Option<&str>, is_dry_run: bool) -> String {
     match target.state.split_once(": ").unwrap_or((&target.state, "")) {
         ("done" | "done, in its inbox", folder) => {

@@ -41,13 +41,13 @@ use crate::{
 const LOGS_MAX: usize = 512;
 /// The interval at which the patterns are matched.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval at which a log is looked at that has not grown for a while.
+/// The polling interval of a log that has not grown for a while.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause before a log is published again that the node has refused.
+/// The pause before retrying a log that the node has refused.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A log that has had no file, not even a rotated one, for this long is forgotten, as that of a container that was removed.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
-/// Bound of the file `logs/index`, in bytes.
+/// Maximum size of the file `logs/index`, in bytes.
 const INDEX_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// The options for logs.
