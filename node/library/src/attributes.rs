@@ -21,7 +21,7 @@ use super::{
 
 /// The bits of a mode that a transfer gives exactly: the permissions and the sticky bit.
 pub(crate) const MODE_BITS: u32 = 0o1777;
-/// Stands for the mode 0, since 0 itself says that a file has no mode.
+/// Encodes the mode 0, since a plain 0 means that a file has no mode.
 pub const NO_RIGHTS: u32 = 0o10000;
 /// Room for the fields that a receiver adds before it saves attributes, in bytes.
 const RECEIVER_BYTES_MAX: usize = 128;
@@ -38,35 +38,35 @@ pub struct Attributes {
     /// The mode of the package's own folder, if that is not world-readable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) top_mode: Option<u32>,
-    /// Whether a transfer was for all nodes, so that those who have it may list it in their catalogs.
+    /// Whether a transfer was for all nodes, so that its receivers may list it in their catalogs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) for_all: bool,
     /// Whether a transfer is a single file, and not a folder with one file in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) single_file: bool,
-    /// Of a transfer with sparse files: the room that all files take on the sender's disk, in bytes.
+    /// For a transfer with sparse files: the space that all files take on the sender's disk, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stored_bytes: Option<u64>,
-    /// Of a transfer from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
+    /// For a transfer from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
     pub(crate) exact_files: Vec<u8>,
-    /// Of a transfer from Unix: its folders and symbolic links, each as (path, mode, modification time).
+    /// For a transfer from Unix: its folders and symbolic links, each as (path, mode, modification time).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) exact_entries: Vec<(String, u32, i64)>,
-    /// Of a transfer. Some stored ones have none: see `transaction::legacy`.
+    /// The terms of a transfer. Some stored transfers have none: see `transaction::legacy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<Terms>,
-    /// Whether a sent folder lies one level deep in its package, because it has names that packages keep for themselves.
+    /// Whether a sent folder lies one level deep in its package, because it contains names that are reserved in packages.
     #[serde(default, rename = "n", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) nested: bool,
-    /// Whether the sender has [`TransferOptions`], without which a receiver must not go on.
+    /// Whether the sender has [`TransferOptions`], which a receiver must fetch before it continues.
     #[serde(default, rename = "w", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_options: bool,
-    /// Set by the receiver of a transfer, until that is in place.
+    /// The sender's options. The receiver saves them here until the transfer is in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "wishes")]
     pub(crate) options: Option<TransferOptions>,
-    /// Set by the receiver of a transfer: whether it has these attributes from the node that pushed it.
+    /// Set by the receiver of a transfer: whether these attributes came directly from the node that pushed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) pushed: bool,
     /// Set by the receiver of a transfer, in its receipt: what the transfer has changed.
@@ -174,7 +174,7 @@ impl Attributes {
             .map(|mode| Some(u32::from(u16::from_be_bytes(*mode))).filter(|mode| *mode != 0))
     }
 
-    /// Adds the sender's terms, and says that it has options.
+    /// Adds the sender's terms, and sets `has_options`.
     #[must_use]
     pub fn with_terms(self, terms: Terms) -> Self {
         Self { terms: Some(terms), has_options: true, ..self }
@@ -186,19 +186,19 @@ impl Attributes {
         self.has_options
     }
 
-    /// Adds the options that the sender has told.
+    /// Adds the options received from the sender.
     #[must_use]
     pub fn with_options(self, options: TransferOptions) -> Self {
         Self { options: Some(options), ..self }
     }
 
-    /// The options that the sender has told.
+    /// The options received from the sender.
     #[must_use]
     pub const fn options(&self) -> Option<&TransferOptions> {
         self.options.as_ref()
     }
 
-    /// Says whether a sent folder lies one level deep in its package.
+    /// Sets whether a sent folder lies one level deep in its package.
     #[must_use]
     pub fn with_nested(self, nested: bool) -> Self {
         Self { nested, ..self }
@@ -210,7 +210,8 @@ impl Attributes {
         if self.nested || self.single_file { nested_path(name) } else { String::new() }
     }
 
-    /// What the transfer with these attributes has changed at this receiver, if `repeat` are those of the same command.
+    /// What the transfer with these attributes has changed at this receiver. `None` unless `repeat` has the same terms,
+    /// and so comes from the same command.
     #[must_use]
     pub fn changes_of(&self, repeat: &Self) -> Option<Changes> {
         if self.terms.is_some() && self.terms == repeat.terms { self.changes } else { None }
@@ -228,13 +229,13 @@ impl Attributes {
         self.terms.map(|terms| terms.removal).unwrap_or_default()
     }
 
-    /// These attributes as a receiver saves them that has them from the node that pushes the transfer.
+    /// Marks these attributes as received directly from the node that pushes the transfer.
     #[must_use]
     pub fn into_pushed(self) -> Self {
         Self { pushed: true, changes: None, options: None, ..self }
     }
 
-    /// These attributes for, or from, a node that only passes the package on.
+    /// These attributes as they are sent to, or taken from, a node that only passes the package on.
     #[must_use]
     pub fn into_second_hand(self) -> Self {
         Self { pushed: false, changes: None, has_options: false, options: None, ..self }
@@ -252,7 +253,7 @@ impl Attributes {
         self.for_all
     }
 
-    /// Says whether a transfer is a single file.
+    /// Sets whether a transfer is a single file.
     #[must_use]
     pub fn with_single_file(self, single_file: bool) -> Self {
         Self { single_file, ..self }
@@ -264,13 +265,13 @@ impl Attributes {
         self.single_file
     }
 
-    /// Says how much room the files of a transfer take on the sender's disk, if that is less than their size.
+    /// Sets the space that the files of a transfer take on the sender's disk, if that is less than their size.
     #[must_use]
     pub fn with_stored_bytes(self, stored_bytes: Option<u64>) -> Self {
         Self { stored_bytes, ..self }
     }
 
-    /// The room that the files of a transfer take on the sender's disk, if that is less than their size. Only a hint.
+    /// The space that the files of a transfer take on the sender's disk, if that is less than their size. Only a hint.
     #[must_use]
     pub const fn stored_bytes(&self) -> Option<u64> {
         self.stored_bytes

@@ -30,7 +30,8 @@ impl Author {
         Self { peer, library: library.0 }
     }
 
-    /// The author of what the node `peer` sends. No library holds that, so an id that no other node has stands for one.
+    /// The author of a transfer from the node `peer`. A transfer is in no library, so the library id is a placeholder
+    /// that is unique to the node.
     #[must_use]
     pub fn of_sender(peer: PeerId) -> Self {
         let hash = blake3::hash(peer.to_string().as_bytes());

@@ -1,4 +1,4 @@
-//! Sets of pieces: what a node has, needs or announces of a package.
+//! Bitfields of pieces: what a node has, needs or announces of a package.
 
 use std::fmt;
 

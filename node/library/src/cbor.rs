@@ -1,4 +1,4 @@
-//! The encoding of the library's records and answers.
+//! CBOR encoding of the library's records and responses.
 
 use serde::Serialize;
 

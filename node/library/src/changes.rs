@@ -10,14 +10,14 @@ pub enum Removal {
     /// Everything that was sent earlier and that the source lacks.
     #[serde(rename = "allowed")]
     Allowed,
-    /// Nothing. Any other word means this too.
-    // Stored records hold a hash that covers this word.
+    /// Nothing. An unknown value is read as this too.
+    // The serialised name must not change: stored records hold a hash that covers it.
     #[default]
     #[serde(other, rename = "guarded")]
     Never,
 }
 
-/// The sender's terms for one transfer. They travel in its attributes, since they are no part of its content.
+/// The parameters of one `send` command. They travel in the transfer's attributes, since they are not part of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(Removal, u64, u32)", into = "(Removal, u64, u32)")]
 pub struct Terms {
@@ -53,9 +53,9 @@ pub enum Change {
     Added,
     /// The path gets another content or mode.
     Changed,
-    /// The path holds something that no transfer has put there, and gets what is sent.
+    /// The path holds something that no transfer has put there, and is overwritten with what is sent.
     Restored,
-    /// The source has lost the path.
+    /// The path no longer exists in the source.
     Removed,
 }
 

@@ -28,7 +28,8 @@ pub struct TooManyRules;
 pub enum NameRules {
     /// All: the source is one entry among others.
     All,
-    /// Those that have more than stars in its place. A last `*` then drops the rest of a folder, and not the folder itself.
+    /// Only patterns that have more than stars in the name's position. A final `*` then excludes the rest of a folder,
+    /// and not the folder itself.
     Specific,
     /// None: the source stands for its content.
     None,

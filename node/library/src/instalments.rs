@@ -1,4 +1,4 @@
-//! Replaces files in turns on a disk that has no room for all their successors at once.
+//! Splits an update into batches (*instalments*) on a disk that has no space for all new files at once.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -9,14 +9,14 @@ use banyan_gossip::sort;
 pub struct Need {
     /// The file's index in the manifest.
     pub file: usize,
-    /// The room that it takes, which must be free while the old file is still there.
+    /// The space that the new file takes, which must be free while the old file is still there.
     pub bytes: u64,
-    /// The room of the old file.
+    /// The space that the old file frees.
     pub frees: u64,
 }
 
-/// The files of `needs` that have to wait for a later instalment, if `room` is free and an instalment should leave `margin`
-/// of that. `None` if no order fits.
+/// The files of `needs` that have to wait for a later instalment, if `room` bytes are free and an instalment should leave
+/// `margin` of them. `None` if no order fits.
 ///
 /// Files that free at least what they take go first, the smallest first: each makes the next more likely to fit. The others
 /// follow by what they free, the most first. If any order fits, this one does.
@@ -32,7 +32,7 @@ pub(crate) fn deferred(mut needs: Vec<Need>, room: u64, margin: u64) -> Option<B
     if needs.iter().all(|need| need.frees == 0) {
         return Some(BTreeSet::new());
     }
-    // The margin is an estimate from above, and must not shrink the instalments to single files.
+    // The margin is an upper estimate, and must not shrink the instalments to single files.
     let bytes_max = room - margin.min(room / 2);
     let mut bytes = 0;
     for (at, need) in needs.iter().enumerate() {

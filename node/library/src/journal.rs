@@ -1,4 +1,4 @@
-//! The journal of a download: the record of which pieces are durable on the disk.
+//! The journal of a download: an append-only, checksummed log of the pieces that are durable on the disk.
 //!
 //! A piece is recorded only after its bytes are durable, so recorded pieces need not be hashed again. The file is a
 //! header that names the package, followed by append-only records. A record holds the payload's length (u32 LE), the

@@ -1,9 +1,9 @@
-//! The *link list* of a transfer: what a Unix folder may hold, and a manifest cannot.
+//! The *link list* of a transfer: the links and unusual names that a Unix folder may have, but a manifest cannot express.
 //!
-//! A manifest has only plain files, under names that every system can hold. The link list is one of these files, so the
-//! package's id covers it. It names the symbolic links, and the further names of files, which become hard links. A file
-//! whose own name no package may have travels under a substitute in [`LINKS_DIR`], and the list has its own name.
-//! So transfers only ever deal with plain files.
+//! A manifest has only plain files, under names that are valid on every system. The link list is one of these files, so
+//! the package's id covers it. It lists the symbolic links, and the additional names of files, which become hard links. A
+//! file whose name is not allowed in a package travels under a substitute name in [`LINKS_DIR`], and the list has its
+//! real name. So the exchange of pieces deals only with plain files.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ pub enum Link {
     Folder,
     /// A symbolic link with this text. It may lead anywhere, and the library never follows it.
     Symbolic(String),
-    /// A further name of the manifest's file at this path.
+    /// A hard link to the manifest's file at this path.
     Hard(PackagePath),
 }
 
@@ -39,7 +39,7 @@ pub enum Link {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkList(pub Vec<(String, Link)>);
 
-/// Whether a package keeps the name `name` at its top for itself.
+/// Whether `name` is reserved at the top of a package.
 #[must_use]
 pub fn is_taken(name: &str) -> bool {
     let name = fold(name);
@@ -48,7 +48,7 @@ pub fn is_taken(name: &str) -> bool {
         || name.starts_with(crate::path::OWN_PREFIX)
 }
 
-/// The path in its package of a single file called `name`, and of a folder that holds a [taken](is_taken) name.
+/// The path in its package of a single file called `name`, and of a folder that holds a [reserved](is_taken) name.
 #[must_use]
 pub fn nested_path(name: &str) -> String {
     if is_taken(name) { format!("files/{name}") } else { name.to_owned() }

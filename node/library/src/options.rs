@@ -1,11 +1,12 @@
-//! A sender's *options*: where a transfer goes at its receivers, and what it leaves alone there.
+//! Transfer options: where a transfer goes at its receivers, and what it leaves alone there.
 
 use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
 use crate::{excludes::Excludes, store::parent};
 
-/// A longer link list travels only as a file of the transfer, which receivers pass on to each other, unless that is a dry run.
+/// Largest link list that is included in the options, except in a dry run. A longer one travels only as a file of the
+/// transfer, which receivers pass on to each other.
 pub const LINK_LIST_TOLD_BYTES_MAX: usize = 1024 * 1024;
 
 /// The options for one transfer. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
@@ -14,15 +15,16 @@ pub const LINK_LIST_TOLD_BYTES_MAX: usize = 1024 * 1024;
 pub struct TransferOptions {
     /// The exact name of the file or folder, which a title may not be able to hold.
     pub name: String,
-    /// The folder to put it into: a path from a library, or an absolute one within a library.
+    /// The destination folder: a path relative to a library, or an absolute one within a library.
     pub into: Option<String>,
-    /// The names in `into` that a folder above the source has too. The transfer is a part of a received folder with such a name.
+    /// The components of `into` that are also names of folders above the source. The transfer counts as a part of a
+    /// received folder with such a name.
     pub part_of: Vec<String>,
-    /// The nodes that are meant, unless all are. A receiver passes the transfer on to these alone.
+    /// The targeted nodes, unless the transfer is for all. A receiver passes the transfer on only to these.
     pub meant: Vec<PeerId>,
     /// Whether a folder is updated although it has little in common with the source.
     pub adopt: bool,
-    /// Whether files that were changed at the receiver are replaced without an old copy.
+    /// Whether files that were changed at the receiver are replaced without a backup copy.
     pub overwrite: bool,
     /// Whether everything that the source lacks is removed, also the receiver's own files.
     pub exact: bool,
@@ -32,7 +34,7 @@ pub struct TransferOptions {
     pub skipped: Vec<String>,
     /// Those of `skipped` that have no content, such as sockets; sorted.
     pub special: Vec<String>,
-    /// The symbolic links that resolve at the sender by way of something that is not sent, by their paths in the package.
+    /// The symbolic links that resolve at the sender through something that is not sent, by their paths in the package.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outward_links: Vec<String>,
     /// The names of the transfers of the same command that those links lead into. They may arrive later.
@@ -43,32 +45,34 @@ pub struct TransferOptions {
     pub link_list: Vec<u8>,
     /// The Unix time at which the transfer began, by the clock of the node that holds these options.
     pub begun_ms: Option<i64>,
-    /// Stands for `begun_ms` on the way to another node, so that no two clocks are compared.
+    /// Replaces `begun_ms` on the wire, so that clocks of different nodes are never compared.
     pub age_ms: Option<u64>,
-    /// The Unix time at which the transfer began, by its sender's clock. A holder whose clock has stood still tells a wrong age.
+    /// The Unix time at which the transfer began, by its sender's clock. It is a cross-check: a holder whose clock has
+    /// stood still reports a wrong age.
     pub sent_ms: Option<i64>,
     /// The signed record, if this is a standing transfer.
     #[serde(with = "serde_bytes")]
     pub record: Vec<u8>,
-    /// The version of `record`. For another transfer its receiver notes the latest standing one that it replaces, or 0.
+    /// The version of `record`. For an ordinary transfer, the receiver sets it to that of the latest standing transfer
+    /// that this one replaces, or 0.
     pub version: u64,
 }
 
 impl TransferOptions {
-    /// These options as a node tells them whose clock shows `now_ms`.
+    /// These options as they are sent to a peer, by a node whose clock shows `now_ms`.
     #[must_use]
     pub fn told(self, now_ms: i64) -> Self {
         let age_ms = self.begun_ms.map(|begun_ms| now_ms.saturating_sub(begun_ms).max(0).unsigned_abs());
         Self { begun_ms: None, age_ms, ..self }
     }
 
-    /// The options that were [told](Self::told), for a node whose clock shows `now_ms`.
+    /// The inverse of [`told`](Self::told): options from a peer, converted for a node whose clock shows `now_ms`.
     #[must_use]
     pub fn heard(self, now_ms: i64) -> Self {
         Self { begun_ms: self.age_ms.map(|age_ms| now_ms.saturating_sub_unsigned(age_ms).max(0)), age_ms: None, ..self }
     }
 
-    /// The options that describe the source and its place, without what one command allows and when it began.
+    /// The options that describe the source and its destination, without the permissions and the start time of one command.
     #[must_use]
     pub fn lasting(&self) -> Self {
         Self {
@@ -87,7 +91,7 @@ impl TransferOptions {
         self.skipped.iter().filter(|path| self.special.binary_search(path).is_err())
     }
 
-    /// Whether the transfer says nothing of the source's `path`, so that the receiver's copy has to stay.
+    /// Whether the sender has left out the source's `path`, so that the receiver's copy has to stay.
     pub(crate) fn spares(&self, path: &str, is_folder: bool) -> bool {
         let mut above = path;
         while !above.is_empty() {

@@ -1,7 +1,7 @@
-//! The *bookkeeping* of version control within a folder that is sent, such as `.git`.
+//! Recognises version control metadata (*bookkeeping*), such as `.git`, within a folder that is sent.
 //!
-//! It travels like any other file. But its tool adds, packs and removes files there at will, and all repositories have
-//! some in common. So it is no evidence of what a source is.
+//! It is sent like any other file. But its tool adds, packs and removes files there at will, and all repositories have
+//! some in common. So it is ignored when a source is compared with a folder.
 
 /// The folders in which Git, Mercurial, Subversion, Jujutsu and Bazaar keep their records.
 const FOLDERS: [&str; 5] = [".git", ".hg", ".svn", ".jj", ".bzr"];

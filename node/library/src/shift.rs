@@ -1,8 +1,8 @@
-//! Finds the pieces of a file that lie at other offsets in its old version, as after an insertion.
+//! Rolling-checksum search, as in rsync: finds the pieces of a file that lie at other offsets in its old version.
 //!
-//! A piece's hash depends on its offset, so it cannot be searched for. A source therefore names each piece's *anchor*: a
-//! rolling checksum of its first bytes. The receiver rolls that checksum over the old file, as rsync does. Anchors are
-//! only hints, since each piece that is found is verified against its hash.
+//! Pieces move after an insertion, for example. A piece's hash depends on its offset, so it cannot be searched for. A
+//! source therefore names each piece's *anchor*: a rolling checksum of its first bytes. The receiver rolls that checksum
+//! over the old file. Anchors are only hints, since each piece that is found is verified against its hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A choice of nodes by label, tag or id, for transfers and for queries.
+//! Selects nodes by label, tag or id, for transfers and for requests.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 
 use crate::push::Targets;
 
-/// Nodes to which a query goes.
+/// The nodes to which a transfer or a request goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Target {

@@ -50,7 +50,7 @@ pub enum WireError {
     /// A control frame cannot be read.
     #[error("a control frame that cannot be read: {0}")]
     Malformed(String),
-    /// The peer answers a query that was not asked, or in the wrong form.
+    /// The peer has sent an answer that was not requested, or in the wrong form.
     #[error("{0}")]
     Unasked(&'static str),
 }
@@ -145,9 +145,9 @@ pub struct Platform {
 pub struct PushReport {
     /// Where the package lies. `None` if it is not there.
     pub place: Option<Place>,
-    /// A remark, such as on files that had to make way. Empty if there is none.
+    /// A remark, such as on users' files that were renamed. Empty if there is none.
     pub remark: String,
-    /// What the last sending of the package has changed.
+    /// What the last transfer of the package has changed.
     pub outcome: Option<Outcome>,
 }
 

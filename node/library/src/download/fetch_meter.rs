@@ -39,7 +39,7 @@ impl FetchMeter {
         (self.bytes > 0).then(|| self.bytes as f64 / self.time.max(SAMPLE).as_secs_f64())
     }
 
-    /// The rate, once it covers a second. The first pieces were begun before the time was counted.
+    /// The rate, once it covers a second. Earlier values are too high: the first pieces began before the time was counted.
     pub(super) fn settled_rate(&self) -> Option<f64> {
         self.rate().filter(|_| self.time >= DECAY_THRESHOLD.0 / 2)
     }

@@ -1,4 +1,4 @@
-//! The goodput of a source: bytes per second while it has requests outstanding.
+//! The goodput of a source, as an exponentially weighted moving average: bytes per second while requests are outstanding.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Downloading a package: scheduling which piece is requested from which source, and when.
+//! The piece scheduler of a download: rarest first, with pipelined requests and an endgame mode, as in BitTorrent.
 //!
 //! [`Download`] is the state machine of one job. It requests *spans*: runs of pieces that a source delivers in about a
 //! quarter of a second at its measured rate. Each source has two spans outstanding, so a fast source never waits for a
@@ -90,7 +90,7 @@ pub struct Download {
     goodput: Goodput,
     /// The state for sharing the download within this node's site. Set if the site has other nodes and there are other sites.
     site: Option<Site>,
-    /// It has no members unless the package is pushed to several nodes.
+    /// This node's view of the ring of a push. It has no members unless the package is pushed to several nodes.
     ring: Ring,
     next_request: u64,
     paused: bool,
@@ -202,7 +202,8 @@ impl Download {
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         let is_starting = self.is_starting(now);
         for peer in peers {
-            // A link between sites may be full, during the start any link may be one, and a ring fills all of its links.
+            // A link between sites may be congested. During the start any link may be such a link, and a ring saturates
+            // all its links.
             let may_be_full = is_starting || self.is_outside(&peer) || self.ring.has_source(&peer);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);

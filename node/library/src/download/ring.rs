@@ -1,16 +1,18 @@
-//! The targets of a push pass its pieces around a *ring*.
+//! Pipelined broadcast: the targets of a push pass its pieces around a *ring*.
 //!
-//! Each target fetches from the one before it, in the order in which that one got the pieces. So every link carries one
-//! stream in each direction, and a target's work does not depend on the size of the room.
+//! Each target fetches from its upstream neighbour, in the order in which that one got the pieces. So every link carries
+//! one stream in each direction, and a target's work does not depend on the number of targets.
 //!
-//! A target also follows the next few before that one, but sees their pieces later, by [`PATIENCE`] for each one between. While its
-//! neighbour keeps up, it has them by then. A neighbour that is slow, silent or gone is thus passed over.
+//! A target also follows the next few members upstream, but sees their pieces later, by [`PATIENCE`] for each member in between.
+//! While its neighbour keeps up, it has those pieces by then. A neighbour that is slow, silent or gone is thus bypassed.
 //!
-//! The members come up in any order. A target that began with the first to answer would split the uplink of that one with its proper
-//! follower, and all behind them would get their first pieces at half the rate or less. So it waits briefly for its neighbour.
+//! The members come up in any order. A target that began with the first to answer would share that member's uplink with
+//! its real downstream neighbour, and all behind them would get their first pieces at half the rate or less. So it waits
+//! briefly for its neighbour.
 //!
-//! A full link never makes up for a pause. So a target that is late by itself would use several members for good, and their
-//! streams would slow each other all around the ring. Unless another member is twice as fast as the neighbour, the target waits longer.
+//! A saturated link never catches up after a pause. So a target that has fallen behind would use several members
+//! permanently, and their streams would slow each other all around the ring. It therefore waits longer, unless another
+//! member is twice as fast as the neighbour.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -39,7 +41,8 @@ pub(super) struct Ring {
     /// When each member was first chosen to be followed, or last went down.
     awaited_since: BTreeMap<PeerId, Instant>,
     upstreams: BTreeMap<PeerId, Upstream>,
-    /// How late this target is without a fault of its neighbour. The other members are held back for this much longer.
+    /// How far this target has fallen behind through no fault of its neighbour. The pieces of the other members are held
+    /// back for this much longer.
     lateness: Duration,
     /// Whether even the nearest source is held back, because a member nearer than that one may still come up.
     awaits_neighbour: bool,
@@ -48,11 +51,11 @@ pub(super) struct Ring {
 /// A member that is a source.
 #[derive(Debug)]
 struct Upstream {
-    /// The pieces that it has announced and that are not yet seen, each with the time of that.
+    /// The pieces that it has announced and that are still hidden from the planner, each with the time of its announcement.
     held_back: VecDeque<(Instant, Piece)>,
     /// The pieces of `held_back`.
     is_held_back: PieceSet,
-    /// The pieces that are seen and may be wanted, the oldest first.
+    /// The pieces that the planner may see and may still want, the oldest first.
     seen: VecDeque<Piece>,
     /// The number of pieces that it has announced.
     announced: u32,
@@ -90,14 +93,14 @@ impl Ring {
         true
     }
 
-    /// When the next piece that is held back will be seen.
+    /// When the next piece that is held back becomes visible to the planner.
     pub(super) fn due(&self) -> Option<Instant> {
         let due = |(peer, delay)| Some(self.upstreams.get(&peer)?.held_back.front()?.0 + delay);
         self.delays().filter_map(due).min()
     }
 
-    /// The members that are sources, each with the time for which its pieces are held back. With one time for all, two
-    /// targets would pass over a slow one together, and halve the rate of the one before it.
+    /// The members that are sources, each with the time for which its pieces are held back. With the same delay for all,
+    /// two targets would bypass a slow member together, and halve the rate of the member before it.
     fn delays(&self) -> impl Iterator<Item = (PeerId, Duration)> {
         let sources = self.members.iter().filter(|member| self.has_source(member));
         let delay = |between| if between == 0 { Duration::ZERO } else { self.lateness + PATIENCE * between };
@@ -125,7 +128,8 @@ impl Ring {
 }
 
 impl Download {
-    /// Makes this node a member of a ring. `members` are the others, the nearest upstream first. The caller takes down the sources that are left out.
+    /// Makes this node a member of a ring. `members` are the others, the nearest upstream first. The caller disconnects
+    /// the sources that are not to be followed.
     pub fn join_ring(&mut self, members: Vec<PeerId>) {
         self.ring.members = members;
     }
@@ -135,7 +139,7 @@ impl Download {
         if self.ring.members.is_empty() || self.site.is_some() {
             return None;
         }
-        // Most targets may have refused. Trying three after three would then take long.
+        // Most targets may have refused the push. Trying them three at a time would then take long.
         let is_cut_off = self.ring.upstreams.is_empty()
             && !self.ring.members.iter().take(FOLLOWED).any(|it| self.ring.counts(now, it));
         let (mut followed, mut counted) = (Vec::new(), 0);
@@ -175,7 +179,8 @@ impl Download {
         }
     }
 
-    /// Handles a whole piece from `peer`. If that has passed over a neighbour which is about as fast, it is not used for a while.
+    /// Handles a whole piece from `peer`. If that piece has bypassed a neighbour which is at least half as fast, the
+    /// pieces of `peer` are held back for a while.
     pub(super) fn judge_passing_over(&mut self, now: Instant, peer: PeerId) {
         let Some((_, delay)) = self.ring.delays().skip(1).find(|(other, _)| *other == peer) else { return };
         let Some(neighbour) = self.ring.delays().next().and_then(|(it, _)| self.sources.get(&it)) else { return };

@@ -27,7 +27,7 @@ pub struct Swarm {
 pub struct CongestedSeeders(BTreeSet<PeerId>);
 
 impl CongestedSeeders {
-    /// The seeders whose paths are worth measuring. There are none if the owners' turns would leave a seeder idle.
+    /// The seeders whose paths are worth measuring. There are none if the site's owners, taking turns, would leave a seeder idle.
     #[must_use]
     pub fn candidates(swarm: &Swarm) -> Vec<PeerId> {
         if swarm.seeders.len() <= TURNS { swarm.seeders.iter().copied().collect() } else { Vec::new() }

@@ -1,4 +1,4 @@
-//! Fetching each piece into a site once.
+//! Fetches each piece into a site only once, by dividing the pieces among the site's nodes with rendezvous hashing.
 //!
 //! A piece that a near source has is not requested from outside the site. Every other piece has an *owner* among the
 //! near nodes that fetch the package, and only the owner requests it from outside. Owners are chosen by rendezvous
@@ -275,7 +275,7 @@ impl Download {
         site.owner_count = heirs.iter().filter(counts).count().max(1);
         let is_narrow = site.best_rate().is_none_or(|rate| rate < TURNS_RATE_MAX)
             && offering.is_none()
-            // A turn passes at a review, and the link would be idle between rare ones.
+            // A turn moves on only at a review, so the link would be idle if reviews were rare.
             && REVIEW_INTERVAL.1 * self.pieces.stored().len() <= REVIEW_INTERVAL.0
             && (site.turns.is_some() || self.has_queues(site));
         working.retain(|peer| !is_narrow || !heirs.contains(peer) || queues.has_turn(peer, 0));

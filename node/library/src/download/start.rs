@@ -49,8 +49,8 @@ impl Download {
         // Near and outside sources count apart, so that neither kind waits for the other.
         let alike = self.sources.iter().filter(|(other, _)| self.is_outside(other) == self.is_outside(peer));
         let busy = alike.filter(|(_, source)| source.outstanding > 0).count();
-        // With two sources, a slow one does not hold up the download. But the first pieces of other fetchers are few, and
-        // everybody would ask for those.
+        // With two sources, a slow one does not hold up the download. But other downloaders have few pieces at first, and
+        // every node would ask for the same ones.
         let is_early = self.others_fetch() && self.age(now) < START_ALONE;
         let least: usize = if is_early || self.site.is_some() && !self.is_outside(peer) { 1 } else { 2 };
         busy < least.saturating_add((pipelined / f64::from(PIECE_BYTES)) as usize)

@@ -1,4 +1,4 @@
-//! Moves a piece away from a *starved* connection.
+//! Moves a piece away from a *starved* connection: one that gets far less than its share of a congested link.
 //!
 //! TCP does not share a full link fairly: one connection may get a tenth of its neighbours' rate for many seconds. It never
 //! stalls, yet the whole site waits for its piece. The earlier the piece moves to another source, the fewer bytes are wasted.

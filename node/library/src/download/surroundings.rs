@@ -76,8 +76,8 @@ impl Surroundings {
     }
 
     /// Returns the `targets` of this node's push that are together in another site. They are left out of the ring, and
-    /// [exempt](crate::push::Offers::exempt) from offers. One that is alone in its site stays: it has nobody to divide the
-    /// pieces with, and a busy host may be taken for a site.
+    /// [exempt](crate::push::Offers::exempt) from offers. A target that is alone in its site stays in the ring: it has
+    /// nobody to divide the pieces with, and a busy host may be mistaken for a site.
     #[must_use]
     pub fn exempt(&self, targets: &[PeerId]) -> Vec<PeerId> {
         let far = targets.iter().filter(|peer| !self.is_near(peer) && self.site(peer).is_some());

@@ -4,8 +4,7 @@
 //! `root` has 32 bytes. `pieces` has 32 bytes per piece, and is empty unless the file has several pieces. The BLAKE3
 //! hash of this encoding is the package's id.
 //!
-//! An empty folder is listed as an empty file called [`EMPTY_FOLDER`] inside that folder. Nodes without support for
-//! empty folders create that file, and so the folder.
+//! An empty folder is listed as an empty file called [`EMPTY_FOLDER`] inside that folder.
 //!
 //! A decoded manifest is consistent: its piece hashes combine to the roots, and its paths do not collide. The hashes
 //! are checked against the file contents only when the pieces arrive.

@@ -1,5 +1,5 @@
-//! Pushing a package to many peers: the source hands different pieces to different peers, which fetch the rest from
-//! each other ("super-seeding"). One peer at a time is *fed* (`turns.rs`), and passes the pieces around the ring of targets.
+//! Super-seeding: to push a package to many peers, the source hands different pieces to different peers, which fetch the
+//! rest from each other. One peer at a time is *fed* (`turns.rs`), and passes the pieces around the ring of targets.
 //!
 //! The source offers a fed peer a few pieces that no other peer was offered, and more once it has fetched those. A
 //! piece is offered a second time in two cases only: the peer that was offered it is much slower than the others, or a
@@ -32,7 +32,7 @@ pub const PEERS_MAX: usize = 4096;
 
 /// Maximum bytes that a peer is offered beyond those that it has fetched.
 const AHEAD_BYTES: u64 = 64 * 1024 * 1024;
-/// Minimum of the same.
+/// Minimum bytes that a peer is offered beyond those that it has fetched.
 const PEER_AHEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
 /// (factor, minimum): a peer is late after this multiple of the average time per piece, but not before the minimum.
@@ -224,8 +224,8 @@ impl Offers {
         self.peers.get(peer).map_or(0, |peer| peer.have_bytes)
     }
 
-    /// Whether every target has more than half of what the best one has, and half of what has left the source. No narrow link
-    /// holds such a ring up. In an update only the latter tells, since all targets begin with most of the package.
+    /// Whether every target has more than half of what the best one has, and half of what the source has sent. Such a ring has no
+    /// bottleneck link. In an update only the second test is meaningful, since all targets begin with most of the package.
     #[must_use]
     pub fn is_keeping_up(&self) -> bool {
         let best = self.peers.values().map(|peer| peer.have_bytes).max().unwrap_or(0);
@@ -249,7 +249,7 @@ impl Offers {
             Some(first) => (*self.offered().next()?.0, first as u32, u64::MAX),
             None => {
                 let (id, piece) = self.second(now)?;
-                // The ring's targets have few other ways to a run of small pieces.
+                // The targets in a ring have few other sources for a run of small pieces, so offer the run at once.
                 (id, piece.0, if self.is_ring { PIECE_BYTES.into() } else { 1 })
             }
         };
@@ -281,7 +281,8 @@ impl Offers {
         let mut idle: Vec<_> =
             self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full()).collect();
         if self.is_ring {
-            // A pause starves all targets behind it. Their pieces would crawl out of the source together, and on around the ring.
+            // A pause starves all targets downstream. Serving them all at once would slow each piece, at the source and
+            // around the ring.
             let served = self.offered().filter(|(_, peer)| peer.open_bytes > 0 && !self.is_late(now, peer)).count();
             if served > 0 && self.time.saturating_mul(served as u32) >= turns::AHEAD_TIME {
                 return None;

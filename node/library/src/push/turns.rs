@@ -1,8 +1,8 @@
-//! The source feeds the ring of targets at one place at a time.
+//! Round-robin choice of the target at which the source feeds new pieces into the ring.
 //!
-//! Two streams would share the uplink unevenly, and the whole ring would wait behind the pieces of the slower one. But one
-//! target alone cannot be told to be slow, so the targets take *turns*, each four times as long as the one before.
-//! One that is not half as fast as the one before gets only a first turn.
+//! Two streams would share the uplink unevenly, and the whole ring would wait behind the pieces of the slower one. But a
+//! slow target can be recognised only by comparison, so the targets take *turns*, each four times as long as the one
+//! before. A target that is less than half as fast as the previous one gets only a turn of the initial length.
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl Offers {
                 // Half, so that the next offer arrives before the peer has fetched this one.
                 return (peer.open_bytes < ahead_bytes).then_some((turn.peer, ahead_bytes / 2));
             }
-            // The next target is to have all that went before, or two streams would meet there.
+            // Wait until all earlier pieces have reached the next target, or it would receive two streams at once.
             if (peer.open_bytes > 0 || (hoarded_bytes > 0 && !is_hoarding)) && spent < turn.length + FIRST_TURN {
                 return None;
             }

@@ -14,7 +14,7 @@ use crate::{
     options::TransferOptions,
 };
 
-/// Names a description, without giving its package away.
+/// Identifies a description without revealing the id of its package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescriptionId {
     /// A hash of the package's id, by which a receiver finds its copy.
@@ -34,7 +34,7 @@ pub struct Permits {
     exact: bool,
 }
 
-/// A transfer's description, as a receiver tells it.
+/// A transfer's description, as a receiver sends it to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
     /// The content.
@@ -58,7 +58,7 @@ impl DescriptionId {
 }
 
 impl Permits {
-    /// Those of the command with `terms` and `wishes`.
+    /// The permits of the command with `terms` and `options`.
     #[must_use]
     pub const fn new(terms: Terms, options: &TransferOptions) -> Self {
         let TransferOptions { adopt, overwrite, exact, .. } = *options;
@@ -96,8 +96,8 @@ impl Description {
         DescriptionId { package: short_hash(&self.package.0), hash: *blake3::hash(&cbor::encode(&covered)).as_bytes() }
     }
 
-    /// The attributes and options as the sender would have told them, with the `permits` of its record. `None` if they do not
-    /// fit `manifest`.
+    /// The attributes and options as the sender would have sent them, with the `permits` of its record. `None` if they do
+    /// not fit `manifest`.
     #[must_use]
     pub fn attributes(&self, manifest: &Manifest, permits: Permits) -> Option<Attributes> {
         let Permits { removal, serial, adopt, overwrite, exact } = permits;

@@ -1,4 +1,4 @@
-//! The *duties* of a node: what the transfer records ask of it. Each node derives them on its own.
+//! The *duties* of a node: the desired state that the transfer records imply for it. Each node derives its own.
 
 use std::sync::Arc;
 
@@ -35,12 +35,12 @@ pub enum Task {
     Refuse,
 }
 
-/// How far a node is with a duty, as it tells a peer.
+/// A node's progress with a duty, as reported to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The version of the record.
     pub version: u64,
-    /// How far the node is.
+    /// The node's progress.
     pub state: DutyState,
     /// Why it has not done the duty.
     pub reason: Option<String>,
@@ -62,7 +62,7 @@ pub enum DutyState {
     Waiting,
     /// The node does not accept the record's signer.
     Refused,
-    /// The last attempt has failed. An unknown word means this too.
+    /// The last attempt has failed. An unknown value is read as this too.
     #[serde(other)]
     Failed,
 }

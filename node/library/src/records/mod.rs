@@ -42,7 +42,7 @@ pub enum Body {
     Withdrawn(Withdrawal),
     /// Nodes were offline during an ordinary transfer.
     Missed(MissedTransfer),
-    /// A node has taken a transfer, so that senders miss it when it is offline.
+    /// A node has received a transfer before, so senders count it as missing when it is offline.
     Receiver(KnownReceiver),
 }
 
@@ -75,7 +75,7 @@ pub struct StandingTransfer {
     pub permits: Permits,
     /// The sender's label, since the sender may never return.
     pub sender_label: Option<String>,
-    /// Whether the source lies at `location` in the sender's own library. The sender then leaves it alone.
+    /// Whether the source lies at `location` in the sender's own library. The sender then does not update it.
     pub is_source_in_place: bool,
 }
 
@@ -90,7 +90,7 @@ pub struct Withdrawal {
     pub sender_label: Option<String>,
 }
 
-/// See [`Body::Missed`]. All nodes read it, so it has neither the name nor the id of what was sent to only some of them.
+/// See [`Body::Missed`]. All nodes can read it, so it omits the name and the id of content that was sent to only some of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissedTransfer {
     /// Where the content belongs.

@@ -1,8 +1,7 @@
-//! The table of transfer records: a map in which the later record for each key wins, so that merging in any order gives the
-//! same result.
+//! The table of transfer records: a last-writer-wins map (a CRDT), so that merging in any order gives the same result.
 //!
-//! Each signer has keys of its own for transfers. A node that nobody trusts can therefore add records, but replace none.
-//! To compare two tables, their records are divided by hash into *buckets*, and only the buckets that differ are sent.
+//! The keys of transfers include the signer. A node that nobody trusts can therefore add records, but replace none. To
+//! compare two tables, their records are divided by hash into *buckets*, and only the buckets that differ are sent.
 
 use std::{
     cmp::Reverse,
@@ -24,7 +23,7 @@ const STANDING_BYTES_MAX: usize = 8 * 1024 * 1024;
 const OTHER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Size limit of an encoded table.
 pub const TABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A receiver is forgotten if it has taken nothing for this long.
+/// A receiver is forgotten if it has received nothing for this long, in seconds.
 pub const REMEMBERED_S: u64 = 14 * 24 * 3600;
 /// The low bits of a version, which tell apart the records of one millisecond.
 const TIE_BITS: u32 = 16;
@@ -37,9 +36,9 @@ pub struct Buckets(#[serde(with = "serde_bytes")] [u8; BUCKETS / 8]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
-    /// With the hash of the audience. A withdrawal has none, and so comes first.
+    /// The last field is the hash of the audience. A withdrawal has none, and so sorts first.
     Standing(LocationId, PeerId, Option<u64>),
-    /// With the hash of the nodes that have missed it.
+    /// The last field is the hash of the nodes that have missed the transfer.
     Missed(LocationId, PeerId, u64),
     Receiver(PeerId),
 }
@@ -98,7 +97,7 @@ impl Table {
         digests.into_iter().flat_map(u64::to_be_bytes).collect()
     }
 
-    /// The buckets in which a table with the [digests](Self::bucket_digests) `theirs` may have news.
+    /// The buckets in which a table with the [digests](Self::bucket_digests) `theirs` may have records that this one lacks.
     #[must_use]
     pub fn differing(&self, theirs: &[u8]) -> Buckets {
         let (ours, mut buckets) = (self.bucket_digests(), Buckets::default());
@@ -166,8 +165,8 @@ impl Table {
         named.map(|record| record.version).max().unwrap_or(0)
     }
 
-    /// The nodes that have lately taken a transfer. A node takes the place of an earlier one with its label,
-    /// except of a twin: the machine was set up anew.
+    /// The nodes that have recently received a transfer. A node replaces an earlier one with its label, since the machine
+    /// was reinstalled, unless both were online at once (twins).
     #[must_use]
     pub fn receivers(&self, now_s: u64) -> Vec<&KnownReceiver> {
         let mut records: Vec<&Arc<SignedRecord>> = self.iter().collect();

@@ -1,4 +1,4 @@
-//! The few file operations that the library needs, and their durability guarantees.
+//! The file system abstraction: the few operations that the library needs, and their durability guarantees.
 //!
 //! A [`Store`] is one folder, the library's root. Paths are relative to it, with `/` between parts;
 //! the empty path is the root itself. No operation ever follows a symbolic link.
@@ -57,18 +57,18 @@ pub struct Metadata {
     pub inode: u64,
 }
 
-/// The [`Metadata`] of a path, with what not every disk has.
+/// The [`Metadata`] of a path, with the fields that only some file systems have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Status {
-    /// What every disk has.
+    /// The fields that every file system has.
     pub found: Metadata,
     /// The permission bits.
     pub mode: Option<u32>,
     /// The time of the last change to the inode (ctime) in nanoseconds, which no program can set back. 0 if there is none.
     pub changed_ns: i64,
-    /// The room that a file takes on the disk, in bytes.
+    /// The space that a file takes on the disk, in bytes.
     pub stored_bytes: u64,
-    /// Whether a file has more than one name.
+    /// Whether a file has more than one hard link.
     pub is_linked: bool,
     /// Whether this process has the owner's rights, such as to set the mode.
     pub is_own: bool,
@@ -307,7 +307,7 @@ pub trait Store {
         Ok(())
     }
 
-    /// Whether two folders give the same group and access rights to what is made in them, as far as the store can tell.
+    /// Whether new entries in the two folders inherit the same group and default ACL, as far as the store can tell.
     fn bequeath_alike(&self, one: &str, other: &str) -> bool {
         let _ = (one, other);
         true
@@ -324,8 +324,8 @@ pub trait Store {
         let _ = (path, group);
     }
 
-    /// The status of many `paths` below `dir`, faster than one by one if they are sorted. This is only
-    /// a shortcut: the result may be short, and the caller has to look at each path itself that it has nothing for.
+    /// A batched `stat`: the status of many `paths` below `dir`, faster than one by one if they are sorted. This is only
+    /// an optimisation: the result may be incomplete, and the caller must look up the remaining paths itself.
     fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<Status>> {
         let _ = (dir, paths);
         Vec::new()
@@ -386,7 +386,7 @@ pub trait Store {
         Ok(false)
     }
 
-    /// Gives the file `from` the further name `to`, which must be free. The name is durable like that of a new file.
+    /// Creates `to`, which must be free, as a hard link to the file `from`. The name is durable like that of a new file.
     ///
     /// # Errors
     /// The disk has no hard links, or fails.

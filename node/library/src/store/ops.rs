@@ -27,7 +27,7 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 /// The stretches of `bytes` that have to be written to a sparse file. Between them are holes of 32 KiB or more.
 pub fn stretches(bytes: &[u8]) -> Vec<Range<usize>> {
     const BLOCK_BYTES: usize = 4096;
-    // Shorter holes would cut a file into more extents than the room is worth.
+    // Shorter holes would cut a file into more extents than the saved space is worth.
     const HOLE_BYTES_MIN: usize = 32 * 1024;
     let mut all: Vec<Range<usize>> = Vec::new();
     for (start, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks(BLOCK_BYTES)) {
@@ -55,7 +55,7 @@ pub(crate) fn glance<'a, S: Store>(
     store.glance(dir, &paths.into_iter().collect::<Vec<_>>()).into_iter().chain(std::iter::repeat(None))
 }
 
-/// The status of a path, if a glance has found it.
+/// The status of a path, if the batched lookup has found it.
 type Glance = Option<Status>;
 
 /// Creates a folder and any missing parents. The new folders are not durable until [`sync_dirs`] is called.

@@ -1,4 +1,4 @@
-//! Names that are not UTF-8, as Unix allows them, within paths that are text.
+//! Escaping of Unix file names that are not UTF-8, so that paths can be strings.
 //!
 //! Each byte that is no part of valid UTF-8 is *escaped*: it is written as a NUL and the character with the byte's number.
 //! No real name has a NUL, so all other names stay as they are. Such bytes are never ASCII, so none can be `/` or `.`.
@@ -39,7 +39,7 @@ fn escaped_byte(text: &str) -> Option<(u8, &str)> {
     Some((byte, chars.as_str()))
 }
 
-/// Whether `text` is the one way to write some bytes without a NUL.
+/// Whether `text` is the canonical escaped form of some bytes that contain no NUL.
 pub(crate) fn is_canonical(text: &str) -> bool {
     !text.contains('\0') || Some(unescape(text)).is_some_and(|bytes| !bytes.contains(&0) && escape(&bytes) == text)
 }

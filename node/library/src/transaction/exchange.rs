@@ -1,4 +1,4 @@
-//! Replaces a folder by an atomic exchange, so that programs find one version or the other at every moment.
+//! Replaces a folder by an atomic swap (`RENAME_EXCHANGE`), so that programs find one version or the other at every moment.
 //!
 //! The two folders may hold the same package, so only a marker in the outgoing one tells recovery whether the exchange has
 //! happened. The exchange goes through `swap/` because peers are served the new version's pieces from `new/`.

@@ -12,7 +12,7 @@ use crate::{
 /// The file beside a marker that holds the name of the package's folder.
 pub const HOME: &str = ".banyan-home";
 
-/// Where a folder with this library's marker is, compared with where it was put.
+/// Whether a folder with this library's marker still has the name under which it was put in place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Whereabouts {
     /// The folder has the name that the library gave it.

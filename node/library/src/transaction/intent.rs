@@ -1,4 +1,4 @@
-//! The intent: an operation's commit record on the disk.
+//! The *intent*: an operation's write-ahead commit record on the disk.
 
 use serde::{Deserialize, Serialize};
 

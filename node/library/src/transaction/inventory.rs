@@ -68,7 +68,7 @@ pub struct Audit {
     pub missing: Vec<String>,
     /// Files whose content has changed, except those in `edited`.
     pub changed: Vec<String>,
-    /// Files that differ with good reason: settings whose content has changed, or what a later sending of a part has replaced.
+    /// Files that differ with good reason: settings whose content has changed, or what a later transfer of a part has replaced.
     pub edited: Vec<String>,
     /// The modification time that the audit found for each file of the inventory.
     pub modified_ns: Vec<i64>,

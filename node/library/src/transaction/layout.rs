@@ -17,7 +17,7 @@ pub const INSTALLED_DIR: &str = "local";
 pub const PACKAGE_MARKER: &str = ".banyan-package";
 /// The marker file in an installation that this library has unpacked.
 pub const INSTALLED_MARKER: &str = ".banyan-installed";
-/// The marker file in a folder that is about to be exchanged for its successor.
+/// The marker file in a folder that is about to be swapped with its new version.
 pub(super) const OUTGOING_MARKER: &str = ".banyan-outgoing";
 /// The version file's temporary name, until all other files are durable.
 pub(super) const STAGED_VERSION_FILE: &str = ".banyan-sentinel";

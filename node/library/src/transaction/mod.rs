@@ -1,4 +1,4 @@
-//! Crash-safe operations on the packages on the disk: a crash at any moment leaves no half-finished change.
+//! Crash-safe transactions on the packages on the disk, by staging, a commit record and atomic renames.
 //!
 //! ```text
 //! ROOT/                          the library

@@ -6,7 +6,7 @@ use crate::store::raw_names::shown;
 
 /// Maximum paths named in a listing. Further ones are only counted.
 const NAMED_MAX: usize = 20;
-/// The same for paths that the user has to change, and would otherwise learn of by further tries.
+/// The limit for paths that the user has to fix, and would otherwise find only by repeated tries.
 const FAULTS_NAMED_MAX: usize = 100;
 
 /// Paths for a message: the first few, and how many there are.

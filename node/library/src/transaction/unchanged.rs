@@ -1,5 +1,5 @@
 //! Keeps the files that a new version shares with the folder that it replaces, as hard links. Such a file stays the same
-//! file for programs that have it open, and takes no second room.
+//! file for programs that have it open, and takes no additional space.
 //!
 //! A linked file is still the user's to change, so nothing is ever written to it. Its pieces are not in the journal, and
 //! a download that is opened again removes the link. On a disk without hard links the pieces are copied like any others.

@@ -1,4 +1,4 @@
-//! The *audience* of a transfer: the nodes that are meant, also those that are switched off.
+//! The *audience* of a transfer: the nodes that it targets, including those that are offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub struct Names {
     pub site: Option<String>,
     /// Whether another node has had the same label at the same time, as cloned machines do.
     pub has_twin: bool,
-    /// Whether the node has lately taken a transfer.
+    /// Whether the node has recently received a transfer.
     #[serde(skip)]
     pub has_taken: bool,
     /// Whether it had no library when it was last heard of.
@@ -30,11 +30,11 @@ pub struct Names {
 /// Whether a node can be sent something now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Availability {
-    /// It is on, and has a library.
+    /// It is online, and has a library.
     Able,
-    /// It is on, and has none.
+    /// It is online, and has no library.
     NoLibrary,
-    /// It is off, or out of reach.
+    /// It is offline or unreachable.
     Gone,
 }
 
@@ -47,14 +47,14 @@ enum Choice {
     Site(String),
 }
 
-/// The nodes that any of several choices selects.
+/// A list of selectors (*choices*), such as `all`, a label or a tag. It includes the nodes that any of them selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audience(Vec<Choice>);
 
 impl Choice {
     fn matches(&self, peer: &PeerId, names: &Names) -> bool {
         match self {
-            // Such a node is a colleague's desk, or has other work. One that has lost its library is missed.
+            // `all` skips a node that is not meant to receive files. One that has received some and then lost its library counts.
             Self::Nodes(Target::All) => !names.lacks_library || names.has_taken,
             Self::Nodes(target) => target.matches(peer, names.label.as_deref(), &names.tags),
             // A site that was divided by its delays has `~` and an identifier after its name.
@@ -62,8 +62,8 @@ impl Choice {
         }
     }
 
-    /// Whether the choice is the label of `names` in another case, or one of the two has a domain that the other lacks.
-    /// Every node resembles `all`, so that a mesh without any library is told as such.
+    /// A loose match: whether the choice is the label of `names` in another case, or one of the two has a domain that the
+    /// other lacks. Every node loosely matches `all`, so that a mesh without any library is reported as such.
     fn resembles(&self, peer: &PeerId, names: &Names) -> bool {
         if *self == Self::Nodes(Target::All) {
             return true;
@@ -78,7 +78,7 @@ impl Choice {
         is_like(&given, &label) || is_like(&given, &host(&label)) || is_host
     }
 
-    /// The `known` nodes that the choice selects. Labels that only resemble it count if none is the same.
+    /// The `known` nodes that the choice selects. Loose matches count only if no label matches exactly.
     fn selects(&self, known: &Known) -> Vec<PeerId> {
         let those = |is: fn(&Self, &PeerId, &Names) -> bool| -> Vec<PeerId> {
             known.iter().filter(|(peer, (names, _))| is(self, peer, names)).map(|(peer, _)| *peer).collect()
@@ -116,7 +116,7 @@ impl Audience {
         self.0.iter().all(Choice::is_one_node)
     }
 
-    /// Whether the node `peer` is meant, as far as it can tell by its own `names`.
+    /// Whether the node `peer` is targeted, as far as it can tell by its own `names`.
     pub fn includes(&self, peer: &PeerId, names: &Names) -> bool {
         let is_like = |choice: &Choice| *choice != Choice::Nodes(Target::All) && choice.resembles(peer, names);
         self.0.iter().any(|choice| choice.matches(peer, names) || is_like(choice))
@@ -127,8 +127,8 @@ impl Audience {
         self.0.iter().any(|choice| *choice != Choice::Nodes(Target::All) && choice.selects(known).contains(peer))
     }
 
-    /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
-    /// the machine was set up anew. That does not hold for twins.
+    /// The `known` nodes that are targeted. An offline node is not selected by its label if a live one has that label:
+    /// the machine was reinstalled. That does not hold for twins, which were online at once.
     pub fn select<'a>(&'a self, known: &'a Known) -> impl Iterator<Item = (PeerId, &'a Names, Availability)> {
         let live = known.values().filter(|(_, availability)| *availability != Availability::Gone);
         let live: BTreeSet<&String> = live.filter_map(|(names, _)| names.label.as_ref()).collect();

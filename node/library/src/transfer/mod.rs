@@ -1,9 +1,11 @@
-//! What jobs and offers are about: an author's package, or a *transfer*, which `banyan send` makes of a file or folder.
+//! The sans-IO state machines of a *transfer*, which `banyan send` makes of a file or folder, and the subjects of jobs
+//! and offers.
 //!
-//! Both travel in the same pieces. [`title`] says how a transfer is written where only a package fits.
+//! A subject is a transfer or an author's package. Both travel in the same pieces. [`title`] says how a transfer is named
+//! where a package's title is expected.
 //!
 //! The sender chooses its [`audience`], and serves it in [`rounds`]; its [`roll`] has the state of each [`recipient`].
-//! A receiver follows its [`reception`], and tells others of what it holds in a [`summary`].
+//! [`reception`] is the receiver's state machine, and a [`summary`] tells other nodes what a receiver holds.
 
 pub(crate) mod audience;
 pub(crate) mod reception;
@@ -32,14 +34,14 @@ pub enum Subject {
     Transfer(Heading),
 }
 
-/// What names a transfer. It has no versions.
+/// The name and the sender that identify a transfer. It has no versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heading {
     /// The name of the file or folder.
     pub name: String,
     /// The node that sends it.
     pub sender: Sender,
-    /// Whether the receivers only tell what would change.
+    /// Whether the receivers only report what would change.
     pub is_dry_run: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The receiver of a transfer. It goes in *attempts*: each looks at the received folder, and then removes, or fetches and commits.
-//! There are further attempts where room is short, and if the received folder changes under one.
+//! The state machine of a transfer's receiver. It makes *attempts*: each looks at the received folder, and then either removes
+//! files, or fetches and commits. It makes further attempts if disk space is short, or if the received folder changes during one.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ pub(super) const ATTEMPTS_MAX: usize = 3;
 /// for its end. Nothing of this is saved: after a restart the received folder shows what is done.
 #[derive(Debug, Default)]
 pub struct Reception {
-    /// The attempts in a row that were overtaken.
+    /// The number of consecutive attempts during which the received folder has changed.
     overtaken: usize,
-    /// Whether the removals have come first.
+    /// Whether the removals were carried out in advance, to free space.
     has_cleared: bool,
-    /// The files that an instalment has had its turn with, by index. One that has failed is not tried again.
+    /// The files that an instalment has already covered, by index. One that has failed is not tried again.
     tried: BTreeSet<usize>,
     effects: Effects,
 }
@@ -43,26 +43,26 @@ pub enum Opening {
     Plan,
     /// Delete the unfinished download.
     Abandon,
-    /// End the transfer if the received folder lacks at most its modes and dates.
+    /// Finish the transfer now, if the received folder lacks at most its modes and modification times.
     TouchUp,
 }
 
-/// The room for a transfer, in bytes.
+/// The disk space that a transfer needs and has, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Room {
-    /// What the disk has free, with what an unfinished download would reuse or free.
+    /// The free space, including what an unfinished download would reuse or free.
     pub free: u64,
     /// What the records of an update take.
     pub margin: u64,
     /// The content of all files.
     pub whole: u64,
-    /// The most that the ends of their last blocks take.
+    /// The most space that the unused ends of their last blocks can take.
     pub slack: u64,
-    /// Whether a download of this very sending is under way, and so has passed the check before.
+    /// Whether a download of this same transfer is under way, and so has passed the check before.
     pub is_resumed: bool,
 }
 
-/// What an update takes and frees.
+/// The disk space that an update takes and frees.
 #[derive(Debug)]
 pub struct Demand {
     /// Each file that is to be fetched.
@@ -74,11 +74,11 @@ pub struct Demand {
 /// The work of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// Carry out the removals, to make room.
+    /// Carry out the removals, to free space.
     ClearAway,
     /// Download and commit all files but the unfetched ones.
     Fetch,
-    /// None: the files fit in no order. (bytes that are needed, bytes of room)
+    /// The files fit in no order: (bytes needed, bytes available).
     NoRoom(u64, u64),
 }
 
@@ -108,8 +108,8 @@ impl Reception {
         }
     }
 
-    /// Chooses the work of the attempt, and the files that it defers. `unfetched` has those that are at hand. `demand` is
-    /// costly, and is called only if room may be short.
+    /// Chooses the work of the attempt, and the files that it defers. `unfetched` has the files that are here already.
+    /// `demand` is costly, and is called only if space may be short.
     pub fn plan(&self, unfetched: &mut Unfetched, room: Room, demand: impl FnOnce(&Unfetched) -> Demand) -> Work {
         unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains_key(file)).collect();
         if room.whole + room.slack + room.margin <= room.free {
@@ -136,7 +136,7 @@ impl Reception {
         unfetched.deferred.is_subset(&self.tried)
     }
 
-    /// The removals have come first, with these `changes`.
+    /// The removals were carried out in advance, with these `changes`.
     pub fn handle_cleared(&mut self, changes: Changes) -> Sequel {
         self.effects.add(Effects { changes, ..Effects::default() });
         (self.has_cleared, self.overtaken) = (true, 0);
@@ -154,7 +154,7 @@ impl Reception {
         if self.is_last(unfetched) {
             return Sequel::Done;
         }
-        // Each instalment has files that none has had, so they come to an end.
+        // Each instalment covers files that no earlier one has, so the loop ends.
         self.tried.extend(files.filter(|it| !unfetched.deferred.contains(it) && !unfetched.found.contains_key(it)));
         self.overtaken = 0;
         Sequel::Again

@@ -1,4 +1,4 @@
-//! A *recipient*: one target of a push, and how far it has come.
+//! A *recipient*: one target of a push, and its progress.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use crate::{
 
 /// The reason for which a node without a library refuses.
 pub const NO_LIBRARY: &str = "it has no library";
-/// The words in the reason of a receiver whose folder a later transfer has reached.
+/// The text by which a receiver's reason says that a later transfer has updated its folder.
 pub const SUPERSEDED: &str = "has been updated by a newer sending";
 
 /// A target of a push. Only its [`Roll`](super::roll::Roll) changes its state.
@@ -32,7 +32,7 @@ pub struct Recipient {
     pub bytes: u64,
     /// The path at which the target stored the package.
     pub place: Option<Place>,
-    /// The target's remark on files that had to make way.
+    /// The target's remark on users' files that were renamed.
     pub remark: Option<String>,
     /// What a transfer has done at the target, if the target has told it.
     pub outcome: Option<Outcome>,
@@ -52,7 +52,7 @@ pub struct Outcome {
     pub top: String,
     /// The node that had made the last transfer to this place.
     pub earlier_sender: Option<PeerId>,
-    /// How the program for arrivals has failed, while it is still owed.
+    /// How the on-arrival program has failed, as long as it has yet to succeed.
     pub program_failure: Option<String>,
     /// Of a dry run: the first of the paths that would change.
     pub listed: Vec<(Change, String)>,
@@ -130,7 +130,7 @@ impl Recipient {
         matches!(self.state, State::Reported(PushState::Done))
     }
 
-    /// Whether a transfer is in place there, also if the program for arrivals has failed.
+    /// Whether a transfer is in place there, also if the on-arrival program has failed.
     pub fn has_files(&self) -> bool {
         self.is_done() || self.outcome.as_ref().is_some_and(|outcome| outcome.program_failure.is_some())
     }

@@ -1,4 +1,4 @@
-//! The *roll* of a push: its targets, what each has said, and when a *round* with them has ended.
+//! The sender's table of a push's targets (the *roll*): the state of each, and when a *round* of offers to them has ended.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,7 +19,7 @@ pub const TARGETS_MAX: usize = 256;
 /// A target that is unreachable for this long counts as lost.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(20);
 
-/// The targets of a push, which it reads like a map.
+/// The targets of a push. It dereferences to a map of them.
 ///
 /// A round is [`begin_round`](Self::begin_round), then the `handle_*` methods until [`decide`](Self::decide) has a result,
 /// and then [`end_round`](Self::end_round). After each of these, [`poll_signal`](Self::poll_signal) has what to tell the targets.
@@ -60,7 +60,7 @@ impl Roll {
         Self { activate_when, ..Self::default() }
     }
 
-    /// Adds a target, or begins anew with it.
+    /// Adds a target, or resets its state.
     pub fn add(&mut self, peer: PeerId, availability: Availability, label: Option<String>) {
         self.recipients.insert(peer, Recipient::new(availability, label));
     }
@@ -71,12 +71,12 @@ impl Roll {
         self.recipients.insert(peer, Recipient { state, ..Recipient::new(Availability::Able, None) });
     }
 
-    /// The target `peer`, to note what it has told.
+    /// The target `peer`, to record what it has reported.
     pub fn get_mut(&mut self, peer: &PeerId) -> Option<&mut Recipient> {
         self.recipients.get_mut(peer)
     }
 
-    /// All targets, for the same.
+    /// All targets, to record what they have reported.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&PeerId, &mut Recipient)> {
         self.recipients.iter_mut()
     }
@@ -91,12 +91,12 @@ impl Roll {
         self.iter().filter(|(_, target)| target.is_pending()).map(|(peer, _)| *peer)
     }
 
-    /// The number of targets of which `is` holds.
+    /// The number of targets that satisfy `is`.
     pub fn count(&self, is: fn(&Recipient) -> bool) -> usize {
         self.values().filter(|target| is(target)).count()
     }
 
-    /// Those of `peers` of which `is` holds.
+    /// Those of `peers` that satisfy `is`.
     pub fn those_of(&self, peers: &[PeerId], is: fn(&Recipient) -> bool) -> Vec<PeerId> {
         peers.iter().copied().filter(|peer| self.get(peer).is_some_and(is)).collect()
     }
@@ -134,7 +134,7 @@ impl Roll {
         }
     }
 
-    /// `peer` has `said` how far it is.
+    /// `peer` has reported the state `said`.
     pub fn handle_state(&mut self, peer: PeerId, said: PushState) {
         let Some(target) = self.recipients.get_mut(&peer) else { return };
         if said == PushState::Ready && self.is_barrier_open {
@@ -217,7 +217,7 @@ impl Roll {
         self.signals.pop_front()
     }
 
-    /// What helps with each kind of target that lacks a transfer. `are_too_few` says that more nodes were expected.
+    /// A hint for each kind of target that lacks a transfer. `are_too_few` says that more nodes were expected.
     pub fn remedies(&self, are_too_few: bool) -> String {
         let has_failed = |target: &Recipient| {
             matches!(target.state, State::Reported(PushState::Failed(_)) | State::Misbehaved(_))

@@ -1,5 +1,5 @@
-//! The sender of a transfer. It goes in *rounds*: each serves the nodes that are on and lack the package. There are further
-//! rounds while the transfer is kept on offer, and after a file has changed under one.
+//! The state machine of a transfer's sender. It works in *rounds*: each serves the nodes that are online and lack the
+//! package. There are further rounds while the transfer is kept on offer, and after a file has changed during one.
 
 use std::{
     collections::BTreeSet,
@@ -14,13 +14,13 @@ use super::{
     roll::Roll,
 };
 
-/// The interval between checks for nodes that have come on.
+/// The interval between checks for nodes that have come online.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between attempts to list a source that is on offer, and is not there.
 const STALL_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of times that a transfer begins again without files that have changed, until a further node has it.
+/// Maximum number of times that a transfer restarts without files that have changed. The count is reset when another node has it.
 const REPACKS_MAX: usize = 16;
-/// Maximum number of further rounds for targets that have the transfer, but have not said so of this command.
+/// Maximum number of further rounds for targets that have the transfer, but have not reported an outcome for this command.
 pub(super) const CONFIRMATIONS_MAX: usize = 2;
 
 /// Decides what a sender does next. The first step is [`Step::Look`]. Each step names the method that takes its result and
@@ -29,10 +29,10 @@ pub(super) const CONFIRMATIONS_MAX: usize = 2;
 pub struct Rounds<E> {
     audience: Audience,
     offered_until: Option<Instant>,
-    /// Whether the source is listed again for nodes that come on later.
+    /// Whether the source is listed again for nodes that come online later.
     is_relisted: bool,
     known: Known,
-    /// The nodes that have said that they have no library, although their rows show one.
+    /// The nodes that have answered that they have no library, although their rows show one.
     desks: BTreeSet<PeerId>,
     is_listing_fresh: bool,
     /// The targets of the present round.
@@ -40,9 +40,9 @@ pub struct Rounds<E> {
     confirmations_left: usize,
     /// What has cut the present round short. It counts once the round is recorded.
     interruption: Option<E>,
-    /// Whether the snapshot that is being made is for a new beginning with all that lack the last one.
+    /// Whether the snapshot that is being made restarts the transfer for all targets that lack the last one.
     is_beginning_again: bool,
-    /// The new beginnings since the number of targets that have the transfer has reached `done`.
+    /// The number of restarts since the number of targets that have the transfer reached `done`.
     repacks: usize,
     done: usize,
 }
@@ -62,9 +62,9 @@ pub enum Step<E> {
     Offer,
     /// Save what has become of these targets. Then [`Rounds::handle_recorded`].
     Record(Vec<PeerId>),
-    /// Wait for nodes to come on. Then [`Rounds::handle_waited`].
+    /// Wait for nodes to come online. Then [`Rounds::handle_waited`].
     Wait(Duration),
-    /// The same for a source that cannot be listed, with the reason.
+    /// Wait likewise, because the source cannot be listed for this reason.
     Stall(Duration, E),
     /// The transfer has ended.
     End(Ending<E>),
@@ -73,9 +73,9 @@ pub enum Step<E> {
 /// How a transfer has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending<E> {
-    /// Every node that is meant has it.
+    /// Every node that is targeted has it.
     Complete,
-    /// (those that have it, those that are meant)
+    /// Some nodes lack it: (nodes that have it, nodes that are targeted).
     Lacking(usize, usize),
     /// It was cut short.
     Failed(E),
@@ -111,18 +111,20 @@ impl<E> Rounds<E> {
         }
     }
 
-    /// The snapshot has none of the source's files, and must never be offered. The source is listed when a node is due.
+    /// The snapshot is a placeholder without the source's files, and must never be offered. The source is listed when a
+    /// node needs it.
     pub const fn handle_stand_in(&mut self) {
         self.is_relisted = true;
         self.is_listing_fresh = false;
     }
 
-    /// The nodes of the last look.
+    /// The nodes that the last [`Step::Look`] has found.
     pub const fn known(&self) -> &Known {
         &self.known
     }
 
-    /// Makes the `known` nodes that are meant the targets. One that has answered in an earlier round keeps its outcome.
+    /// Makes the `known` nodes that the audience selects the targets. One that has answered in an earlier round keeps its
+    /// outcome.
     pub fn handle_known(&mut self, roll: &mut Roll, known: Known, condition: Condition) -> Step<E> {
         self.known = known;
         self.drop_unmeant(roll);
@@ -149,7 +151,7 @@ impl<E> Rounds<E> {
         Step::Look
     }
 
-    /// The source cannot be listed. An offer outlasts that: a share may be mounted again.
+    /// The source cannot be listed. A transfer that is kept on offer survives that: a network share may be mounted again.
     pub fn handle_unlisted(&mut self, now: Instant, roll: &mut Roll, error: E) -> Step<E> {
         if !self.is_offered(now) {
             return Step::End(Ending::Failed(error));
@@ -167,8 +169,8 @@ impl<E> Rounds<E> {
         if self.asked.is_empty() { self.conclude(now, roll) } else { Step::Offer }
     }
 
-    /// A round has run to its end, whoever has failed, or was cut short. A target that tells of another command has joined
-    /// the offer to a job that had already read its terms and options, and is asked again.
+    /// A round has ended, with or without failed targets, or was cut short. A target that is done but has no outcome for this
+    /// command is asked again: it attached the offer to a job that had already read an earlier command's terms and options.
     pub fn handle_offered(&mut self, roll: &mut Roll, result: Result<(), E>) -> Step<E> {
         let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.outcome.is_none());
         if unconfirmed.is_empty() || self.confirmations_left == 0 || result.is_err() {
@@ -206,7 +208,7 @@ impl<E> Rounds<E> {
         self.offered_until.is_some_and(|until| now < until)
     }
 
-    /// Ends the transfer, unless further nodes may come on while it is offered.
+    /// Ends the transfer, unless further nodes may come online while it is offered.
     fn conclude(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
         for (peer, target) in roll.iter() {
             if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Availability::Able) {
@@ -221,8 +223,8 @@ impl<E> Rounds<E> {
         Step::End(if done == all { Ending::Complete } else { Ending::Lacking(done, all) })
     }
 
-    /// Begins again if `error` is about a file. A source that is kept on offer is listed again once. What changes even then
-    /// is being written, and is left out.
+    /// Restarts the transfer if `error` is about a file. A source that is kept on offer is listed again once. A file that
+    /// changes even then is being written, and is left out.
     fn recover(&mut self, roll: &Roll, error: E, condition: Condition) -> Step<E> {
         let done = roll.count(Recipient::is_done);
         if done > self.done {
@@ -240,7 +242,7 @@ impl<E> Rounds<E> {
         }
     }
 
-    /// Drops the absent targets that are no longer meant: a successor has their label, or they have no library.
+    /// Drops the absent targets that are no longer targeted: a new node has their label, or they have no library.
     fn drop_unmeant(&mut self, roll: &mut Roll) {
         for peer in &self.desks {
             if let Some((names, availability)) = self.known.get_mut(peer) {

@@ -1,4 +1,4 @@
-//! A disk in memory that can stop, fail and lose power at every operation.
+//! A simulated disk in memory, for fault injection: it can stop, fail and lose power at every operation.
 //!
 //! It holds two images: the live one, which the running program sees, and the durable one with the
 //! changes since. [`SimStore::lose_power`] keeps any subset of these changes, as the contract of
@@ -278,7 +278,7 @@ impl Store for SimStore {
         }))
     }
 
-    /// Never with a work folder, so that the crashes also meet the folders that are staged by way of their received folder.
+    /// Always false for a work folder, so that the crash tests also cover staging through the received folder.
     fn bequeath_alike(&self, one: &str, other: &str) -> bool {
         !one.starts_with(".banyan") && !other.starts_with(".banyan")
     }

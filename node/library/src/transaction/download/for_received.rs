@@ -34,8 +34,8 @@ impl<S: Store> Library<S> {
         self.open_download(claim, manifest, Some((site, unfetched)))
     }
 
-    /// The room that a paused download in the work folder `name` takes, in bytes. First removes the names that a commit
-    /// has given there to files that have moved, if it has failed before its plan was written.
+    /// The space that a paused download in the work folder `name` takes, in bytes. First removes the hard links to moved
+    /// files that a commit has left there, if it failed before its plan was written.
     ///
     /// # Errors
     /// The work folder is busy, or the disk fails.
@@ -90,7 +90,7 @@ impl<S: Store> Download<S> {
             coming.push(path);
         }
         stage_folders(self.store(), (&self.work, site), coming)?;
-        // The seal closes the private ones among the folders that are there by then.
+        // Create their folders now: `seal` restricts only those private folders that exist by then.
         for file in moving {
             create_dirs(self.store(), parent(&self.staged(file)))?;
         }

@@ -215,7 +215,7 @@ impl<S: Store> Download<S> {
     pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
         if self.is_for_received {
-            // A change of a folder's mode may end what it passes on to new files, so the private modes wait for the seal.
+            // Changing a folder's mode may change what new files inherit from it, so the private modes wait for `seal`.
             return Ok(self.store().restrict(&self.work.dir, 0o700)?);
         }
         if attributes.top_mode.is_some() || !attributes.private_files.is_empty() {
@@ -451,7 +451,7 @@ impl<S: Store> Download<S> {
             let found = if is_fresh { None } else { store.metadata(&path)? };
             let mut metadata = found.filter(|metadata| metadata.kind == Kind::File);
             if metadata.is_some() && !self.manifest.pieces_of(index).any(|piece| have.contains(Piece(piece))) {
-                // The file may be a link to one of the user's, and holds nothing that counts.
+                // The file may be a hard link to one of the user's, and holds no journaled piece.
                 store.remove_file(&path)?;
                 metadata = None;
             }

@@ -1,4 +1,4 @@
-//! *Former* received folders: transfers that version 0.2.0 or older has put in place as packages.
+//! Migration of *former* received folders: transfers that version 0.2.0 or older has put in place as packages.
 //!
 //! Such a folder stays a package until the next transfer. That one reads the hidden files as the received folder's record, and
 //! removes them in its commit.
@@ -76,7 +76,7 @@ impl ReceivedFolder {
             && inside.any(|it| !it.contains('/') && is_taken(it))
     }
 
-    /// The subfolder in which all files are [nested](Self::is_nested_at), if the sending of `name` moves them to the top.
+    /// The subfolder in which all files are [nested](Self::is_nested_at), if the transfer of `name` moves them to the top.
     pub(in crate::transaction) fn left_subfolder(&self, name: &str, attributes: &Attributes) -> Option<String> {
         let is_nested = |attributes: &Attributes| !attributes.source_in_package(name).is_empty();
         let was_nested = self.is_former || self.receipt.attributes.as_ref().is_some_and(is_nested);

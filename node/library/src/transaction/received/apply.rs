@@ -1,7 +1,7 @@
-//! Carries out the plan of an update. Every step can be repeated after a crash.
+//! Applies the plan of an update. Every step is idempotent, so it can be repeated after a crash.
 //!
-//! A step that fails is named and the others go on, so that a folder which the node may not write blocks nothing else.
-//! Each step looks at the disk again: users may have worked there since the plan was made, most of all after a crash.
+//! A step that fails is reported and the others continue, so that a folder which the node may not write blocks nothing else. Each
+//! step looks at the disk again: users may have worked there since the plan was made, especially after a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,7 +56,7 @@ pub(super) struct Run<'a, S> {
     pub(super) stirred: BTreeSet<u64>,
     /// The folders of the store whose names have changed since the last sync.
     pub(super) unsynced: BTreeSet<String>,
-    /// The places in the store of the old copies that this attempt has made, by their former paths.
+    /// The store paths of the old copies (backups of users' files) that this attempt has made, by their former paths.
     pub(super) asides: BTreeMap<String, String>,
 }
 
@@ -112,7 +112,7 @@ impl<S: Store> Library<S> {
         self.carry_out(work, Run::new(&self.store, received, &tree, true), &steps).map(Some)
     }
 
-    /// Gives the entries of the downloaded files their stamps, which still fit after a rename.
+    /// Records the stamps (size, time and inode) of the downloaded files, which still match after a rename.
     fn stamp_staged(
         &self,
         work: &Work,
@@ -156,7 +156,7 @@ impl<S: Store> Library<S> {
         run.settle(steps)?;
         let applied = run.end(steps);
         self.save_received(&applied.received)?;
-        // Without its manifest the download does not go on, and without the plan the rest is only cleared away.
+        // In this order: without its manifest the download does not resume, and without the plan recovery only deletes the rest.
         for step in [vec![work.journal(), work.manifest()], vec![work.plan()]] {
             step.iter().try_for_each(|path| remove_tree(store, path))?;
             store.sync_dir(&work.dir)?;
@@ -186,7 +186,7 @@ impl<'a, S: Store> Run<'a, S> {
     /// Gives the folders the modes that they need while the steps run.
     pub(super) fn open_folders(&self, steps: &Steps) {
         for (path, mode, _) in &steps.opened {
-            // If this fails, so do the steps in that folder, and those are named.
+            // If this fails, so do the steps in that folder, and those are reported.
             let _ = self.store.set_mode(&self.received.site.place(path), *mode);
         }
     }
@@ -214,7 +214,7 @@ impl<'a, S: Store> Run<'a, S> {
         }
     }
 
-    /// Counts what `steps` have done, also in the record: the sender may ask for that only after a restart.
+    /// Counts what `steps` have done, and saves that in the record: the sender may not ask for it until after a restart.
     fn end(mut self, steps: &Steps) -> Applied {
         let changes = self.tally.count(&steps.planned, steps.kept);
         if let Some(attributes) = &mut self.received.receipt.attributes {
@@ -223,7 +223,7 @@ impl<'a, S: Store> Run<'a, S> {
         Applied { received: self.received, effects: self.tally.into_effects(changes, steps) }
     }
 
-    /// Carries out the puts. Each [stage](Steps::stages) is durable before the next begins.
+    /// Carries out the puts: the steps that add or replace a path. Each [stage](Steps::stages) is durable before the next begins.
     fn put_all(&mut self, work: &Work, steps: &Steps) -> Result<(), StoreError> {
         let tree = self.tree;
         let mut above = parent(&self.received.site.top);
@@ -234,7 +234,7 @@ impl<'a, S: Store> Run<'a, S> {
         }
         self.sync()?;
         let [folders, later @ ..] = steps.stages(tree);
-        // The folders that have come with all their plain files.
+        // The folders that were moved from `new/` with all their plain files.
         let mut moved: BTreeSet<&str> = BTreeSet::new();
         for (path, _) in folders {
             match self.put_folder(work, path) {
@@ -274,7 +274,7 @@ impl<'a, S: Store> Run<'a, S> {
             }
         }
         match self.store.sync_all(&folders) {
-            // The node may not read every folder. Steps that have failed in such a one are named.
+            // The node may not read every folder. The steps that have failed in such a folder are reported.
             Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
                 for (folder, _) in folders {
                     match self.store.sync_dir(&folder) {
@@ -313,7 +313,7 @@ impl<'a, S: Store> Run<'a, S> {
         self.close(&place, &self.tree.wanted[path]).map(|()| false)
     }
 
-    /// Takes from other users the rights at `place` that `wanted` does not give them.
+    /// Removes the group and other permissions at `place` that `wanted` does not grant.
     fn close(&self, place: &str, wanted: &Wanted) -> Result<(), StoreError> {
         self.store.restrict(place, wanted.rights.applied_to(0o777))
     }
@@ -364,7 +364,7 @@ impl<'a, S: Store> Run<'a, S> {
         if found.is_some() { self.replace_from(path, &beside, replaces) } else { Ok(()) }
     }
 
-    /// Moves the file `staged` to `path`. It goes by way of a copy at `beside` if `path` is on another disk.
+    /// Moves the file `staged` to `path`. It goes through a copy at `beside` if `path` is on another disk.
     fn put_file(&mut self, path: &str, (staged, beside): (&str, &str), replaces: &Replaces) -> Result<(), StoreError> {
         let Some(found) = self.store.metadata(staged)? else {
             // An earlier attempt has moved it.
@@ -385,12 +385,12 @@ impl<'a, S: Store> Run<'a, S> {
         self.store.remove_file(staged)
     }
 
-    /// The path for something that is about to be renamed to `place`.
+    /// The temporary path for something that is about to be renamed to `place`.
     fn beside(&self, place: &str) -> String {
         path_of(parent(place), &format!(".banyan-{}", self.received.receipt.manifest.id().short()))
     }
 
-    /// Replaces the file at `path` by a copy, so that it shares nothing with its other names. Returns the copy's inode.
+    /// Replaces the file at `path` by a copy, which breaks its hard links. Returns the copy's inode.
     pub(super) fn detach(&mut self, path: &str, wanted: &Wanted) -> Result<u64, StoreError> {
         let place = self.received.site.place(path);
         let beside = self.beside(&place);
@@ -437,7 +437,7 @@ impl<'a, S: Store> Run<'a, S> {
             return Ok(());
         }
         if found.kind == Kind::Other && matches!(self.tree.wanted[path].item, Item::Link(_)) {
-            // The user's link keeps its name too until the new one takes it, so that the path is never absent.
+            // The user's link stays at its path until the new one replaces it, so that the path is never absent.
             let store = self.store;
             return self.set_aside_by(path, &|from, to| store.hard_link(from, to).or_else(|_| store.rename(from, to)));
         }
@@ -448,7 +448,7 @@ impl<'a, S: Store> Run<'a, S> {
     pub(super) fn is_still(&self, place: &str, seen: &Status, entry: &Entry) -> bool {
         match entry.stamp {
             Some(stamp) if stamp.vouches_for(seen) => true,
-            // A step on another name of the file has changed the ctime, or an edit has.
+            // The ctime has changed, by an edit or by a step on another hard link to the file.
             Some(stamp) if stamp.fits(&seen.found) => {
                 seen.found.kind == Kind::Other || self.has_content(place, &seen.found, &entry.item)
             }
@@ -463,7 +463,7 @@ impl<'a, S: Store> Run<'a, S> {
             && inventory::hash(self.store, place, *size, &mut |_| true).is_ok_and(|read| read == Some(*hash))
     }
 
-    /// Gives what is at `path` the name of an old copy, durably: the rename that follows must not outlast this one.
+    /// Renames what is at `path` to an old copy, durably: a crash must not keep the next rename and lose this one.
     fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
         let store = self.store;
         self.set_aside_by(path, &|from, to| store.rename(from, to))

@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl ReceivedFolder {
-    /// The first names of the manifest's files, each with its index there.
+    /// The primary path of each of the manifest's files, with its index there.
     fn files(&self) -> (Vec<usize>, Vec<&str>) {
         self.names.iter().enumerate().filter_map(|(file, name)| Some((file, name.as_deref()?))).unzip()
     }
@@ -30,7 +30,7 @@ impl Audit {
 }
 
 impl<S: Store> Library<S> {
-    /// The files of the last transfer that are missing in `mirror`, or seem changed by their stamps. Reads none.
+    /// The files of the last transfer that are missing in `received`, or seem changed by their stamps. Reads none.
     ///
     /// # Errors
     /// The disk fails.
@@ -77,8 +77,8 @@ impl<S: Store> Library<S> {
         Ok(verified)
     }
 
-    /// Notes that the node has just given the files of `mirror` further names, which changes their ctimes but not their
-    /// content. Returns the new record, which is saved.
+    /// Records that the node has just made hard links to the files of `received`, which changes their ctimes but not
+    /// their content. Returns the new record, which is saved.
     ///
     /// # Errors
     /// The disk fails.
@@ -96,7 +96,7 @@ impl<S: Store> Library<S> {
         Ok(noted)
     }
 
-    /// Removes what was sent into `mirror` and is unchanged, and then its record. The `inner`
+    /// Removes what was sent into `received` and is unchanged, and then its record. The `inner`
     /// received folders stay. Returns the names that are left in its top.
     ///
     /// # Errors

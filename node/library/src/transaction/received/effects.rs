@@ -1,4 +1,4 @@
-//! What an update does at each path, and the sum of that for the sender. An update and its forecast keep the same tally.
+//! The effects of an update at each path, and their summary for the sender. An update and its dry run count them alike.
 
 use std::collections::BTreeSet;
 
@@ -16,22 +16,22 @@ use crate::{
 pub struct Effects {
     /// The counts.
     pub changes: Changes,
-    /// The new names of what has to make way.
+    /// The new names of the files that are in the way, and are kept as old copies.
     pub set_aside: Listing,
     /// The paths that are not as they were sent, each with the reason.
     pub faults: Listing,
     /// The links that resolve at the sender, and not here.
     pub dead_links: Listing,
-    /// The switches that wait because a path has not arrived.
+    /// The switches (links and pointer files) that are not updated yet, because another path has not arrived.
     pub unswitched: Listing,
-    /// The folders that the source has lost, and that stay for what else they hold.
+    /// The folders that are gone from the source, but stay because they hold other files.
     pub stayed: Listing,
     /// Whether removals wait because a path has not arrived.
     pub postpones_removals: bool,
 }
 
 impl Effects {
-    /// What keeps the received folder from being usable, for the sender. `verb` says that the rest has arrived, or would.
+    /// A message for the sender on why the received folder is not usable. `verb` says that the rest has arrived, or would.
     #[must_use]
     pub fn shortfall(&self, verb: &str) -> Option<String> {
         let clauses = [
@@ -87,13 +87,13 @@ pub(super) struct Planned {
 pub(super) struct Tally {
     /// The paths with a fault.
     pub(super) failed: BTreeSet<String>,
-    /// The paths that were to be removed, and stay: for a fault, or for the user's work there.
+    /// The paths that were to be removed, but stay because of a fault or of the user's changes.
     pub(super) unremoved: BTreeSet<String>,
-    /// The paths that have made way, each with that of its old copy.
+    /// The paths that were renamed to old copies, each with its new path.
     pub(super) set_aside: Vec<(String, String)>,
     /// The paths that were removed.
     pub(super) removed: BTreeSet<String>,
-    /// The folders that stay for what else they hold.
+    /// The folders that stay because they hold other files.
     stayed: BTreeSet<String>,
     /// The switches that wait. They count as `failed` too.
     unswitched: Vec<String>,
@@ -132,7 +132,7 @@ impl Tally {
         self.failed.len() > self.unswitched.len() || !steps.dead_links.is_empty()
     }
 
-    /// Gives up the put at `path` if that is a switch, and something has not arrived. Returns whether it has.
+    /// Postpones the put at `path` if that is a switch, and something has not arrived. Returns whether it is postponed.
     pub(super) fn hold(&mut self, path: &str, steps: &Steps) -> bool {
         let must_wait = steps.switches.contains(path) && (steps.is_partial || self.has_failure(steps));
         if must_wait && self.failed.insert(path.to_owned()) {
@@ -156,7 +156,8 @@ impl Tally {
             || self.failed.range(inside.clone()..).next().is_some_and(|failed| failed.starts_with(&inside))
     }
 
-    /// Gives up the removals if a put has failed: that may be the successor of what they remove. Returns whether it has.
+    /// Postpones the removals if a put has failed, since that file may replace one of the removed ones. Returns whether
+    /// they are postponed.
     pub(super) fn postpone(&mut self, steps: &Steps) -> bool {
         let removals = &steps.removals;
         if removals.is_empty() || !self.has_failure(steps) {
@@ -173,7 +174,8 @@ impl Tally {
         !hindered.contains(&planned.path)
     }
 
-    /// Counts those of the `planned` changes that take place, beside `kept` leftovers.
+    /// Counts those of the `planned` changes that take place. `kept` is the number of files that stay although the source
+    /// lacks them.
     pub(super) fn count(&self, planned: &[Planned], kept: u32) -> Changes {
         let mut changes = Changes { kept: kept + self.postponed.unwrap_or(0), ..Changes::default() };
         for planned in planned.iter().filter(|planned| self.happens(planned)) {

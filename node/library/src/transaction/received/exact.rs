@@ -12,7 +12,7 @@ use crate::{
     store::{Kind, Status, Store, StoreError, TREE_DEPTH_MAX, parent, path_of},
 };
 
-/// What a search for unsent paths goes by.
+/// The state of a search for paths that were not sent.
 struct Search<'a> {
     /// The path of the sender's folder in the manifest.
     source: &'a str,
@@ -25,7 +25,7 @@ struct Search<'a> {
 impl<S: Store> Planner<'_, S> {
     /// Plans to remove all that is on the disk and is neither sent, excluded nor kept on record.
     pub(super) fn plan_exact(&mut self, source: &str) -> Result<(), TransactionError> {
-        // As for the files that were sent, a path that the sender could not read may be the successor.
+        // Remove nothing if the sender could not read a path: a file may have been renamed to it.
         if !self.options.exact || self.options.unread().next().is_some() {
             return Ok(());
         }
@@ -42,7 +42,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(())
     }
 
-    /// Plans the removals at and below `path`, where `seen` is. Returns whether that goes.
+    /// Plans the removals at and below `path`, where `seen` is. Returns whether `path` itself is removed.
     fn search(&mut self, search: &Search<'_>, path: &str, seen: &Status) -> Result<bool, TransactionError> {
         let is_folder = seen.found.kind == Kind::Dir;
         let is_wanted = self.tree.wanted.get(path).map(|wanted| (wanted.item == Item::Folder) == is_folder);
@@ -65,7 +65,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(true)
     }
 
-    /// Searches the folder `path`. Returns whether all that it holds goes.
+    /// Searches the folder `path`. Returns whether all its contents are removed.
     fn search_folder(&mut self, search: &Search<'_>, path: &str) -> Result<bool, TransactionError> {
         let (store, place) = (self.look.store, self.look.site.place(path));
         if !(self.look.progress)(0) {

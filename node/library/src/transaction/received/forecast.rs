@@ -1,4 +1,4 @@
-//! The *forecast* of a dry run: goes through the steps of a plan as the commit would, and changes nothing.
+//! The dry run (*forecast*) of an update: goes through the steps of a plan as the commit would, and changes nothing.
 
 use std::{collections::BTreeSet, io};
 
@@ -24,7 +24,7 @@ const STICKY: u32 = 0o1000;
 struct Forecast<'a, S> {
     store: &'a S,
     update: &'a Update,
-    /// The folders that the node would open for itself.
+    /// The folders that the node would temporarily make accessible to itself.
     opened: BTreeSet<&'a str>,
     /// The folders that would be new, and so be empty and the node's own.
     made: BTreeSet<&'a str>,
@@ -113,7 +113,7 @@ impl<'a, S: Store> Forecast<'a, S> {
         Ok(())
     }
 
-    /// Checks that the node can tell whether `entry` is still at `path`, and whether a folder there is empty.
+    /// Checks that the node has the permissions to see whether `entry` is still at `path`, and whether a folder there is empty.
     fn check_sight(&self, path: &str, entry: &Entry) -> Result<(), StoreError> {
         let place = self.place(path);
         match see(self.store, &place)? {

@@ -1,4 +1,4 @@
-//! The part of a plan that decides on groups. They do not travel, so the receiver's own stay as they are: a file keeps the
+//! Plans the Unix groups of an update. Groups are not sent, so the receiver's own stay as they are: a file keeps the
 //! group of the one that it replaces, and anything new gets that of its folder in the received folder.
 
 use super::plan::Planner;
@@ -16,7 +16,7 @@ impl<S: Store> Planner<'_, S> {
             let wanted = &self.tree.wanted[path];
             let is_link = matches!(wanted.item, Item::Link(_)) || self.tree.first_name(path, wanted).is_some();
             let folder = self.folder_above(path);
-            // Another user's file has the group that this user's files get, which nobody has chosen for it.
+            // Another user's file has that user's default group, which nobody has chosen for it, so it is not kept.
             let model = match self.seen.get(path.as_str()) {
                 _ if is_link => None,
                 Some(old) if old.found.kind == Kind::File && old.is_own && wanted.file.is_some() => Some(old),

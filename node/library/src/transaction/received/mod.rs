@@ -1,8 +1,8 @@
 //! *Received folders*: the files and folders that transfers keep up to date at a receiver.
 //!
-//! A transfer travels as a package, but lies here as plain files. The received folder is never replaced as a whole, and holds nothing
-//! of the library's. Its record in `.banyan/sent/` names what was sent; everything else in the folder is the user's.
-//! A received folder belongs to its path: any sender updates it, or one of its [`parts`].
+//! A transfer travels as a package, but is stored here as plain files. The received folder is never replaced as a whole,
+//! and holds none of the library's metadata. Its record in `.banyan/sent/` lists what was sent; everything else in the
+//! folder is the user's. A received folder is identified by its path: any sender can update it, or one of its [`parts`].
 //!
 //! An update has three stages:
 //! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
@@ -10,7 +10,7 @@
 //! 3. The commit writes the plan into the work folder, carries out its steps, and replaces the record. Each step can be
 //!    repeated, so recovery carries out the whole plan again.
 //!
-//! Where room is short, [`Library::clear_away`] comes first, and several such updates follow that each defer some files.
+//! If disk space is short, [`Library::clear_away`] comes first. Several such updates follow, and each defers some files.
 
 mod apply;
 mod audit;
@@ -80,7 +80,7 @@ pub struct ReceivedFolder {
     pub(super) made: Made,
     /// What transfers have put here, by path from the top.
     pub(super) entries: BTreeMap<String, Entry>,
-    /// For each file of the manifest, the path from the top of its first name.
+    /// For each file of the manifest, its primary path from the top. Its other paths are hard links.
     pub(super) names: Vec<Option<String>>,
     /// Whether the disk stores modes.
     pub(super) has_modes: bool,
@@ -88,7 +88,7 @@ pub struct ReceivedFolder {
     pub(super) is_former: bool,
 }
 
-/// The two files of a transfer's manifest that lie in no folder.
+/// The two generated files of a transfer's manifest, which are not stored in the received folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     /// The version file's text.
@@ -158,7 +158,7 @@ impl Stamp {
         Self(seen.found.size, modified_ns(&seen.found), seen.found.inode, seen.changed_ns)
     }
 
-    /// Whether `found` is the file or link that had this stamp, and looks as it did. Its content may differ all the same.
+    /// Whether `found` is the file or link that had this stamp, with the same size and time. Its content may still differ.
     fn fits(self, found: &Metadata) -> bool {
         let Self(size, time, inode, _) = self;
         found.kind != Kind::Dir && (size, time) == (found.size, modified_ns(found)) && [0, found.inode].contains(&inode)
@@ -307,7 +307,8 @@ impl<S: Store> Library<S> {
         Ok(())
     }
 
-    /// Gives the record of `mirror` the time of its transfer. If that fails, the transfer counts from when it was written.
+    /// Sets the modification time of the record of `received` to the start of its transfer. If that fails, the transfer
+    /// counts from when the record was written.
     fn date_record(&self, received: &ReceivedFolder) {
         if let Ok(file) = self.store.open(&record_path(&received.site.top), Access::Write) {
             self.store.set_modified(&file, received.begun_ms.saturating_mul(1_000_000));

@@ -1,7 +1,7 @@
-//! Files that have *moved*: the transfer has their content under another path, and would remove or replace them.
+//! Rename detection. A file has *moved* if the transfer has its content under another path, and would remove or replace it.
 //!
-//! Such a file is not downloaded. Just before the commit it gets a further name in `new/`, and from there it goes the way of
-//! a downloaded one. So it keeps its old name until it has the new one, and files can swap their names.
+//! Such a file is not downloaded. Just before the commit it gets a hard link in `new/`, and is then treated like a
+//! downloaded one. So it keeps its old name until it has the new one, and files can swap their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub(super) struct Move {
     /// The stamp at which it was read.
     pub(super) stamp: Stamp,
     pub(super) rights: Rights,
-    /// Whether the update removes or replaces `from`. If not, the file is copied, so that the two stay apart.
+    /// Whether the update removes or replaces `from`. If not, the file is copied, so that the two stay independent.
     pub(super) is_leaving: bool,
 }
 
@@ -70,14 +70,14 @@ impl<S: Store> Look<'_, S> {
             {
                 continue;
             }
-            // A disk without inode numbers has no hard links. Another name of the file must not get its new mode and date.
-            // Another user's file could get neither.
+            // A disk without inode numbers has no hard links. Other hard links to the file must not get its new mode and
+            // time, and the node could set neither on another user's file.
             let Some(seen) = see(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked && it.is_own)
             else {
                 continue;
             };
             let to = site.place(site.path(manifest.files()[file].path.as_str()).unwrap_or_default());
-            // A folder with another group or ACL gives these only to a new file.
+            // In a folder with another group or ACL, only a newly created file inherits them.
             if self.store.bequeath_alike(parent(&place), nearest_folder(self.store, parent(&to))?)
                 && self.surely_holds(path, &seen, &entry.item)?
             {
@@ -102,7 +102,7 @@ fn seems_to_leave(site: &Site, path: &str, manifest: &Manifest, attributes: &Att
 }
 
 impl<S: Store> Library<S> {
-    /// Gives the files of `moves` their names in the `new/` of `work`, durably.
+    /// Links or copies the files of `moves` into the `new/` of `work`, durably.
     pub(super) fn stage_moved(
         &self,
         work: &Work,

@@ -1,6 +1,7 @@
-//! *Old copies*: what users have changed or put where a transfer needs the place. None is ever deleted or replaced.
+//! *Old copies*: backups of what users have changed or put at a path that a transfer needs. None is ever deleted or replaced.
 //!
-//! A file has at most one beside it, as `NAME.old`. Further ones go to the *attic*, under their paths in the library.
+//! A file has at most one beside it, as `NAME.old`. Further ones go to `.banyan/old` (the *attic*), under their paths in
+//! the library.
 
 use super::{Library, OWN_DIR, Site, tree::Tree};
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
 
 const ATTIC: &str = ".banyan/old";
 
-/// Gives what is at the first place the second as a name.
+/// Renames or links the first path to the second.
 pub(super) type Naming<'a> = &'a dyn Fn(&str, &str) -> Result<(), StoreError>;
 
 /// The name for the old copy with `number`, from 1, of the file `name`.
@@ -46,7 +47,7 @@ pub(super) fn set_aside<S: Store>(
         if prepare_attic(store, &aside).and_then(|()| name(&place, &aside)).is_ok() {
             return Ok(aside);
         }
-        // The attic is on another disk, or that is full. A further copy in the tree is better than a failure.
+        // The attic is on another disk, or the disk is full. One more copy in the user's folder is better than a failure.
         aside = first_free(store, at, &place, 1)?;
     }
     name(&place, &aside).map(|()| aside)
@@ -92,7 +93,7 @@ fn name_of(place: &str) -> &str {
 }
 
 impl<S: Store> Library<S> {
-    /// The attic's path in the library, and the room that it takes in bytes.
+    /// The attic's path in the library, and the space that it takes in bytes.
     pub fn attic(&self) -> (&'static str, u64) {
         let mut bytes = 0;
         // The figure is only for a message.

@@ -1,9 +1,10 @@
-//! Received folders within received folders. A path is on the record of the newest transfer that has reached it.
+//! Nested received folders. Each path belongs to the record of the newest transfer that has covered it.
 //!
-//! A transfer into a *part* of a received folder starts from the outer record's entries there, and leaves a record of its own. The next
-//! sending of the whole takes that back. A part is what the whole has had, or what [came from](TransferOptions::part_of) a folder of its
-//! name. Any other inner received folder stays separate, unless the outer one reaches it. So does a part that the whole has never
-//! had, unless the sending of the whole may remove files.
+//! A transfer into a *part* of a received folder starts from the outer record's entries there, and leaves a record of its
+//! own. The next transfer of the whole folder takes those entries back. An inner folder is a part if the outer one has
+//! had its path, or if it [came from](TransferOptions::part_of) a folder with the outer one's name. Any other inner
+//! received folder stays separate, unless the outer transfer covers its path. So does a part that the outer folder has
+//! never had, unless the outer transfer may remove files.
 
 use std::{
     borrow::Cow,
@@ -25,7 +26,7 @@ use crate::{
 /// The received folders within a folder, by the paths of their tops from there.
 pub type Inner = BTreeMap<String, Arc<ReceivedFolder>>;
 
-/// The records at a site, as one transfer meets them.
+/// The records at and below a destination, merged for one transfer.
 pub(super) struct Joined<'a> {
     /// The site's own record, with the entries of the received folders that are `taken`.
     pub(super) record: Option<Cow<'a, ReceivedFolder>>,
@@ -88,8 +89,8 @@ fn has_file_at(manifest: &Manifest, path: &str) -> bool {
         || first_from(&inside).is_some_and(|file| file.path.as_str().starts_with(&inside))
 }
 
-/// Joins the record `earlier` of `site` with those `inner` ones that the transfer with `tree` speaks of. `is_spared` says
-/// whether the sender has left out a path, which is a folder or not.
+/// Joins the record `earlier` of `site` with those `inner` ones that the transfer with `tree` affects. `is_spared` says
+/// whether the sender has left out a path, given whether that is a folder.
 pub(super) fn join<'a>(
     (site, earlier, inner): (&Site, Option<&'a ReceivedFolder>, &Inner),
     (tree, removal, is_exact): (&Tree, Removal, bool),
@@ -101,7 +102,7 @@ pub(super) fn join<'a>(
         let is_part = received.is_part_of((site, joined.record.as_deref()), top);
         let is_folder = received.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
         let inside = format!("{top}/");
-        // An addition keeps its own record, so that it stays listed, and peers can still catch up with it.
+        // A folder that was only added keeps its own record, so that it stays listed, and peers can still catch up with it.
         let was_in_whole = joined.record.as_ref().is_some_and(|record| record.has(top));
         let is_lost = (is_exact || was_in_whole || (is_part && removal == Removal::Allowed))
             && !is_spared(top, is_folder)
@@ -120,7 +121,7 @@ pub(super) fn join<'a>(
         }
         for (within, entry) in &received.entries {
             let path = if within.is_empty() { top.clone() } else { path_of(top, within) };
-            // The source cannot have lost what it never had. Such files stay, as the user's.
+            // Files that the source never had do not count as deleted there. They stay, as the user's.
             if is_part || tree.wanted.contains_key(&path) {
                 entries.insert(path, entry.clone());
             }

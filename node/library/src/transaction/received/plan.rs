@@ -37,13 +37,13 @@ pub struct Update {
     pub(super) is_recorded: bool,
     pub(super) moves: Vec<Move>,
     overlaps: Vec<String>,
-    /// The room that each file frees which is removed or replaced, by path.
+    /// The space that each removed or replaced file frees, by path.
     freed: BTreeMap<String, u64>,
     /// What the sender should know, although nothing fails.
     remarks: Vec<String>,
 }
 
-/// The room that an update frees, in bytes.
+/// The disk space that an update frees, in bytes.
 #[derive(Debug, Default)]
 pub struct Gains {
     /// By its removals.
@@ -52,7 +52,7 @@ pub struct Gains {
     pub replaced: BTreeMap<usize, u64>,
 }
 
-/// The work of an update. All paths begin at the received folder's top.
+/// The steps of an update. A *put* adds or replaces a path. All paths are relative to the received folder's top.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Steps {
     /// Whether the folder still has the hidden files of a package.
@@ -63,21 +63,21 @@ pub(super) struct Steps {
     pub(super) is_version_file_edited: bool,
     /// The folders that need another mode while the steps run, each as (path, that mode, the mode before).
     pub(super) opened: Vec<(String, u32, u32)>,
-    /// What goes, each folder after its content. A file or link has the stamp with which it may be removed.
+    /// The paths to remove, each folder after its content. A file or link is removed only if it still has its entry's stamp.
     pub(super) removals: Vec<(String, Entry)>,
-    /// For each put that has removals in its way, the place in the store of the old copy in which they await their turn.
+    /// For each put whose path holds entries that are to be removed, the store path of the old copy in which they wait for that.
     #[serde(default)]
     pub(super) asides: BTreeMap<String, String>,
-    /// What comes, each folder before its content.
+    /// The paths to add or replace, each folder before its content.
     pub(super) puts: Vec<(String, Replaces)>,
     /// The [group](super::groups) that each of the puts is to have. Some stored plans have none: see `legacy`.
     #[serde(default)]
     pub(super) groups: Vec<Option<u32>>,
     /// The files that stay, and get another mode or date.
     pub(super) touched: Vec<String>,
-    /// The rights for the top, which may be fewer than were sent.
+    /// The permissions for the top, which may be fewer than were sent.
     pub(super) top_rights: Option<Rights>,
-    /// The changes that the sender is told of.
+    /// The changes that are reported to the sender.
     pub(super) planned: Vec<Planned>,
     /// The number of files that stay although the source lacks them.
     pub(super) kept: u32,
@@ -98,10 +98,10 @@ pub(super) struct Steps {
     /// The links that resolve at the sender, and not here.
     #[serde(default)]
     pub(super) dead_links: Vec<String>,
-    /// Whether the removals go ahead whatever their paths hold.
+    /// Whether paths are removed whatever they hold, as in an exact copy.
     #[serde(default)]
     pub(super) is_exact: bool,
-    /// The removals of what no transfer has put there. They never go on record.
+    /// The paths to remove that no transfer has put there. They are never recorded.
     #[serde(default)]
     pub(super) unsent: BTreeSet<String>,
 }
@@ -179,8 +179,7 @@ impl Update {
         !self.steps.removals.is_empty()
     }
 
-    /// The room that the update frees in advance. Pinned files, and those that have only moved to where they are
-    /// `unfetched`, free none.
+    /// The space that the update frees in advance. Pinned files free none, nor do `unfetched` files that have only moved.
     #[must_use]
     pub fn gains(&self, unfetched: &Unfetched) -> Gains {
         let needed = unfetched.places();
@@ -215,7 +214,7 @@ impl Update {
     }
 }
 
-/// The state of a planning.
+/// The state of the planner.
 pub(super) struct Planner<'a, S> {
     pub(super) look: Look<'a, S>,
     pub(super) tree: &'a Tree,
@@ -343,8 +342,8 @@ impl<S: Store> Planner<'_, S> {
         self.steps.planned.push(Planned { change, path: path.to_owned(), is_folder: *item == Item::Folder });
     }
 
-    /// Whether a folder above `path` may not be searched. The record then stands in for a look: the steps open the folder
-    /// or fail, and touch only what still has its recorded stamp.
+    /// Whether the node lacks search permission on a folder above `path`. The record is then used instead of the disk:
+    /// the steps open the folder or fail, and touch only what still has its recorded stamp.
     pub(super) fn is_hidden(&self, mut path: &str) -> bool {
         if is_denied(self.look.store, &self.look.site.place(path)) {
             return true;
@@ -386,7 +385,7 @@ impl<S: Store> Planner<'_, S> {
                 None => false,
             };
             let stays = match (wanted.file, seen) {
-                // A further name stays only if it is the same file as the first.
+                // A hard link stays only if it is the same file as the one at its primary path.
                 (Some(file), Some(seen)) => is_right && staying.get(&file) == Some(&Stamp::of(&seen)),
                 _ => is_right,
             };
@@ -411,7 +410,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(())
     }
 
-    /// The stamps of the files that stay under their first names, by their indices in the manifest.
+    /// The stamps of the files that stay at their primary paths, by their indices in the manifest.
     fn staying_files(&mut self, unfetched: Option<&Unfetched>) -> Result<BTreeMap<usize, Stamp>, TransactionError> {
         let tree = self.tree;
         let mut staying = BTreeMap::new();
@@ -463,7 +462,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(moves)
     }
 
-    /// The room that each file frees which is removed or replaced. One with further names may free none.
+    /// The space that each removed or replaced file frees. One with other hard links may free none.
     fn freed(&self) -> BTreeMap<String, u64> {
         let mut freed = BTreeMap::new();
         for path in self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.replacing()) {
@@ -497,7 +496,7 @@ impl<S: Store> Planner<'_, S> {
             (Some(seen), _) if is_right && self.look.surely_holds(path, &seen, &wanted.item)? => {
                 (None, replacing(&wanted.item, Some(Stamp::of(&seen))))
             }
-            // What is in the way becomes an old copy, from which the removals take what may go.
+            // What is in the way becomes an old copy, from which the removals then delete what they may.
             (Some(seen), _) if is_folder || seen.found.kind == Kind::Dir => (Some(Change::Added), Replaces::Nothing),
             (Some(seen), Some(before)) if self.look.surely_holds(path, &seen, &before.item)? => {
                 (Some(Change::Changed), replacing(&before.item, Some(Stamp::of(&seen))))
@@ -517,7 +516,7 @@ impl<S: Store> Planner<'_, S> {
         Ok(())
     }
 
-    /// Lets the node write into the read-only folders that change, and closes folders before new files lie in them.
+    /// Plans to make the read-only folders that change writable, and to restrict private folders before new files lie in them.
     fn plan_openings(&mut self) {
         let paths =
             self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.puts.iter().map(|(path, _)| path));

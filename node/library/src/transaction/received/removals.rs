@@ -1,4 +1,4 @@
-//! The part of a plan that decides on what was sent earlier, and is not sent now.
+//! Plans what happens to the files that an earlier transfer has sent, and this one lacks.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ impl<S: Store> Planner<'_, S> {
         let is_repair = !attributes.was_pushed() && received.receipt.manifest == receipt.manifest;
         let name = &self.options.name;
         let source = received.left_subfolder(name, attributes).unwrap_or_else(|| attributes.source_in_package(name));
-        // The sender is told once. A record without a name has no patterns, and skipped paths are named anyway.
+        // Report excluded files only once. A record without a name has no stored patterns, and skipped paths are reported anyway.
         let is_newly_excluded = !is_repair
             && !received.options.name.is_empty()
             && received.options.excludes != self.options.excludes
@@ -41,7 +41,8 @@ impl<S: Store> Planner<'_, S> {
                 }
             } else if attributes.removal() == Removal::Never {
                 self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
-                // What has to make way is told as an old copy. Only so do instalments count what one update would.
+                // A file in the way of a put is reported as an old copy instead. Otherwise instalments would count
+                // differently from one update.
                 if !is_folder && self.tree.displacer(path).is_none() {
                     self.steps.kept += 1;
                 }
@@ -49,7 +50,7 @@ impl<S: Store> Planner<'_, S> {
                 lost.push((path, entry));
             }
         }
-        // The folders above an inner received folder or a spared path stay on record, to go once they are empty.
+        // The folders above an inner received folder or a spared path stay on record, to be removed once they are empty.
         let mut occupied = folders_of(spared);
         occupied.retain(|folder| !self.tree.wanted.contains_key(*folder));
         occupied.extend(folders_of(self.inner.iter().map(String::as_str)));
@@ -59,12 +60,12 @@ impl<S: Store> Planner<'_, S> {
         self.plan_lost(lost)
     }
 
-    /// Plans to remove those of the `lost` entries that are as they were sent. They are sorted by path.
+    /// Plans to remove those of the `lost` entries, which the source no longer has, that are unchanged. They are sorted by path.
     fn plan_lost(&mut self, lost: Vec<(&String, &Entry)>) -> Result<(), TransactionError> {
         if lost.is_empty() {
             return Ok(());
         }
-        // What seems lost may have moved to a path that the sender could not read, or have its successor there.
+        // A file that seems deleted may have been moved to, or replaced by, a path that the sender could not read.
         let must_wait = self.options.unread().next().is_some();
         let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
         for (path, entry) in lost.into_iter().rev() {

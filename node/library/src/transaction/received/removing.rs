@@ -1,9 +1,10 @@
-//! The stage of an update that removes what the source has lost. It follows the puts, and waits unless all have succeeded.
+//! The stage of an update that removes what the source no longer has. It follows the puts, and is postponed unless all
+//! have succeeded.
 //!
 //! A file in the place of a new folder, or a folder in the place of a new file, has become an old copy by then, and is
 //! removed there. A removal that waits or fails stays on record for the next transfer.
 //!
-//! Only where room is short do the removals come first, except those that a [switch](super::switches) pins.
+//! The removals come first only if disk space is short, and then without those that a [switch](super::switches) pins.
 
 use super::{
     Entry, Library, TransactionError, Unfetched, Update, apply::Run, plan::Steps, survey::check_comparable, tree::below,
@@ -16,8 +17,8 @@ use crate::{
 impl<S: Store> Library<S> {
     /// Carries out only the removals of `update`, except those of pinned and moved files, and counts them.
     ///
-    /// This writes nothing, so it works on a full disk. The record still names the files: the next plan finds them missing,
-    /// and names those that could not be removed.
+    /// This writes nothing, so it works on a full disk. The record still lists the files: the next plan finds them
+    /// missing, and reports those that could not be removed.
     ///
     /// # Errors
     /// The disk fails.
@@ -95,7 +96,7 @@ impl<S: Store> Run<'_, S> {
             .is_some_and(|put| self.asides.contains_key(put) || !self.tally.failed.contains(put))
     }
 
-    /// The place in the store of what was at `path`. `None` if it has made way without an old copy.
+    /// The store path of what was at `path`. `None` if it was replaced without an old copy.
     fn place_after_puts(&self, path: &str, steps: &Steps) -> Option<String> {
         let Some(put) = steps.displacer(self.tree, path) else { return Some(self.received.site.place(path)) };
         // Only the plan knows of an old copy that was made before a crash.
@@ -106,7 +107,7 @@ impl<S: Store> Run<'_, S> {
         }
     }
 
-    /// Removes `entry` at `place`. Returns whether it is gone: a folder stays for what it holds, and a file for an edit.
+    /// Removes `entry` at `place`. Returns whether it is gone: a folder stays if it is not empty, and a file if it was edited.
     fn remove(&mut self, place: &str, entry: &Entry, steps: &Steps) -> Result<bool, StoreError> {
         self.unsynced.insert(parent(place).to_owned());
         let seen = match self.store.status(place) {

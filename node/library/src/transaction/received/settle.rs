@@ -23,7 +23,7 @@ impl<S: Store> Run<'_, S> {
         let mut paths: Vec<&str> =
             steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).map(|it| &**it).collect();
         paths.retain(|path| tree.wanted[*path].file.is_some());
-        // A folder comes after what it holds, since its mode may close it to the node.
+        // A folder comes after its contents, since its new mode may lock the node out.
         let others = tree.wanted.iter().rev().filter(|(_, wanted)| wanted.file.is_none());
         paths.extend(others.map(|(path, _)| path.as_str()));
         paths.retain(|path| !self.tally.failed.contains(*path));
@@ -87,7 +87,8 @@ impl<S: Store> Run<'_, S> {
         Ok(())
     }
 
-    /// Returns `seen` if that is still what the update has left at `path`. Otherwise the record vouches for it no longer.
+    /// Returns `seen` if that is still what the update has left at `path`. Otherwise the record no longer counts the file
+    /// as verified.
     fn check(&mut self, path: &str, wanted: &Wanted, seen: Option<Status>) -> Option<Status> {
         let entry = self.received.entries.get_mut(path)?;
         let planned = entry.stamp.take();
@@ -111,7 +112,7 @@ impl<S: Store> Run<'_, S> {
         if is_it { seen } else { None }
     }
 
-    /// Gives the entry at `path` its date and its mode. Adds it to `changed` if its mode was another.
+    /// Gives the entry at `path` its modification time and its mode. Adds it to `changed` if its mode was different.
     fn set(
         &mut self,
         path: &str,
@@ -140,7 +141,7 @@ impl<S: Store> Run<'_, S> {
         if is_single && is_linked && found.kind == Kind::File && right & !mode & 0o077 != 0 {
             inode = self.detach(path, wanted)?;
         }
-        // Another name of the file may have been given the mode just now.
+        // Another hard link to the file may have been given the mode just now.
         if wanted.file.is_none() || store.mode(&place)? != Some(right) {
             store.set_mode(&place, right)?;
             self.stirred.insert(inode);

@@ -1,4 +1,4 @@
-//! Tells a further version of a folder from something else that has its name.
+//! A similarity heuristic: tells a new version of a folder from an unrelated one with the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub(super) fn users_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Those of them that tell what the source is: all but its [bookkeeping](crate::repositories).
+/// Those of the sender's files that identify the source: all but [version control metadata](crate::repositories).
 fn telling_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
     users_files(manifest).filter(|file| !is_bookkeeping(manifest.files()[*file].path.as_str()))
 }

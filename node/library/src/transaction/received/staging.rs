@@ -1,7 +1,7 @@
 //! Makes the folders of `new/` so that a downloaded file gets the group and the ACL that its folder in the received folder gives.
 //!
-//! The system decides both when a file is made, and a rename keeps them. So a folder of `new/` is made within its counterpart
-//! in the received folder, which passes on what it gives, and is moved from there while it is empty.
+//! The system decides both when a file is made, and a rename keeps them. So a folder of `new/` is made within its
+//! counterpart in the received folder, inherits from that, and is moved to `new/` while it is empty.
 
 use super::{
     Site,
@@ -20,7 +20,7 @@ pub(in crate::transaction) fn stage_folders<'a, S: Store>(
     (work, site): (&Work, &Site),
     files: impl IntoIterator<Item = &'a str>,
 ) -> Result<(), StoreError> {
-    // A repeat has the same name for it, and so clears away what a crash has left.
+    // A retry uses the same temporary name, and so clears away what a crash has left.
     let name = format!(".banyan-{}", &blake3::hash(work.name.as_bytes()).to_hex()[..8]);
     let top = if site.inner.is_empty() { &site.top } else { parent(&site.top) };
     let mut models = vec![(work.fresh(), nearest_folder(store, top)?.to_owned())];

@@ -1,4 +1,4 @@
-//! Finds out what lies in a received folder. A file that stays is read only if neither its record nor its size tells its content.
+//! Change detection in a received folder. A file that stays is read only if neither its record nor its size tells its content.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use crate::{
 /// Maximum number of files that one survey syncs. Each sync may cost a flush of the disk's cache.
 const SYNCS_MAX: usize = 256;
 
-/// What is known of the files at a received folder's site.
+/// What is known of the files in a received folder.
 #[derive(Debug, Default)]
 pub struct Survey {
     /// The hashes of the files that were read, by path in the store.
@@ -35,7 +35,7 @@ pub struct Survey {
 pub struct Unfetched {
     /// Those that the received folder has, each with its path in the store: its own, or one from which it has moved.
     pub found: BTreeMap<usize, String>,
-    /// Those that a later update brings, for lack of room.
+    /// Those that a later update brings, for lack of disk space.
     pub deferred: BTreeSet<usize>,
 }
 
@@ -46,7 +46,7 @@ impl Unfetched {
     }
 }
 
-/// A look at one received folder.
+/// One scan of a received folder.
 pub(super) struct Look<'a, S> {
     pub(super) store: &'a S,
     pub(super) site: &'a Site,
@@ -158,8 +158,8 @@ impl<S: Store> Look<'_, S> {
         check_readable(self.store, &self.site.place(path), seen, item).is_err()
     }
 
-    /// Syncs the file at `path` before it is first read. A write through a memory mapping changes the file's times only if
-    /// its page is clean, so a stamp that is taken over a dirty page would vouch for later writes too.
+    /// Syncs the file at `path` before it is first read. A write through a memory mapping changes the file's times only
+    /// if its page is clean, so a stamp that is taken while a page is dirty would hide later writes.
     fn write_back(&mut self, path: &str) {
         let place = self.site.place(path);
         if self.survey.syncs < SYNCS_MAX && !self.survey.hashes.contains_key(&place) {
@@ -209,7 +209,7 @@ impl<S: Store> Library<S> {
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Unfetched, TransactionError> {
         let manifest = &receipt.manifest;
-        // The link list has not arrived yet, so only the record can tell the name that a substitute stands for.
+        // The link list has not arrived yet, so only the record knows the real name of a file with a substitute name.
         let mut own_names = BTreeMap::new();
         if manifest.files().iter().filter(|file| below(file.path.as_str(), LINKS_DIR).is_some()).count() > 1 {
             let paths = earlier.into_iter().flat_map(|received| received.entries.keys());
@@ -227,7 +227,7 @@ impl<S: Store> Library<S> {
         }
         let seen = see_all(&self.store, site, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
         let mut look = Look { store: &self.store, site, earlier, survey, progress };
-        // Only another user's file depends on its rights, and most received folders have none.
+        // The wanted permissions matter only for other users' files, and most received folders have none.
         let wanted = if seen.iter().flatten().all(|seen| seen.is_own) {
             Vec::new()
         } else {
@@ -236,7 +236,7 @@ impl<S: Store> Library<S> {
         let mut in_place = BTreeMap::new();
         let mut inodes = BTreeSet::new();
         for ((index, path, item), seen) in files.into_iter().zip(seen) {
-            // Two files of the transfer must not stay one file here.
+            // Two separate files of the transfer must not stay hard links to one file here.
             if let Some(seen) = seen
                 && (seen.is_own || look.can_have(&seen, wanted[index].rights))
                 && look.holds(path, &seen, &item)?

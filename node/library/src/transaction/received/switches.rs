@@ -2,8 +2,8 @@
 //! change, and the changed *pointer files*, whose whole content is the name or path of a folder, like `refs/main` in a
 //! Hugging Face cache.
 //!
-//! A switch is put in place last, and only if everything else has arrived. Until then, what it points to is *pinned*:
-//! it is not removed, not even to make room.
+//! A switch is put in place last, and only if everything else has arrived. Until then, what it points to is *pinned*: it
+//! is not removed, not even to free space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,7 +78,7 @@ impl<S: Store> Planner<'_, S> {
     fn follow(&self, path: &str, found: &mut Vec<String>) -> bool {
         let (store, site) = (self.look.store, self.look.site);
         let (mut is_link, mut last) = (false, None);
-        // The store stands for the root, as it does in the texts that it gives for absolute links.
+        // The store's root acts as `/`, as it does in the targets that the store returns for absolute links.
         resolves(&format!("/{}", site.place(path)), &mut |place| {
             let place = place.trim_start_matches('/');
             last = site.within(place).map(str::to_owned);
@@ -109,7 +109,7 @@ fn named_folders<'a, 'b>(
     named
 }
 
-/// The indices of the files that have several names. These cannot switch in one step.
+/// The indices of the files that have hard links. These cannot be switched atomically.
 fn linked_files(tree: &Tree) -> BTreeSet<Option<usize>> {
     tree.wanted.iter().filter(|(path, it)| tree.first_name(path, it).is_some()).map(|(_, it)| it.file).collect()
 }

@@ -14,7 +14,7 @@ use crate::{
     version_file::VERSION_FILE,
 };
 
-/// The place of a received folder in its library.
+/// The location of a received folder in its library. It is unrelated to the sites of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
     /// The path of the received folder's *top*: a folder, or a single file.
@@ -27,7 +27,7 @@ pub struct Site {
 #[derive(Debug, Default)]
 pub(in crate::transaction) struct Tree {
     pub(in crate::transaction) wanted: BTreeMap<String, Wanted>,
-    /// For each file of the manifest, its first name. Its other names are hard links to that one.
+    /// For each file of the manifest, its primary path. Its other paths are hard links to that one.
     pub(in crate::transaction) names: Vec<Option<String>>,
 }
 
@@ -41,12 +41,12 @@ pub(in crate::transaction) struct Wanted {
     pub(super) modified_ns: Option<i64>,
 }
 
-/// What a transfer says of a mode.
+/// The permissions that a transfer gives an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Rights {
     /// The whole mode, from the node that pushed the transfer.
     Exact(u32),
-    /// Only what a package says.
+    /// Only what a package records: the executable bit, and a private mode.
     Rough {
         /// `None` for a folder or a link.
         is_program: Option<bool>,
@@ -124,7 +124,7 @@ impl Wanted {
 }
 
 impl Tree {
-    /// The first name of the file at `path`, if `path` is a further one.
+    /// The primary path of the file at `path`, if `path` is a hard link to it.
     pub(super) fn first_name(&self, path: &str, wanted: &Wanted) -> Option<&str> {
         self.names[wanted.file?].as_deref().filter(|first| *first != path)
     }
