@@ -1,4 +1,4 @@
-//! Spreads blocking work on many small things, such as looking at files, over a few threads.
+//! A parallel map: spreads blocking work on many small items, such as a `stat` of each file, over a few threads.
 
 use std::{num::NonZero, panic::resume_unwind, thread};
 

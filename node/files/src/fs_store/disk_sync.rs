@@ -1,4 +1,4 @@
-//! Makes many files durable by one sync of their whole file system. A sync of each would cost more than writing them.
+//! Makes many files durable by one `syncfs` of their whole file system. An `fsync` of each would cost more than writing them.
 
 use std::{
     os::fd::OwnedFd,
@@ -22,7 +22,8 @@ impl DiskSync {
         if files < FILES_MIN {
             return false;
         }
-        // The system reports a failed write only once, maybe to another download. So it is never asked again.
+        // The kernel reports a failed write only once, maybe to another download. So after a failure `syncfs` is never
+        // used again.
         let mut is_trusted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *is_trusted = *is_trusted && system::sync(root);
         *is_trusted

@@ -49,7 +49,7 @@ pub struct FsFile {
     path: String,
 }
 
-/// Fewer paths than this get no thread of their own in a glance.
+/// A batched `stat` uses one thread for at least this many paths.
 const GLANCES_MIN: usize = 1024;
 const DIR_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 /// The flags for a folder that is only passed through. On Linux, watchers of the folder then hear nothing.
@@ -135,7 +135,7 @@ impl FsStore {
         Status {
             found: self.described(stat),
             mode: Some(permissions(stat)),
-            // The disks that invent inode numbers invent this time too.
+            // File systems that invent inode numbers invent the ctime too.
             changed_ns: if self.has_lasting_inodes { i64::try_from(changed_ns).unwrap_or(0) } else { 0 },
             stored_bytes: u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512),
             is_linked: stat.st_nlink > 1,
@@ -144,7 +144,7 @@ impl FsStore {
         }
     }
 
-    /// The group and the default ACL that the folder `dir` gives to what is made in it.
+    /// The group and the default ACL that new entries in the folder `dir` inherit.
     fn bequest(&self, dir: &str) -> Option<(Option<u32>, Vec<u8>)> {
         let open = self.dir(dir, checked(dir).ok()?, DIR_FLAGS).ok()?;
         let stat = fs::fstat(&open).ok()?;

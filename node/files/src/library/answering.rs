@@ -1,4 +1,4 @@
-//! Passes the requests of peers to the part of the library that they concern.
+//! Dispatches the requests of peers to the part of the library that they concern.
 
 use banyan_gossip::PeerId;
 use banyan_library::{Platform, Query, cbor, wire::Offer};

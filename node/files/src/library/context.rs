@@ -1,4 +1,4 @@
-//! The node around the library, as all its parts need it: its id, its port to the core task, and its tasks.
+//! The context that all parts of the library share: the node's id, the channel to the core task, and the spawning of tasks.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,7 +20,7 @@ use super::{
     port::{Asking, LibraryHandle, Port},
 };
 
-/// The node around the library. It holds no state of the library.
+/// The library's access to its node. It holds no state of the library.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) me: PeerId,

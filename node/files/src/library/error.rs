@@ -57,16 +57,16 @@ pub enum LibraryError {
     /// Too few targets of a push have received the package.
     #[error("{0}")]
     PushFailed(String),
-    /// Something that was pushed or sent is in place, and the program for arrivals has failed.
+    /// Something that was pushed or sent is in place, and the on-arrival program has failed.
     #[error("{0}")]
     ProgramFailed(String),
     /// The source of a transfer cannot be read, or cannot be a package.
     #[error("{0}")]
     BadSource(String),
-    /// No node is meant by a transfer.
+    /// A transfer's selectors match no node.
     #[error("{0}")]
     NoTarget(String),
-    /// A node that is meant by a transfer cannot hold its links.
+    /// A target of a transfer cannot store its links.
     #[error("a receiver cannot hold links or such names: it runs on Windows")]
     NoLinks,
     /// A transfer has not ended within its time.

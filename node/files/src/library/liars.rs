@@ -1,4 +1,4 @@
-//! For tests: hooks by which a node can be made to answer wrongly about a package.
+//! Fault injection for tests: hooks that make a node answer wrongly about a package.
 
 use std::{
     any::Any,

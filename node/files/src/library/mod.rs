@@ -9,7 +9,7 @@
 //!           |
 //!        records             what the mesh has been told belongs where
 //!           |
-//!        transfer            streams, catalogs, manifests and pieces between peers
+//!        exchange            streams, catalogs, manifests and pieces between peers
 //!           |
 //!        packages            what lies on this node, and what peers offer
 //! ```
@@ -127,7 +127,7 @@ impl Library {
             handle.stop().await;
             return Err(failure);
         }
-        // Only now, or the duties would be compared with no folder.
+        // Start this only after the folders are open, or every transfer would seem to be missing.
         cx.spawn_background(Box::pin(receiver.clone().keep_duties(requested_reports)));
         if records.state().table.digest() != 0 {
             // This node may be the only one that has a record.
@@ -219,7 +219,7 @@ impl Library {
     }
 
     /// Updates the local package `name` to the newest version by the same author, or what was sent as `name` to its newest
-    /// sending. An installed package is reinstalled.
+    /// transfer. An installed package is reinstalled.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -281,19 +281,19 @@ impl Library {
     }
 
     /// Hashes what `order` lists, and begins to push it. The job outlives the caller. Files that this node cannot open
-    /// are asked for on `command`, if there is one. Dropping the future stops the hashing.
+    /// are requested through `command`, if there is one. Dropping the future stops the hashing.
     ///
     /// # Errors
-    /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
+    /// The source cannot be read or has changed, no node is targeted, or the same name is kept on offer for other nodes.
     pub async fn send(&self, order: Order, command: Option<mpsc::Sender<Errand>>) -> Result<JobView, LibraryError> {
         self.check_running()?;
         self.sender.send(order, command).await
     }
 
-    /// The nodes that are off, with their labels: those that `choices` select, or all if there are no choices.
+    /// The nodes that are offline, with their labels: those that `choices` select, or all if there are no choices.
     ///
     /// # Errors
-    /// A choice selects no node that is off.
+    /// A choice selects no node that is offline.
     pub async fn offline_nodes(
         &self,
         choices: &[String],

@@ -94,7 +94,7 @@ impl Library {
         reports.retain(|(duty, _)| {
             duty.task != Task::Outranked && duty.record.standing().is_some_and(|it| it.location.is_called(name))
         });
-        // What a sender says whom the node does not accept must not hold up its jobs.
+        // A transfer from a sender that the node does not accept must not hold up the node's jobs.
         if reports.iter().any(|(duty, _)| duty.task == Task::Hold) {
             reports.retain(|(duty, _)| duty.task == Task::Hold);
         }

@@ -39,7 +39,7 @@ impl Exchange {
         let (done, mut fetched) = mpsc::channel::<([u8; 32], bool)>(FETCHES_MAX);
         let (mut revision, mut fetching) = (None, BTreeSet::new());
         let mut failed: BTreeMap<[u8; 32], Instant> = BTreeMap::new();
-        // The changes of this node's inventory that were reported. `None` after a change at a peer.
+        // The change count of this node's inventory at the last event. `None` after a change at a peer.
         let mut reported = Some(0);
         loop {
             tokio::select! {

@@ -59,7 +59,7 @@ pub(crate) struct Disk {
     results: Vec<Input>,
 }
 
-/// What goes with a piece through the stages.
+/// The details that accompany a piece through the stages.
 struct Ticket {
     source: PeerId,
     piece: Piece,
@@ -228,7 +228,7 @@ impl Disk {
     }
 
     fn on_stored(&mut self, Ticket { source, piece, attempt }: Ticket) {
-        // In this order: peers must find the piece on the disk before it ceases to pass.
+        // In this order: peers must find the piece on the disk before it is dropped from memory.
         lock(&self.partial.have).insert(piece);
         if let Some(attempt) = attempt {
             attempt.on_stored();

@@ -1,4 +1,4 @@
-//! The transfer of a package's pieces: drives the *planner* (the [`Download`] state machine) with network and disk events.
+//! The IO loop of a download: drives the *planner* (the [`Download`] state machine) with network and disk events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +39,7 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(250);
 const EVENT_BATCH_MAX: usize = 64;
 
 impl Exchange {
-    /// Fetches the pieces that `download` lacks, from any holders but the `liars`.
+    /// Fetches the pieces that `download` lacks, from any holders but the `liars`, which have sent a wrong manifest.
     pub(crate) async fn fetch_pieces(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -149,7 +149,7 @@ impl Fetch {
                     now = Instant::now();
                     self.take_place(now, around.as_ref());
                     self.look_for_sources(now, &swarm, around.as_ref());
-                    // Sources that were asked a moment ago are no reason to say that the job waits.
+                    // Do not report the job as waiting while sources that were only just asked have yet to answer.
                     if !std::mem::take(&mut is_first_look) || self.sources.is_empty() {
                         self.report_progress();
                     }
@@ -188,7 +188,8 @@ impl Fetch {
         if pusher.is_none() {
             self.congested.update(swarm, &port.watch_paths(CongestedSeeders::candidates(swarm)).await);
         }
-        // A ring fills every link, so its members would take each other's queues for narrow links. Its source surveys for them.
+        // A ring saturates every link, so its members would mistake each other's queues for narrow links. Only the source
+        // surveys.
         let positions = port.positions(self.planner.in_flight_bytes() > 0 && !self.passing.is_in_ring()).await;
         self.congested.put_outside(me, swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
     }

@@ -1,4 +1,5 @@
-//! Fetches a package's manifest. Requests to several peers are staggered, so that a silent peer does not stall the job.
+//! Fetches a package's manifest with hedged requests: further peers are asked after a delay, so that a silent peer does
+//! not stall the job.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

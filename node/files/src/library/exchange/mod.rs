@@ -1,4 +1,4 @@
-//! Moves catalogs, manifests and pieces between peers. It does not know why a package is wanted.
+//! The piece exchange: moves catalogs, manifests and pieces between peers. It does not know why a package is wanted.
 //!
 //! The `client` has one task for each peer that this node asks, and the `server` one for each peer that asks this node.
 //! A `download` takes pieces from clients, has them verified and written (`disk`), and lets the server forward them
@@ -106,7 +106,7 @@ impl Exchange {
 
     /// The pieces that peers may ask for: those of `held`, and those that are [passing](Passing).
     fn promised_pieces(&self, held: &Held) -> PieceSet {
-        // In this order: a piece is on the disk before it ceases to pass.
+        // In this order: a piece is on the disk before it is dropped from memory.
         let passing = self.passing(held.manifest().id()).map(|passing| passing.pieces());
         let mut pieces = held.pieces();
         for piece in passing.unwrap_or_default() {

@@ -1,7 +1,7 @@
-//! The pieces that are *passing*: a target of a push forwards them from memory while they arrive.
+//! Cut-through forwarding: a target of a push forwards pieces from memory while they arrive. Such pieces are *passing*.
 //!
-//! Waiting for each whole piece would cost a ring of 48 the time of 48 pieces. The last bytes of a piece go on only once
-//! it has matched its hash, so an honest node never completes a wrong piece, and is not blamed for one.
+//! Store-and-forward would cost a ring of 48 nodes the time of 48 pieces. The last bytes of a piece are forwarded only
+//! once it has matched its hash, so an honest node never completes a wrong piece, and is not blamed for one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ const RETAINED_MAX: usize = 16;
 pub(crate) struct Passing {
     manifest: Arc<Manifest>,
     state: Mutex<State>,
-    /// Wakes the sessions that tell followers of new pieces.
+    /// Wakes the sessions that announce new pieces to subscribed peers.
     news: watch::Sender<()>,
 }
 
@@ -35,9 +35,9 @@ struct State {
     retained: Vec<watch::Sender<Prefix>>,
     /// The pieces that have been requested.
     requested: PieceSet,
-    /// The sources of which a piece was overtaken. Their pieces go on only from the disk.
+    /// The sources of which a piece was overtaken by a later one. Their pieces are forwarded only from the disk.
     slow: BTreeSet<PeerId>,
-    /// The number of pieces that have begun to pass.
+    /// The number of pieces whose forwarding has begun.
     count: u64,
 }
 
@@ -131,7 +131,7 @@ impl Passing {
         Self { manifest, state: Mutex::new(state), news }
     }
 
-    /// Sets whether the download is in a ring. Otherwise nothing begins to pass.
+    /// Sets whether the download is in a ring. Otherwise no piece is forwarded from memory.
     pub(super) fn set_in_ring(&self, is_in_ring: bool) {
         lock(&self.state).is_in_ring = is_in_ring;
     }
@@ -140,8 +140,8 @@ impl Passing {
         lock(&self.state).is_in_ring
     }
 
-    /// Notes a request. The next target hears of its pieces at once, so that no link waits for a round trip. That holds only
-    /// for a piece's first request: a later one may go to a peer that waits for this node.
+    /// Notes a request. Its pieces are announced to the next target at once, so that no link waits for a round trip. That
+    /// holds only for a piece's first request: a later one may go to a peer that waits for this node.
     pub(super) fn on_requested(&self, source: PeerId, pieces: Range<u32>) {
         let mut state = lock(&self.state);
         for piece in pieces.map(Piece) {
@@ -151,7 +151,8 @@ impl Passing {
         }
     }
 
-    /// Notes that `source` has begun to send `piece`. An earlier attempt that is incomplete ends. `None` if the piece does not pass.
+    /// Notes that `source` has begun to send `piece`. An earlier attempt that is incomplete ends. `None` if the piece is
+    /// not forwarded from memory.
     pub(crate) fn begin(self: &Arc<Self>, source: PeerId, piece: Piece) -> Option<Attempt> {
         let mut state = lock(&self.state);
         match state.pieces.get(&piece) {
@@ -240,7 +241,7 @@ impl Attempt {
         let Some(arriving) = state.pieces.get_mut(&self.piece).filter(|it| it.number == self.number) else { return };
         arriving.stage = Stage::Received;
         let source = arriving.source;
-        // A stream carries one piece after the other, so the rest of the ring would wait behind a piece that crawls.
+        // A stream carries one piece after the other, so the rest of the ring would wait behind a slow piece.
         let earlier = state.pieces.values().filter(|it| it.number < self.number && it.source != source);
         let overtaken = earlier.filter(|it| it.stage != Stage::Received && it.prefix.borrow().bytes < it.size / 2);
         state.slow.extend(overtaken.map(|it| it.source));

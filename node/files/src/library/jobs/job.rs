@@ -63,11 +63,11 @@ impl Pushed {
     }
 }
 
-/// What a transfer record and a peer's description say of a transfer, in place of its sender.
+/// The details of a transfer that come from a transfer record and a peer's description, instead of from its sender.
 #[derive(Debug)]
 pub(crate) struct Recorded {
     pub(crate) sender: PeerId,
-    /// It has been checked against the record.
+    /// The description, verified against the record.
     pub(crate) description: Description,
     pub(crate) permits: Permits,
 }
@@ -107,7 +107,7 @@ pub(crate) struct Job {
     status: Mutex<Status>,
 }
 
-/// What a job has learned of peers, and has to tell them or its user.
+/// What a job has learned about peers, and what it has to report to them or to its user.
 #[derive(Debug, Default)]
 struct Findings {
     /// The peers that have had the complete package at any time since the job began.
@@ -116,11 +116,11 @@ struct Findings {
     offered_by: BTreeSet<PeerId>,
     /// At a receiver: what the transfer has done here.
     outcome: Option<Outcome>,
-    /// At a sender: the nodes that are meant, and what has changed at each.
+    /// At a sender: the nodes that are targeted, and what has changed at each.
     receivers: Vec<ReceiverView>,
     /// At a sender: the first of the paths that could not be sent.
     skipped: Vec<SkippedView>,
-    /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
+    /// Remarks for the pushing peer beside the outcome, such as on users' files that were renamed.
     remarks: Vec<String>,
 }
 
@@ -355,7 +355,7 @@ impl Job {
         self.is_transfer() && self.pushed.is_none() && matches!(self.kind, Kind::Get | Kind::Update)
     }
 
-    /// Whether the job's package is a sending of `peer`.
+    /// Whether the job's package is a transfer of `peer`.
     pub(crate) fn is_sent_by(&self, peer: PeerId) -> bool {
         self.subject.transfer().is_some_and(|heading| heading.sender == Sender::of_peer(peer))
     }
@@ -379,7 +379,7 @@ impl Job {
         lock(&self.status).findings.remarks.join(", and ")
     }
 
-    /// The `text` of a failure with the remarks, for which the pushing peer asks only after a success.
+    /// Appends the remarks to the `text` of a failure, since the pushing peer asks for them only after a success.
     pub(crate) fn with_remarks(&self, text: String) -> String {
         let remark = self.remark();
         if remark.is_empty() { text } else { format!("{text}; {remark}") }
@@ -407,12 +407,12 @@ impl Job {
         self.port.tell(event);
     }
 
-    /// Says that the job works in `phase`.
+    /// Marks the job as running in `phase`.
     pub(crate) fn set_running(&self, phase: Phase) {
         self.set_state(State::Running, phase);
     }
 
-    /// Says that the job waits for a peer in `phase`.
+    /// Marks the job as waiting for a peer in `phase`.
     pub(crate) fn set_waiting(&self, phase: Phase) {
         self.set_state(State::Waiting, phase);
     }

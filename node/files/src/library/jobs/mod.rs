@@ -1,4 +1,4 @@
-//! The list of jobs. It keeps two jobs from working on one title at the same time.
+//! The job registry. It keeps two jobs from working on one title at the same time.
 
 mod job;
 mod words;
@@ -21,7 +21,7 @@ use super::{error::LibraryError, port::Port};
 
 /// Maximum number of running or waiting jobs, apart from the transfers of this node.
 const RUNNING_MAX: usize = 64;
-/// Maximum number of those transfers. Most of them only wait for nodes to come on.
+/// Maximum number of this node's outgoing transfers. Most of them only wait for nodes to come online.
 pub(crate) const TRANSFERS_MAX: usize = 1024;
 /// Number of finished jobs that are remembered.
 const ENDED_MAX: usize = 256;
@@ -115,7 +115,7 @@ impl Jobs {
         jobs.values().rev().find(|job| job.name == name && job.is_catching_up() && !job.is_over()).cloned()
     }
 
-    /// The running job that offers the transfer `subject` to its receivers. The other searches pass such a job by.
+    /// The running job that offers the transfer `subject` to its receivers. The other lookups skip such a job.
     pub(crate) fn offering(&self, subject: &Subject) -> Option<Arc<Job>> {
         lock(&self.jobs).values().find(|job| job.is_outgoing() && works_on(job, subject)).cloned()
     }

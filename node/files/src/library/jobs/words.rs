@@ -1,4 +1,4 @@
-//! The kinds, states and phases of jobs, with the words by which the API shows them.
+//! The kinds, states and phases of jobs, with their names in the API.
 
 /// The operation that a job performs on a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(crate) enum Phase {
     Holding,
     Unpacking,
     Committing,
-    /// The program for arrivals runs.
+    /// The on-arrival program runs.
     Program,
     Removing,
     Pushing,

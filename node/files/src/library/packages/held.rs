@@ -27,7 +27,7 @@ use super::{
 };
 use crate::fs_store::FsFile;
 
-/// (interval, number) of the checks whether a commit has put a download's files in place.
+/// How a read polls for a commit to put a download's files in place: (interval, number of checks).
 const MOVE_CHECKS: (Duration, u32) = (Duration::from_millis(10), 100);
 
 /// A download that is under way.
@@ -123,8 +123,8 @@ impl Held {
         }
     }
 
-    /// The pieces that a pushing peer need not offer. It offers more only once those on offer are fetched, so it must not
-    /// wait for the deferred ones. What it takes for fetched it still serves.
+    /// The pieces that a pushing peer need not offer: those that are here, and the deferred ones. That peer offers more
+    /// only once those on offer are fetched, so it must not wait for deferred pieces. It still serves them on request.
     pub(crate) fn unwanted_pieces(&self) -> PieceSet {
         let mut pieces = self.pieces();
         if let Self::Partial(partial) = self {

@@ -20,8 +20,8 @@ use super::{
     snapshot::Snapshot,
 };
 
-/// The revision of every catalog of this node. No reader orders catalogs by it, but the digest covers it. With one revision,
-/// nodes with the same packages have the same digest, and a room fetches one catalog instead of one from each to each.
+/// The revision of every catalog of this node. No reader orders catalogs by it, but the digest covers it. With a constant
+/// revision, nodes with the same packages have the same digest, and each fetches one catalog instead of one per peer.
 const REVISION: u64 = 0;
 
 /// The packages on this node at one moment. It never changes, so readers hold no lock.
@@ -67,7 +67,7 @@ impl Inventory {
         self.announced.entry(package).is_some() || self.unlisted.contains(&package)
     }
 
-    /// The successor of this inventory for `holdings`.
+    /// The inventory that replaces this one for `holdings`.
     pub(super) fn refreshed(&self, holdings: &Holdings, allow: &AllowList) -> Self {
         let Gathered { intact, withheld, damaged, senders } = Gathered::new(holdings);
         let (mut offered, held): (Vec<Entry>, BTreeMap<PackageId, Held>) =
@@ -93,7 +93,7 @@ impl Inventory {
             snapshots.map(|snapshot| Entry::new(&snapshot.manifest, snapshot.heading.title(), Holding::Complete)),
         );
         sort::by_key(&mut offered, |entry| entry.package);
-        // A stored sending may have a time as its version, which peers would take for an author's newest.
+        // A stored transfer may have a time as its version, which peers would mistake for an author's newest version.
         for entry in &mut offered {
             if let Some(sender) = senders.get(&entry.package) {
                 entry.title.version = sender.version();

@@ -1,4 +1,5 @@
-//! Tells peers what a package's manifest lacks: its authors, the attributes of its files, and the anchors of its pieces.
+//! Serves the metadata that a package's manifest lacks: its authors, its files' attributes, and the rolling checksums
+//! (*anchors*) of its pieces.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! The packages on this node, and those that its peers offer.
 //!
 //! A package lies in a shared folder (`folders`, `root`), or is a *snapshot* that is being sent from where it lies
-//! (`parcel`). The other parts of the library read an [`Inventory`] of them, and read files through [`Held`].
+//! (`snapshot`). The other parts of the library read an [`Inventory`] of them, and read files through [`Held`].
 
 mod folders;
 mod held;
@@ -115,7 +115,7 @@ impl Packages {
         self.change(|holdings| drop(holdings.partials.remove(&package)));
     }
 
-    /// Lets peers fetch `parcel`, in place of the one that it `replaces`.
+    /// Lets peers fetch `snapshot`, in place of the one that it `replaces`.
     pub(crate) fn add_snapshot(&self, snapshot: Arc<Snapshot>, replaces: Option<PackageId>) {
         self.change(|holdings| {
             holdings.snapshots.retain(|package, _| Some(*package) != replaces);

@@ -1,5 +1,5 @@
-//! A library's lists in its folder `.banyan`, in CBOR. They follow the rule of [`state_file`], but are read and written through
-//! the library's [`Store`]: other users may be able to put links into a shared folder.
+//! The state files in a library's folder `.banyan`, in CBOR. Damage is handled as in [`state_file`], but they are read
+//! and written through the library's [`Store`]: other users may be able to put links into a shared folder.
 
 use std::{path::Path, sync::Mutex};
 
@@ -10,7 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::root::DiskLibrary;
 use crate::library::error::LibraryError;
 
-/// Held while a file is set aside, so that a second reader does not set its successor aside.
+/// Held while a damaged file is set aside, so that a second reader does not set its replacement aside.
 static SETTING_ASIDE: Mutex<()> = Mutex::new(());
 
 /// One kind of list.

@@ -1,11 +1,11 @@
-//! The program that this node's user has chosen to run when something that was pushed or sent is in place.
+//! The on-arrival hook: runs a program of the user's, at least once, when something that was pushed or sent is in place.
 //!
-//! Its run is a *debt*. The debt is written into the library before the commit, and struck when the program has succeeded.
-//! Until then the program runs again at each start of the node and each repeat. A folder's *turn* keeps its commits
-//! and its runs apart, so no update changes files under the program.
+//! A pending run is called a *debt*. It is saved in the library before the commit, and removed when the program has
+//! succeeded. Until then the program runs again at each start of the node and each repeat of the transfer. A lock for
+//! each folder, its *turn*, serializes its commits and runs, so no update changes files under the program.
 //!
-//! A run may outlive a node that is killed. So its standard input is an empty *run file* with a lock, which the system
-//! holds as long as any process has that input. A turn begins only when the lock is free.
+//! A run may outlive a node that is killed. So its standard input is an empty *run file* with a file lock, which the
+//! system holds as long as any process has that input. A turn begins only when that lock is free.
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +48,7 @@ const DEBTS: Record = Record { path: ".banyan/owed", bytes_max: 64 * 1024 * 1024
 /// Maximum number of debts of a library. Beyond it, nothing more arrives.
 const DEBTS_MAX: usize = 4096;
 
-/// A run of the program that is owed. It counts only while its package is in its folder.
+/// A pending run of the program. It counts only while its package is in its folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Debt {
     folder: String,
@@ -59,7 +59,7 @@ pub(crate) struct Debt {
     label: String,
 }
 
-/// The turns of the folders that have a commit or a run, by their absolute paths.
+/// The locks of the folders that have a commit or a run, by their absolute paths.
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
 
@@ -98,7 +98,7 @@ impl Root {
         DEBTS.save(&self.library, &debts)
     }
 
-    /// Strikes the debt for `package` in `folder`, if there is one. Blocks.
+    /// Removes the debt for `package` in `folder`, if there is one. Blocks.
     pub(super) fn strike_debt(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
         let _alone = lock(&self.debts_lock);
         let (struck, left): (Vec<Debt>, Vec<Debt>) =
@@ -161,8 +161,8 @@ impl Receiver {
         root.save_debts(&debts)
     }
 
-    /// Runs the program if it is owed for the job's package in `folder`, and waits for it unless the job is cancelled.
-    /// Fails if the program does, although the package stays in place.
+    /// Runs the program if a run is pending for the job's package in `folder`, and waits for it unless the job is
+    /// cancelled. Fails if the program does, although the package stays in place.
     pub(super) async fn pay_for(
         self: &Arc<Self>,
         job: &Job,
@@ -192,7 +192,7 @@ impl Receiver {
         Err(LibraryError::ProgramFailed(job.with_remarks(text)))
     }
 
-    /// Runs the program for the debts that `root` has from before it was opened.
+    /// Runs the program for the runs that were pending when `root` was opened.
     pub(super) async fn pay_old_debts(self: Arc<Self>, root: Arc<Root>) {
         if self.on_arrival.is_none() || root.is_read_only() {
             return;
@@ -205,7 +205,7 @@ impl Receiver {
             let (receiver, at, top) = (Arc::clone(&self), Arc::clone(&root), folder.clone());
             let prepare = move || {
                 if at.package_in(&top) != Some(package) {
-                    // Its commit has not happened, and a download that goes on owes it anew.
+                    // Its commit has not happened. A download that resumes records the debt again.
                     return at.strike_debt(&top, package).map(|()| None);
                 }
                 receiver.make_up_delivery((&at, &top), &|| !receiver.cx.stop.is_cancelled()).map(Some)
@@ -219,7 +219,7 @@ impl Receiver {
         }
     }
 
-    /// Runs the program if it is owed for what is in `folder`, which has `file` in the inbox. The error says how it failed.
+    /// Runs the program if a run is pending for what is in `folder`, which has `file` in the inbox. The error says how it failed.
     async fn pay(&self, root: Arc<Root>, folder: String, file: Option<PathBuf>) -> Result<(), String> {
         let Some(program) = &self.on_arrival else { return Ok(()) };
         let at = Arc::clone(&root);
@@ -244,7 +244,7 @@ impl Receiver {
         ];
         let run_file = root.run_file(&debt.folder);
         let new_file = run_file.clone();
-        // A full disk must not keep the program from running, which may be what makes room.
+        // A full disk must not keep the program from running, since the program may be what frees space.
         let input = match self.cx.spawn_blocking(move || begin_run(&new_file)).await {
             Ok(Ok(file)) => file.into(),
             _ => Stdio::null(),

@@ -1,7 +1,8 @@
 //! The *inbox*: the folder in which this node's user wants single files that were sent, under their own names.
 //!
 //! The file stays in the library, so that a repeat costs nothing. The inbox gets a hard link to it, or a copy if it is on
-//! another disk or the file has a further name already. A file there is replaced only if the same sender has sent it, and it has not changed since.
+//! another disk or the file has another hard link already. A file there is replaced only if the same sender has sent it,
+//! and it has not changed since.
 
 use std::{
     fs::{self, File, Metadata},
@@ -61,7 +62,7 @@ struct Delivery {
 /// The result of a delivery.
 pub(crate) struct Delivered {
     pub(crate) place: PathBuf,
-    /// The new place of a changed file that had to make way.
+    /// The new path of a changed file that was kept as an old copy.
     pub(super) set_aside: Option<PathBuf>,
     /// Whether the inbox lacked the file.
     pub(crate) is_new: bool,
@@ -92,10 +93,10 @@ struct Sent<'a> {
     title: (String, String),
 }
 
-/// What a delivery calls: before it changes the inbox, and to ask whether it is still wanted.
+/// The callbacks of a delivery: one before it changes the inbox, and one to ask whether it is still wanted.
 type Hooks<'a> = (&'a dyn Fn() -> Result<(), LibraryError>, &'a dyn Fn() -> bool);
 
-/// The index in the manifest and the path in the store of the file of `mirror`, if that is one for the inbox: a single
+/// The index in the manifest and the path in the store of the file of `received`, if that is one for the inbox: a single
 /// file whose sender has named no folder.
 fn single_file(received: &ReceivedFolder) -> Option<(usize, String)> {
     if !received.site.inner.is_empty() || !received.receipt.attributes.as_ref().is_some_and(Attributes::is_single_file)
@@ -105,12 +106,13 @@ fn single_file(received: &ReceivedFolder) -> Option<(usize, String)> {
     (0..received.receipt.manifest.files().len()).find_map(|file| Some((file, received.place_of(file)?)))
 }
 
-/// Whether `mirror` is a file for the inbox, and has a further name there or wherever the user has moved it. Blocks.
+/// Whether `received` is a file for the inbox, and has a hard link there or wherever the user has moved it. Blocks.
 pub(super) fn has_other_names(root: &Root, received: &ReceivedFolder) -> bool {
     single_file(received).is_some_and(|(_, path)| is_shared(&root.path.join(path)))
 }
 
-/// Spares the next transfer from reading the received folder at `top`, whose file has just got a further name in the inbox. Blocks.
+/// Records the new ctime of the file at `top`, which has just been linked into the inbox, so that the next transfer need
+/// not read it. Blocks.
 pub(super) fn note_link_in_inbox(root: &Root, top: &str) {
     if let Some(received) = root.received(top)
         && has_other_names(root, &received)
@@ -143,7 +145,7 @@ impl Receiver {
         inbox.deliver(&sent, overwrite, hooks).map(Some)
     }
 
-    /// What [`Receiver::deliver`] would do once `mirror` is in place. `is_change` says that the library's file would
+    /// What [`Receiver::deliver`] would do once `received` is in place. `is_change` says that the library's file would
     /// change. Blocks.
     pub(super) fn forecast_delivery(
         &self,
@@ -234,7 +236,7 @@ impl Inbox {
 }
 
 impl<'a> Sent<'a> {
-    /// The file of `mirror`, if that is one for the inbox.
+    /// The file of `received`, if that is one for the inbox.
     fn of(root: &'a Arc<Root>, received: &'a ReceivedFolder) -> Option<Self> {
         let (file, path) = single_file(received)?;
         let title = received.receipt.title.clone()?;
@@ -298,7 +300,7 @@ impl<'a> Sent<'a> {
             fs::rename(&unfinished, &delivered.place)?;
             Ok(delivered)
         });
-        // It is still there after a failure, and after a rename onto another name of the same file.
+        // The temporary file remains after a failure, and after a rename onto another hard link to the same file.
         let _ = fs::remove_file(&unfinished);
         // Not every system can sync a folder. A repeat restores a name that was lost.
         let _ = File::open(inbox).and_then(|folder| folder.sync_all());

@@ -1,8 +1,8 @@
-//! Changes what is on this node's disks: fetches what its user asks for, and what peers push or send to it.
+//! The receiving side of the library: fetches what the node's user asks for, and what peers push or send to it.
 //!
-//! A job begins in `operations`, `pushed` or `received::duties`. It goes on in `package` for something that an author shares, and in `mirror`
-//! for something that was sent. Both fill a download with what is here already (`reuse`, `shifted`), have the rest
-//! [transferred](super::exchange), commit it, and then serve the `inbox` and the program for arrivals (`arrival`).
+//! A job begins in `operations`, `pushed` or `received::duties`. It continues in `package` for an author's package, and
+//! in `received` for a transfer. Both fill a download with what is here already (`reuse`, `shifted`), [fetch the
+//! rest](super::exchange), and commit it. Then they deliver to the `inbox`, and run the on-arrival program (`arrival`).
 
 mod arrival;
 mod inbox;
@@ -36,7 +36,7 @@ use super::{
     records::Records,
 };
 
-/// The owner of the jobs that change this node's folders, of its inbox, and of its program for arrivals.
+/// The owner of the jobs that change this node's folders, of its inbox, and of its on-arrival program.
 #[derive(Debug)]
 pub(crate) struct Receiver {
     cx: Arc<Context>,
@@ -44,7 +44,7 @@ pub(crate) struct Receiver {
     packages: Arc<Packages>,
     exchange: Arc<Exchange>,
     records: Arc<Records>,
-    /// To the task that carries out the duties.
+    /// The channel to the task that carries out the duties.
     report_requests: mpsc::Sender<ReportRequest>,
     accept: Accept,
     /// The program to run when something that was pushed is in place.

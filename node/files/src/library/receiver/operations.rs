@@ -137,7 +137,7 @@ impl Receiver {
             return Ok(());
         }
         let library = &root.library;
-        // Only the first release wrote no inventory. Without one, all installed files would count as the user's.
+        // Some stored installations have no inventory: see `legacy`. Without one, all installed files would count as the user's.
         library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
         let users = library.users_files(folder, job.kind == Kind::Remove).unwrap_or_default();
         // A failure must not stop the removal, which may be meant to make room on a full disk.

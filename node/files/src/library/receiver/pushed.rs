@@ -128,7 +128,7 @@ impl Receiver {
     }
 
     fn begin_pushed(self: &Arc<Self>, peer: PeerId, offer: &Offer) -> Result<Handling, String> {
-        // A node without a library looks like one with it while it sends something to all.
+        // A node without a library advertises a catalog while it sends something to all, so peers may push to it.
         if !self.packages.has_folders() {
             return Err(NO_LIBRARY.to_owned());
         }
@@ -138,7 +138,7 @@ impl Receiver {
         Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
         let subject = Subject::of_title(&offer.name, &offer.version);
         // A fetched copy falls through to a new job that verifies it, unless another job is already working on that title.
-        // A job on another sending of that name would replace the copy, and has to make way.
+        // A job on another transfer of that name would replace the copy, and has to make way.
         if let Ok((_, _, local)) = self.packages.find_local(offer.package)
             && local.intact_manifest().is_some()
             && subject.transfer().is_none()

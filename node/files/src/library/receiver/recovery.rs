@@ -1,4 +1,4 @@
-//! Takes up what was left unfinished in a shared folder: downloads, runs of the program for arrivals, and missing receipts.
+//! Resumes what was left unfinished in a shared folder: downloads, runs of the on-arrival program, and missing receipts.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Fills a download with pieces that are already on this machine. They may come from the version being replaced, from
-//! its `local/` folder, or from any other package. Each piece is verified like a piece from a peer.
+//! Local deduplication: fills a download with pieces that are already on this machine. They may come from the version
+//! being replaced, from its `local/` folder, or from any other package. Each piece is verified like a piece from a peer.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 

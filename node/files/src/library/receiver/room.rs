@@ -1,4 +1,4 @@
-//! Checks that a package fits on the disk before it is fetched. A transfer may make room; `mirror` decides on that.
+//! Checks that a package fits on the disk before it is fetched. A transfer may free space first; `received` decides on that.
 
 use std::sync::LazyLock;
 
@@ -26,7 +26,7 @@ pub(crate) fn check(
     if needed <= free { Ok(()) } else { refuse(root, manifest.id(), (needed, free), may_insist) }
 }
 
-/// Refuses `package` for lack of room, unless it was the last to be refused and the user `may_insist`.
+/// Refuses `package` for lack of space, unless it was the last to be refused and the user `may_insist`.
 pub(super) fn refuse(
     root: &Root,
     package: PackageId,
@@ -36,7 +36,7 @@ pub(super) fn refuse(
     if may_insist && lock(&root.too_large).replace(package) == Some(package) {
         return Ok(());
     }
-    // Rounded apart, so that the room never seems to suffice.
+    // Round in opposite directions, so that the space never seems to suffice.
     let (needed, free) = (needed.div_ceil(1_000_000), free / 1_000_000);
     let mut text = format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display());
     if let (attic, bytes @ 1_000_000..) = root.library.attic() {
@@ -51,7 +51,7 @@ fn needed_bytes(manifest: &Manifest, unchanged: &[usize]) -> u64 {
     files.map(|file| written_bytes(manifest, file)).sum()
 }
 
-/// The same for the file with the index `file`. Pieces of zeros stay holes, and are known by their hashes.
+/// The size of the pieces to write for the file with the index `file`. Pieces of zeros stay holes, and are known by their hashes.
 pub(super) fn written_bytes(manifest: &Manifest, file: usize) -> u64 {
     static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PIECE_BYTES as usize]);
     let mut written = 0;

@@ -75,7 +75,7 @@ impl Records {
         self.unmerged(&advertised);
     }
 
-    /// Whether the records are more than what the node had stored when it started.
+    /// Whether the records have been compared with the peers' since the node started, or there was no peer to ask.
     pub(crate) fn is_current(&self) -> bool {
         lock(&self.compared).has_caught_up || self.started.elapsed() > ALONE_AFTER
     }

@@ -1,4 +1,4 @@
-//! The file `transfers` in the data directory, and its [predecessor](legacy).
+//! The file `transfers` in the data directory, which stores the transfer records, and its [predecessor](legacy).
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 

@@ -1,5 +1,5 @@
-//! This node's copy of the [transfer records](banyan_library::Table): keeps it on the disk, and in step with
-//! the peers' copies (`exchange`).
+//! This node's replica of the [transfer records](banyan_library::Table): keeps it on the disk, and in sync with the peers
+//! (`exchange`).
 
 mod exchange;
 mod file;
@@ -26,7 +26,7 @@ pub(crate) struct Records {
     signer: Signer,
     files: Files,
     state: watch::Sender<Arc<State>>,
-    /// Held from reading `state` until its successor is saved.
+    /// Held from reading `state` until the new state is saved.
     changing: Mutex<()>,
     compared: Mutex<Compared>,
     started: Instant,

@@ -1,7 +1,7 @@
-//! Brings a package to other nodes: one of the library (`push`), or a file or folder where it lies, for `banyan send`.
+//! The sending side of the library: pushes one of its packages (`push`), or any file or folder for `banyan send`.
 //!
-//! An [`Order`] is hashed into a snapshot, which the [packages](super::packages) then hold. Its `push` offers that to the
-//! `nodes` that are meant, and they fetch it as any [transfer](super::exchange).
+//! An [`Order`] is hashed into a snapshot, which the [packages](super::packages) then hold. `push` offers that to the
+//! targeted `nodes`, and they fetch it through the [exchange](super::exchange), like any package.
 
 mod nodes;
 mod push;
@@ -53,7 +53,7 @@ const MEANT_MAX: usize = 4096;
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
-/// An order to send something: what, to whom, and how.
+/// The request of a `send` command: what to send, to whom, and how.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Order {
     /// What is sent.
@@ -63,7 +63,7 @@ pub struct Order {
     pub to: Vec<String>,
     /// The transfer fails if it has not ended after this time.
     pub timeout: Option<Duration>,
-    /// For this long, nodes that come on later are sent to as well.
+    /// For this long, nodes that come online later are sent to as well.
     pub keep_offering: Option<Duration>,
     /// The limit of what leaves this node, in bytes a second.
     pub rate: Option<u64>,
@@ -81,7 +81,7 @@ pub struct Order {
     #[serde(default)]
     #[serde(rename = "wishes")]
     pub options: TransferOptions,
-    /// Whether the receivers only tell what would change.
+    /// Whether the receivers only report what would change.
     #[serde(default)]
     pub dry_run: bool,
     /// The transfer is complete only if at least this many nodes have it.
@@ -98,7 +98,7 @@ pub struct Order {
 /// The state of the source when a transfer is prepared.
 #[derive(Debug)]
 enum Reading {
-    /// It is as the order lists it. Files that the node cannot open are asked for on the channel, if there is one.
+    /// It is as the order lists it. Files that the node cannot open are requested on the channel, if there is one.
     Listed(Option<mpsc::Sender<Errand>>),
     /// It cannot be listed now, and is kept on offer all the same.
     Missing,
@@ -112,9 +112,9 @@ pub(crate) struct Transfer {
     pub(crate) deadline: Option<Instant>,
     offered_until: Option<Instant>,
     pub(crate) expect: Option<usize>,
-    /// Whether the source is listed again for nodes that come on later.
+    /// Whether the source is listed again for nodes that come online later.
     is_relisted: bool,
-    /// Set if the transfer goes on after a restart.
+    /// Set if the transfer resumes after a restart.
     pub(crate) saved: Option<Arc<Saved>>,
     /// Whether it is a standing transfer, or the dry run of one.
     is_standing: bool,
@@ -153,7 +153,7 @@ pub(crate) struct Sender {
 #[derive(Debug, Default)]
 struct Transfers {
     running: BTreeMap<PackageId, Arc<Transfer>>,
-    /// The files of the saved transfers that have yet to go on.
+    /// The files of the saved transfers that have yet to be resumed.
     resumable: BTreeSet<PathBuf>,
 }
 
@@ -277,7 +277,7 @@ impl Sender {
         })
     }
 
-    /// Lets the next sending of the source of `sending` read all its files.
+    /// Drops the cached hashes of the source of `transfer`, so that the next transfer reads all its files.
     fn distrust_hashes(&self, transfer: &Transfer) {
         self.sent_hashes.forget(transfer.snapshot.listing());
     }
@@ -312,8 +312,9 @@ impl Sender {
             .await
     }
 
-    /// Registers a transfer and its job. An earlier sending of that name to the same nodes and place makes way. Any other
-    /// goes first, unless it is kept on offer. One that `is_resumed` is refused if a newer one has begun since the restart.
+    /// Registers a transfer and its job. It replaces an earlier transfer of that name to the same nodes and place. It
+    /// waits for any other of that name, unless that is kept on offer. One that `is_resumed` is refused if a newer one
+    /// has begun since the restart.
     async fn begin_transfer(&self, transfer: &Arc<Transfer>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
         let Snapshot { heading, manifest, .. } = &*transfer.snapshot;
         let title = heading.title();

@@ -1,4 +1,4 @@
-//! The nodes that a transfer may be meant for: those that are on, earlier receivers, and what each can hold.
+//! The candidate targets of a transfer: the nodes that are online, earlier receivers, and what each can store.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::{POLL_INTERVAL, Sender};
 use crate::library::{error::LibraryError, packages::now_s, port::Rows};
 
-/// A node that has just started gets this long to learn of a node that is meant.
+/// A node that has just started gets this long to discover a targeted node.
 const MEETING_TIME: Duration = Duration::from_secs(2);
 /// Timeout for a node to tell its platform.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,8 +57,8 @@ impl Sender {
         Ok(known)
     }
 
-    /// The [other nodes](Self::known_nodes), and this one if `audience` means it. `all` means it only in a transfer that
-    /// `is_standing`, and only if it would follow the record of that.
+    /// The [other nodes](Self::known_nodes), and this one if `audience` selects it. `all` selects it only in a transfer
+    /// that `is_standing`, and only if it would follow that transfer's record.
     pub(super) async fn candidates(&self, audience: &Audience, is_standing: bool) -> Result<Known, LibraryError> {
         let (me, mut known) = (self.cx.me, self.known_nodes().await?);
         let (names, availability) = self.own_entry().await?;
@@ -79,7 +79,7 @@ impl Sender {
 
     /// Lets a node that has just started wait briefly for a peer with a library.
     pub(crate) async fn meet_peers(&self) {
-        // Whether there is one is for the caller to find out.
+        // The caller finds out by itself whether there is such a peer.
         let _ = self.meet(&Audience::new(&["all".to_owned()]), false).await;
     }
 
@@ -126,7 +126,7 @@ impl Sender {
         }
     }
 
-    /// Fails if the records may lack receivers, so that a transfer cannot tell whether all that are meant have it.
+    /// Fails if the records may lack receivers, so that a transfer cannot tell whether all its targets have it.
     pub(super) async fn check_receivers(self: &Arc<Self>) -> Result<(), LibraryError> {
         let sender = Arc::clone(self);
         self.cx
@@ -139,7 +139,7 @@ impl Sender {
             .await
     }
 
-    /// The nodes that are off, with their labels: those that `choices` select, or all if there are no choices.
+    /// The nodes that are offline, with their labels: those that `choices` select, or all if there are no choices.
     pub(crate) async fn offline_nodes(
         &self,
         choices: &[String],

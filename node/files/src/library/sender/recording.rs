@@ -1,4 +1,4 @@
-//! What a sender writes into the transfer records: a standing transfer, who has missed an ordinary one, and who has taken any.
+//! What a sender writes into the transfer records: standing transfers, who has missed an ordinary one, and who has received any.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ impl Sender {
         let to: Vec<String> = order.to.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
         let is_update = self.records.state().table.standing_for(&location, &to).is_some();
         (order.declaration, order.options.version, order.options.record) = (None, 0, Vec::new());
-        // An offer lists its source again and again, and so has no one content.
+        // A transfer that is kept on offer lists its source repeatedly. It has no fixed content, and so cannot be standing.
         let is_implied = !order.standing;
         order.standing |= is_update && order.keep_offering.is_none();
         if order.dry_run || order.keep_offering.is_some() || !order.standing {
@@ -51,7 +51,7 @@ impl Sender {
         let is_source_in_place =
             self.receiver.source_in_place(&order.listing, location.into.as_deref()).await != Ok(None);
         self.check_source(&order.listing.source, &location)?;
-        // A node that comes later may have a folder of that name, and nobody is there to confirm it. Its files are kept.
+        // A node that comes later may have a folder of that name, and nobody is there to confirm `--adopt`. Its files are kept.
         order.options.adopt |= !order.options.overwrite && !order.options.exact;
         order.declaration = Some(Declaration { to, sender_label, is_source_in_place, is_implied });
         order.options.version = self.records.next_version();
@@ -76,7 +76,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Puts the signed record of a standing transfer into the options of `parcel`. Each receiver stores it with the files.
+    /// Puts the signed record of a standing transfer into the options of `snapshot`. Each receiver stores it with the files.
     pub(super) fn sign(&self, snapshot: &mut Snapshot, declaration: &Declaration) -> Result<(), LibraryError> {
         let Declaration { to, sender_label, is_source_in_place, .. } = declaration.clone();
         let standing = StandingTransfer {
@@ -97,7 +97,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Records that the nodes `missed_by` were offline while `holders` got `parcel`.
+    /// Records that the nodes `missed_by` were offline while `holders` got `snapshot`.
     pub(super) async fn note_missed(
         self: &Arc<Self>,
         snapshot: Arc<Snapshot>,
@@ -114,7 +114,7 @@ impl Sender {
                 missed_by,
                 holders: named,
                 description: description_of(&snapshot).id(),
-                // Nobody watches what happens on a node that returns weeks later.
+                // Drop the destructive permits: nobody watches what happens on a node that returns weeks later.
                 permits: Permits::new(snapshot.terms, &snapshot.options).cautious(),
             })
         };
@@ -125,7 +125,7 @@ impl Sender {
         }
     }
 
-    /// Records that `receivers` have taken something, unless the mesh knows that already.
+    /// Records that `receivers` have received something, unless the mesh knows that already.
     pub(super) async fn remember_receivers(self: &Arc<Self>, receivers: Vec<(PeerId, Names)>) {
         let (state, noted_s) = (self.records.state(), now_s());
         let known: BTreeMap<PeerId, &KnownReceiver> =

@@ -1,4 +1,4 @@
-//! A source that is kept on offer is listed again for each node that comes on, which so gets it as it is then.
+//! Lists a source that is kept on offer again for each node that comes online, so that the node gets its current content.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::library::{
 };
 
 impl Sender {
-    /// Registers, in place of `sending`, one of its source as that is now.
+    /// Replaces `transfer` by one with the current content of its source.
     pub(super) async fn relist(self: &Arc<Self>, transfer: &Transfer) -> Result<Arc<Transfer>, LibraryError> {
         let snapshot = Arc::clone(&transfer.snapshot);
         let list = move || {
@@ -22,7 +22,7 @@ impl Sender {
         self.replace(transfer, self.cx.blocking(list).await?).await
     }
 
-    /// Registers, in place of `sending`, one without the files that have changed or failed since they were hashed.
+    /// Replaces `transfer` by one without the files that have changed or failed since they were hashed.
     pub(super) async fn repack(self: &Arc<Self>, transfer: &Transfer) -> Result<Arc<Transfer>, LibraryError> {
         let snapshot = Arc::clone(&transfer.snapshot);
         self.replace(transfer, self.cx.blocking(move || Ok(snapshot.remainder())).await?).await

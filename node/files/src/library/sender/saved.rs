@@ -1,4 +1,4 @@
-//! Transfers that nobody waits for are *saved* in the data directory, and go on after a restart of the node.
+//! Transfers that no command waits for are *saved* in the data directory, and resume after a restart of the node.
 //!
 //! Each has two files, named by a hash of its name: the order, and the nodes that have it by now.
 
@@ -24,9 +24,9 @@ const FOLDER: &str = "sendings";
 const DONE: &str = "done";
 /// Size limit of either file; enough for the largest order.
 const FILE_BYTES_MAX: u64 = 257 * 1024 * 1024;
-/// A transfer without `keep_offering` does not go on if it is older than this. Receivers keep its pieces as long.
+/// A transfer without `keep_offering` does not resume if it is older than this. Receivers keep its pieces as long.
 const AGE_MAX: Duration = Duration::from_hours(24);
-/// After a restart, the nodes that were on get this long to turn up.
+/// After a restart, the nodes that were online get this long to reappear.
 const RETURN_TIME: Duration = Duration::from_secs(60);
 
 /// The content of a transfer's first file.
@@ -35,7 +35,7 @@ pub(crate) struct SavedOrder {
     pub(crate) order: Order,
     /// The Unix time in seconds from which the order's times count.
     pub(super) begun_s: u64,
-    /// The nodes that were meant and on.
+    /// The targets that were online.
     pub(super) awaited: Vec<PeerId>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Saved {
 }
 
 impl SavedOrder {
-    /// The order with the times that are left at the Unix time `now_s`. `None` if one of them is up.
+    /// The order with the time that remains of its limits at the Unix time `now_s`. `None` if one of them has expired.
     fn remainder(self, now_s: u64) -> Option<Order> {
         let age = Duration::from_secs(now_s.saturating_sub(self.begun_s));
         let left = |time: Option<Duration>| time.map_or(Some(None), |time| time.checked_sub(age).map(Some));
@@ -110,7 +110,7 @@ impl Transfer {
 }
 
 impl Sender {
-    /// Saves which nodes have `sending`, if it is saved and that is news.
+    /// Saves which nodes have `transfer`, if it is a saved one and they have changed.
     pub(super) async fn save_done(&self, transfer: &Transfer, done: BTreeSet<PeerId>) {
         let Some(saved) = transfer.saved.as_ref().filter(|saved| *lock(&saved.done) != done) else { return };
         lock(&saved.done).clone_from(&done);
@@ -128,7 +128,7 @@ impl Sender {
         }
     }
 
-    /// Lets the saved transfers go on. Blocks briefly.
+    /// Resumes the saved transfers. Blocks briefly.
     pub(crate) fn resume_transfers(self: &Arc<Self>) {
         let entries = self.cx.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
         let files = entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_none());
@@ -144,7 +144,7 @@ impl Sender {
                         // It waits for the next start, unless a newer transfer replaces it.
                         return;
                     }
-                    // A newer sending of that name may have taken over the files.
+                    // A newer transfer of that name may have taken over the files.
                     let is_ours = lock(&sender.transfers).resumable.remove(&saved.file);
                     sender.forget(is_ours.then_some(saved)).await;
                 }
@@ -173,11 +173,11 @@ impl Sender {
         order.order.options.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
         let mut order = order.remainder(now_s()).ok_or(late)?;
         let relist = move || {
-            // Only a kept offer follows its source. Any other transfer is what the user has seen listed.
+            // Only a transfer that is kept on offer is listed again. Any other sends what the user has seen listed.
             if order.keep_offering.is_some() {
                 match order.listing.again(&order.options.excludes) {
                     Ok(listing) => order.listing = listing,
-                    // Its disk may be mounted later. That is a problem only once a node is due.
+                    // Its disk may be mounted later. That is a problem only once a node needs the transfer.
                     Err(error) => {
                         logging::info!(%error, "an offer waits for its source");
                         return Ok((order, Reading::Missing));

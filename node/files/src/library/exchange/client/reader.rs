@@ -158,7 +158,7 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
     async fn tell(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>, event: SourceEvent) {
         // Any other failure means that the job has ended.
         if let Err(mpsc::error::TrySendError::Full(event)) = events.try_send((self.peer, event)) {
-            // This stream drives its connection. An empty read says that it pauses, so that other streams go on.
+            // This stream drives its connection. An empty read announces a pause, so that other streams can continue.
             let _ = self.stream.read(&mut []).await;
             let _ = events.send(event).await;
         }
@@ -210,7 +210,7 @@ impl Assembly {
         &mut self.open[self.filled - start..end]
     }
 
-    /// Notes that `count` bytes of the [room](Self::room) were filled.
+    /// Notes that `count` bytes of the segment's [unfilled part](Self::room) were filled.
     fn advance(&mut self, count: usize) {
         let start = self.open_at();
         self.filled += count;

@@ -63,7 +63,7 @@ impl Table {
     }
 
     pub(crate) fn query(&mut self, query: OpenQuery, out: &mut Vec<u8>) {
-        // A silent peer must not let the queries pile up that their callers have given up.
+        // Drop the queries whose callers have given up, or they would pile up for a silent peer.
         self.queries.retain(|_, (query, _)| !query.answer.is_closed());
         let id = self.id();
         Ask::Query(id, query.what).put(out);

@@ -24,12 +24,12 @@ use crate::library::exchange::Exchange;
 
 /// Maximum number of packages that one peer may follow or push at a time.
 const FOLLOWS_MAX: usize = 256;
-/// The interval between notifications of new pieces to the followers of a download.
+/// The interval between notifications of new pieces to the peers that follow a download.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
-/// The least time between two notifications. The pieces of many small files are told together.
+/// The least time between two notifications, so that the pieces of many small files are announced together.
 const NOTIFY_PAUSE: Duration = Duration::from_millis(4);
 
-/// A package that a peer pushes to this node, as the part of the library that receives it sees it.
+/// The server's handle on a push that a peer makes to this node. The library's receiver implements it.
 pub(crate) trait PushReceiver: Send {
     /// The peer allows the package to be installed.
     fn install(&mut self);

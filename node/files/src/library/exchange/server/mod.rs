@@ -32,9 +32,9 @@ const ANSWERS_MAX: usize = 16;
 /// Capacity of the queue of a peer's requests for pieces, and of their cancellations.
 const ASKS_MAX: usize = 4096;
 
-/// The rest of the library, as far as peers address it.
+/// The interface by which the server passes queries and pushes to the rest of the library.
 pub(crate) trait Handler: Send + Sync {
-    /// The answer to a query of `peer`. `None` if this node does not know it, or may not tell.
+    /// The answer to a query of `peer`. `None` if this node does not know it, or may not disclose it.
     fn answer(&self, peer: PeerId, query: Query) -> BoxFuture<'_, Option<Vec<u8>>>;
     /// Accepts or refuses a package that `peer` pushes.
     fn receive(&self, peer: PeerId, offer: Offer) -> Box<dyn PushReceiver>;

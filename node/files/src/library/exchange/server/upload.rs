@@ -177,7 +177,7 @@ impl Upload {
             return self.ready.take();
         }
         let Some(Output::Block { request, piece, .. }) = &self.waiting else { return std::future::pending().await };
-        // A piece is closed or complete before its sender is dropped, so an error ends the wait too.
+        // A piece is abandoned or complete before its channel is dropped, so an error ends the wait too.
         let _ = self.passing.get_mut(&(*request, *piece))?.changed().await;
         None
     }

@@ -1,4 +1,5 @@
-//! Tracks the changed folders of a root, and schedules their scans. No IO, and time is an argument.
+//! Debouncing of file system events: tracks the changed folders of a root, and schedules their scans. No IO, and time is
+//! an argument.
 
 use std::{
     collections::BTreeMap,

@@ -45,8 +45,8 @@ impl Root {
         }
     }
 
-    /// Whether a version that recorded no home has put `package` into `folder`. The record of the package's sources
-    /// tells. Without one, the folder must have the name that the package would have been given.
+    /// For a folder whose original name is not on record: whether this library has put `package` into `folder`. The record of the
+    /// package's sources tells. Without one, the folder must have the name that the package would have been given.
     fn was_fetched_into(&self, folder: &str, package: PackageId) -> Result<bool, TransactionError> {
         let recorded = self.folders_with_sources(package);
         if !recorded.is_empty() {
@@ -59,7 +59,7 @@ impl Root {
         Ok(folder == plain || (is_named_after(folder, &plain) && name_in(&plain).is_some_and(|other| other != name)))
     }
 
-    /// Records the home of a fetched folder that has none. After a failure the next scan tries again. Blocks.
+    /// Records the name (*home*) of a fetched folder that has none on record. After a failure the next scan tries again. Blocks.
     pub(super) fn record_home(&self, folder: &str) {
         if matches!(self.library.whereabouts(folder), Ok(Some(Whereabouts::Unrecorded)))
             && let Err(error) = self.library.record_home(folder)

@@ -39,7 +39,7 @@ pub(crate) enum Content {
     /// the files that differ from the receipt.
     Copy(Arc<Receipt>, Arc<Audit>),
     /// Sent: plain files, whose record lies outside of the folder. The audit lists those that differ from the record, and
-    /// as `edited` those that a later sending of a part has replaced or removed.
+    /// as `edited` those that a later transfer of a part has replaced or removed.
     Sent(Arc<ReceivedFolder>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
@@ -100,7 +100,7 @@ impl Local {
         Entry { package: self.package(), title: self.title.clone(), bytes, files, holding }
     }
 
-    /// Whether it differs from its manifest only by later transfers of parts. It is as it should be, but cannot be passed on.
+    /// Whether it differs from its manifest only by later transfers of its parts. It is then not damaged, but cannot be served.
     pub(in crate::library::packages) fn has_only_newer_parts(&self) -> bool {
         matches!(&self.content, Content::Sent(_, audit) if !audit.is_intact() && !audit.is_damaged())
     }

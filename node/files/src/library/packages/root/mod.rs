@@ -103,7 +103,7 @@ pub(crate) struct Root {
     sources: Mutex<BTreeMap<String, Sources>>,
     /// Held while the record of downloads or of removals is rewritten.
     purposes_lock: Mutex<()>,
-    /// Held while the record of debts is rewritten.
+    /// Held while the list of pending on-arrival runs is rewritten.
     pub(crate) debts_lock: Mutex<()>,
     /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
     pub(super) scanning: AtomicBool,

@@ -95,7 +95,7 @@ impl Root {
         outer.part(place).map(Arc::new)
     }
 
-    /// The record for `folder`, if an older version has put a transfer there as a package. Blocks.
+    /// The record for `folder`, if it is a transfer that is stored as a package: see `legacy`. Blocks.
     fn former_received(&self, folder: &str) -> Option<Arc<ReceivedFolder>> {
         let package = self.library.owned(folder).ok()??;
         let receipt = self.known_receipt(folder, package).ok()??;
@@ -120,7 +120,7 @@ impl Root {
         }
     }
 
-    /// Lists `mirror`. It is compared with the disk unless it `is_whole`. Blocks.
+    /// Lists `received`. It is compared with the disk unless it `is_whole`. Blocks.
     pub(crate) fn set_received(&self, received: Arc<ReceivedFolder>, is_whole: bool) -> Option<Local> {
         let top = received.site.top.clone();
         lock(&self.received_folders).insert(top.clone(), Arc::clone(&received));
@@ -145,7 +145,7 @@ impl Root {
         lock(&self.remarks).remove(top);
     }
 
-    /// Compares `mirror` with the disk. What differs within an inner received folder is on the record of that one. Blocks.
+    /// Compares `received` with the disk. What differs within an inner received folder is on the record of that one. Blocks.
     pub(super) fn read_received(&self, received: Arc<ReceivedFolder>) -> Result<Local, TransactionError> {
         let mut audit = self.library.audit_received(&received)?;
         if audit.is_damaged() {
@@ -179,7 +179,7 @@ impl Root {
     }
 }
 
-/// The tops of the `mirrors` that begin with `prefix`.
+/// The tops of the `received_folders` that begin with `prefix`.
 fn tops_below(received_folders: &BTreeMap<String, Arc<ReceivedFolder>>, prefix: &str) -> Vec<String> {
     let from_there = received_folders.range(prefix.to_owned()..).map(|(top, _)| top);
     from_there.take_while(|top| top.starts_with(prefix)).cloned().collect()

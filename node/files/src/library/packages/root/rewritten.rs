@@ -1,7 +1,7 @@
 //! Keeps a package fetchable while a program runs in its author's folder, and keeps rewriting small files there.
 //!
-//! A scan keeps copies of such files in memory, and peers get those. The listing then stays valid, and need not change under
-//! the downloads that have begun with it.
+//! A scan keeps copies of such files in memory, and peers get those. The manifest then stays valid, and need not change
+//! during the downloads that have begun with it.
 
 use std::{
     cmp::Reverse,
@@ -28,10 +28,10 @@ const RECENT_NS: i128 = 600_000_000_000;
 const FILES_MAX: usize = 64;
 /// Maximum size of all copies in one root.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// A listing is in use for this long after a peer has read of it.
+/// A manifest counts as in use for this long after a peer has read one of its files.
 const IN_USE: Duration = Duration::from_secs(10);
 
-/// The copies for one listing of a package.
+/// The copies for one manifest of a package.
 #[derive(Debug, Default)]
 pub(crate) struct Rewritten {
     /// The content of each file, by its index in the manifest.
@@ -47,7 +47,7 @@ impl Rewritten {
     }
 
     /// Whether the `listed` manifest stays on offer for now, although a scan has `found` another. It must still be
-    /// servable, and either be in use, or be outdated again before a download of the other could end.
+    /// servable. It must also be in use, or the other must be likely to change again before a download of it could end.
     pub(super) fn holds_back(&self, listed: &Manifest, found: &Manifest, due: ScanReason) -> bool {
         let mut files = listed.files().iter().enumerate();
         let is_servable = files.all(|(at, file)| self.copies.contains_key(&at) || found.file(&file.path) == Some(file));

@@ -1,4 +1,4 @@
-//! Hashes the files of a transfer on several threads, and remembers the hashes for a repeat.
+//! Hashes the files of a transfer on several threads, and caches the hashes for a repeat.
 
 use std::{
     cmp::Reverse,
@@ -62,7 +62,7 @@ impl SentHashes {
         self.data_dir.as_deref().map(|dir| remembered::file_of(dir, listing.source_id()))
     }
 
-    /// Forgets the hashes of the source of `listing`, of which one has turned out wrong. Blocks briefly.
+    /// Forgets the cached hashes of the source of `listing`, because one of them has turned out wrong. Blocks briefly.
     pub(crate) fn forget(&self, listing: &Listing) {
         lock(&self.recent).retain(|(path, _)| *path != listing.source);
         if let Some(file) = self.file_of(listing) {
@@ -82,7 +82,7 @@ impl SentHashes {
                 return Some(Err(unread.clone()));
             }
             let (stamp, hashes) = known.as_ref()?.get(&listed[index].path)?;
-            // Without a command, a file that the node cannot read is to be reported now.
+            // If the `send` command cannot read for the node, a file that the node cannot open must be reported now.
             let is_valid = *stamp == listed[index].stamp && (files.command.is_some() || files.open(index).is_ok());
             is_valid.then(|| Ok(hashes.clone()))
         };

@@ -1,6 +1,7 @@
 //! The *listing* of a file or folder that is to be sent: its names, and what identifies each file's content.
 //!
-//! The command makes the listing with its user's rights. The node, which may run as another user, reads by it.
+//! The `send` command makes the listing with its user's permissions. The node, which may run as another user, reads the
+//! listed files.
 
 use std::{
     fs::{File, Metadata},
@@ -102,7 +103,7 @@ impl From<Stamp> for StampFields {
     }
 }
 
-/// Why a listed file was not read.
+/// Why a listed file could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unread {
     /// The file is not as it was listed.
@@ -159,7 +160,7 @@ impl From<io::Error> for Unread {
 }
 
 impl Listing {
-    /// Whether only receivers that carry out link lists can hold what is listed.
+    /// Whether the listing needs receivers that support link lists.
     pub const fn has_links(&self) -> bool {
         !self.links.0.is_empty()
     }

@@ -1,4 +1,4 @@
-//! A *snapshot*: something that this node sends, as a package whose files are read where they lie.
+//! A *snapshot*: the hashed source of a transfer. It is served as a package whose files are read from their original paths.
 
 mod hashing;
 mod listing;
@@ -38,7 +38,7 @@ pub use self::{
 };
 use crate::library::error::LibraryError;
 
-/// A request to the command, to read for the node.
+/// A request to the `send` command to read part of a file that the node cannot open.
 #[derive(Debug)]
 pub struct Errand {
     /// The file's index in the listing.
@@ -55,7 +55,7 @@ pub struct Errand {
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
     pub(crate) listing: Listing,
-    /// `None` if the command does not stay.
+    /// The channel to the `send` command. `None` if that has detached.
     pub(crate) command: Option<mpsc::Sender<Errand>>,
     /// The files that could not be read during an earlier attempt, by index.
     pub(crate) left_out: BTreeMap<usize, Unread>,
@@ -69,7 +69,7 @@ pub(crate) enum ReadFault {
     OfTransfer(LibraryError),
 }
 
-/// How something is sent.
+/// The settings with which a snapshot is sent.
 #[derive(Debug, Clone)]
 pub(crate) struct Manner {
     pub(crate) sender: Sender,
@@ -101,10 +101,10 @@ pub(crate) struct Snapshot {
     pub(crate) options: TransferOptions,
     /// The paths from the source that are not sent, each with the reason.
     pub(crate) skipped: Vec<(String, String)>,
-    /// Whether it only [stands in](Self::stand_in) for a source that is missing.
+    /// Whether it is only a [placeholder](Self::stand_in) for a source that is missing.
     pub(crate) is_stand_in: bool,
     manner: Manner,
-    /// The paths and contents of the files that lie on no disk: the version file, and the link list.
+    /// The paths and contents of the generated files, which are on no disk: the version file and the link list.
     made: Vec<(&'static str, Bytes)>,
     files: Files,
     /// For each file of the manifest, its index in the listing. `None` for those in `made`, and for empty folders.
@@ -255,7 +255,7 @@ impl Snapshot {
         })
     }
 
-    /// A snapshot that holds the place of an offer until its source can be listed again. It has no file, and is in no catalog.
+    /// A placeholder that keeps a transfer on offer until its source can be listed again. It has no file, and is in no catalog.
     pub(crate) fn stand_in(listing: Listing, manner: Manner) -> Result<Self, LibraryError> {
         let unlisted = Manner { is_for_all: false, ..manner.clone() };
         let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &SentHashes::default(), &|| true)?;
@@ -300,7 +300,7 @@ impl Snapshot {
         &self.files.listing
     }
 
-    /// Whether only receivers that carry out link lists can hold the snapshot.
+    /// Whether the snapshot needs receivers that support link lists.
     pub(crate) const fn has_links(&self) -> bool {
         self.files.listing.has_links()
     }

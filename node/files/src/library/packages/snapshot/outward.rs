@@ -1,5 +1,5 @@
-//! *Outward links*: symbolic links that resolve at the source by way of something that is not sent, because it is
-//! outside of the source or excluded. Only a receiver can tell whether they resolve there.
+//! *Outward links*: symbolic links that resolve at the source through something that is not sent, because it is outside
+//! of the source or excluded. Only a receiver can tell whether they resolve there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The hashes of large files that were sent, kept in the data directory. A repeat after a restart then reads only what has changed.
+//! A persistent cache of the hashes of large files that were sent. A repeat after a restart then reads only what has changed.
 
 use std::{
     collections::HashMap,

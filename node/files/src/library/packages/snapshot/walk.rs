@@ -1,4 +1,4 @@
-//! Makes the [`Listing`] of a file or folder.
+//! Walks a file or folder to make its [`Listing`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -237,7 +237,7 @@ impl Walk<'_> {
     fn file(&mut self, path: String, own: String, metadata: &Metadata, is_plain: bool) {
         let mut identity = identity(metadata);
         if self.mapped.contains(&identity.inode) {
-            // No hash that is made now may be taken for that of a later content.
+            // Invalidate the stamp, so that a hash that is made now is never reused for later content.
             identity.changed_ns = now_ns() as i64;
         }
         if !self.keeps_inodes {

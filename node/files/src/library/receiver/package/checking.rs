@@ -38,7 +38,7 @@ impl Receiver {
         let here = self.packages.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
         // A transfer can be installed only while it lies here as a package: see `legacy`.
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
-        // To fetch the same whole again would take its newer parts back, which only a sender may do.
+        // Fetching the whole folder again would undo later transfers of its parts, which only a sender may do.
         let is_users_request = job.pushed.is_none() && job.options.get().is_none();
         if is_users_request
             && !install
@@ -135,7 +135,7 @@ fn audit_installed(
 ) -> Result<Option<Audit>, LibraryError> {
     let is_whole = root.packages().get(folder).is_some_and(|local| local.intact_manifest().is_some());
     if is_whole && root.library.installed(folder)? == Some(job.package) {
-        // Only the first release wrote no inventory, so rebuild a missing one with that release's unpacker.
+        // Rebuild a missing inventory with the unpacker that made such installations: see `legacy`.
         root.library.take_inventory(folder, (&Archives::ALL, Limits::default()), &job.cancel)?;
     }
     Ok(root.library.audit_installed(folder, depth, now_ns(), progress)?)
@@ -200,7 +200,7 @@ fn verify_with_parts(
     Ok((!clauses.is_empty()).then(|| clauses.join("; ")))
 }
 
-/// Rereads the files of `mirror`, and describes those that differ. Blocks.
+/// Rereads the files of `received`, and describes those that differ. Blocks.
 fn verify_received(
     root: &Root,
     received: &ReceivedFolder,

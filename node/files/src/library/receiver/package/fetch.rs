@@ -1,5 +1,5 @@
-//! The steps of a job that fetches a package: gets the manifest, opens the download, runs the [transfer](crate::library::exchange), and
-//! puts the package in place.
+//! The steps of a job that fetches a package: gets the manifest, opens the download, [fetches the
+//! pieces](crate::library::exchange), and puts the package in place.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -36,7 +36,7 @@ impl Receiver {
         }
         let mut titles = self.packages.titles();
         titles.retain(|(_, title)| title.name == name);
-        // Several places may hold a sending of that name.
+        // Several places may hold a transfer of that name.
         let is_confirmed = titles
             .iter()
             .flat_map(|(_, title)| &title.versions)

@@ -1,4 +1,4 @@
-//! The queries between a sender and its receivers beyond those of a push, such as for the sender's options.
+//! The queries about transfers beyond those of a push, such as for the sender's options: asks and answers them.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::library::{
     receiver::Receiver,
 };
 
-/// Delay before peers are asked again for the attributes of a resumed sending.
+/// Delay before peers are asked again for the attributes of a resumed transfer.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Receiver {
@@ -49,8 +49,8 @@ impl Receiver {
         Ok(attributes)
     }
 
-    /// Adds to the `attributes` of the transfer `package` the options of `sender`, if that has any. `None` if it does not
-    /// tell them, or has begun another transfer meanwhile.
+    /// Fetches the options of `sender`, if it has any, and adds them to the `attributes` of the transfer `package`.
+    /// `None` if it does not send them, or has begun another transfer meanwhile.
     pub(in crate::library::receiver) async fn with_options(
         self: &Arc<Self>,
         sender: PeerId,
@@ -141,7 +141,7 @@ impl Receiver {
     }
 }
 
-/// The options of `mirror`, as they are passed on.
+/// The options of `received`, as they are passed on.
 fn told_options(received: &ReceivedFolder) -> TransferOptions {
     let mut options = TransferOptions { begun_ms: Some(received.begun_ms), ..received.options.clone() };
     if received.all_made().link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
@@ -150,11 +150,11 @@ fn told_options(received: &ReceivedFolder) -> TransferOptions {
     options.told(now_ms())
 }
 
-/// Whether the sender of what `mirror` holds has meant `peer` too, and the record has all that `peer` needs.
+/// Whether the transfer in `received` has targeted `peer` too, and the record has all that `peer` needs.
 fn may_pass_on(received: &ReceivedFolder, peer: &PeerId) -> bool {
     let is_for_all = received.receipt.attributes.as_ref().is_some_and(Attributes::is_for_all);
-    // Without the patterns, a peer would remove what the sender has left out. After this clock was set back, the
-    // sending would pass for the newest.
+    // Without the exclude patterns, a peer would remove what the sender has left out. A start time in the future, after
+    // this clock was set back, would make the transfer seem the newest.
     (is_for_all || received.options.meant.contains(peer))
         && !received.options.name.is_empty()
         && received.begun_ms <= now_ms()

@@ -1,6 +1,6 @@
-//! Lets a machine that was off *catch up*: asks its peers which transfers were meant for it, and fetches the newest from them.
+//! Catch-up after an absence: asks the peers which transfers have targeted this node, and fetches the newest from them.
 //!
-//! A node does that by itself for the folders that it has, and only from peers whose own transfers it would take.
+//! A node does that automatically for the folders that it has, and only from peers whose own transfers it would accept.
 
 use std::{
     cmp::Reverse,
@@ -36,12 +36,12 @@ const HOLDERS_MAX: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of transfers that are caught up with at a time: half of the jobs that may run.
 const TRANSFERS_MAX: usize = 32;
-/// The interval at which new peers are asked. A sender that still offers something comes first.
+/// The interval at which new peers are asked. The delay lets a sender that still offers something come first.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 /// A machine has slept if an interval takes this long. A sender gives a target up after the same time.
 const SLEPT_MS: i64 = 20_000;
 
-/// A transfer that peers have told of.
+/// A transfer that peers have reported.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     summary: Summary,
@@ -67,13 +67,13 @@ pub(crate) struct Transfers {
 impl Candidate {
     fn is_newer_than(&self, received: &ReceivedFolder) -> bool {
         let terms = received.receipt.attributes.as_ref().and_then(Attributes::terms);
-        // The age and the senders' clocks must agree, so that no single wrong clock takes a folder back.
+        // The age and the senders' clocks must agree, so that no single wrong clock reverts a folder to an older transfer.
         if let (Some(sent_ms), Some(here_ms)) = (self.summary.sent_ms, received.options.sent_ms)
             && sent_ms < here_ms
         {
             return false;
         }
-        // A time that has not come yet says nothing: the clock was set back.
+        // Ignore a time in the future: the clock was set back.
         received.receipt.manifest.id() != self.summary.package
             && terms.is_none_or(|terms| terms.serial != self.summary.serial)
             && (self.begun_ms > received.begun_ms || received.begun_ms > now_ms())
@@ -148,9 +148,10 @@ impl Receiver {
             asked.extend(peers.iter().copied());
             let candidates = self.candidates(&peers).await;
             let updates = self.compare(candidates).await.updates;
-            // A part that came first would make its older whole fail.
+            // If a part came first, the older transfer of the whole folder would fail.
             for update in updates.into_iter().take(TRANSFERS_MAX).rev() {
-                // Without a holder the job fails, which tells that the folder is behind. A later peer may still have it.
+                // Without a holder the job fails, which shows the user that the folder is outdated. A later peer may
+                // still have it.
                 if tried.insert((update.summary.package, update.summary.into.clone(), update.holders.is_empty())) {
                     self.catch_up_unasked(update).await;
                 }
@@ -216,7 +217,7 @@ impl Receiver {
         };
         let (receiver, view) = (Arc::clone(self), last.view());
         self.cx.spawn(async move {
-            // A part that came first would make its older whole fail, so one job follows the other.
+            // If a part came first, the older transfer of the whole folder would fail. So the jobs run in order.
             for (job, candidate) in jobs {
                 let result = match candidate {
                     Some(candidate) => receiver.fetch_missed(&job, candidate).await,
@@ -268,7 +269,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Carries out the `job` for `candidate`, with the options that one of its holders tells.
+    /// Carries out the `job` for `candidate`, with the options from one of its holders.
     async fn fetch_missed(self: &Arc<Self>, job: &Arc<Job>, candidate: Candidate) -> Result<(), LibraryError> {
         self.wait_for_turn(job).await?;
         // Another job may have brought it meanwhile.
@@ -292,8 +293,8 @@ impl Receiver {
             }
         };
         drop(answers);
-        // A peer passes on neither what the sender has allowed, nor another place than it has told of.
-        // Nor is this a standing transfer, whose description would have been checked.
+        // The peer is not the sender, so ignore any permissions in its options, and any other destination than its
+        // summary has named. Ignore the record too: the description of a standing transfer would have to be verified.
         let allowed =
             TransferOptions { link_list: told.link_list.clone(), record: Vec::new(), version: 0, ..told.lasting() };
         job.options.get_or_init(|| TransferOptions { name, into, begun_ms: Some(begun_ms), ..allowed });

@@ -1,4 +1,5 @@
-//! The end of receiving a transfer: commits the update, serves the inbox and the program for arrivals, and notes the outcome.
+//! The last phase of receiving a transfer: commits the update, delivers to the inbox, runs the on-arrival program, and
+//! records the outcome.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -33,7 +34,7 @@ pub(super) const WHAT_MAKES_WAY: &str = "what was changed there, or in the way,"
 /// The end of a commit.
 enum Committed {
     All(Destination),
-    /// A part, or nothing if the received folder has changed during the download.
+    /// Only an instalment was committed, or nothing if the received folder has changed during the download.
     Less(Sequel),
 }
 
@@ -48,7 +49,7 @@ pub(super) fn plan(
     match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
         Ok(mut update) => {
             update.check_links(&text_of(to.root.path.as_os_str()).unwrap_or_default(), &hop_on_disk);
-            // A revision that no node can hold must not take the place of the one in effect.
+            // A revision that no node can store must not replace the one in effect.
             if !coming.options().record.is_empty()
                 && let Some(text) =
                     update.dead_links().after("these links would lead nowhere; send it with --copy-unsafe-links:")
@@ -106,7 +107,7 @@ impl Receiver {
         let (receiver, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let touch_up = move |root: &Root| {
             let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();
-            // Another transfer may have had its turn meanwhile.
+            // Another transfer may have been committed meanwhile.
             let again = at.chosen_again(&receiver.packages.writable_roots()?, &known)?;
             let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
             let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
@@ -241,7 +242,7 @@ impl Receiver {
         coming
     }
 
-    /// Records that the program for arrivals is owed for `coming`, if that was pushed or is caught up with. Blocks.
+    /// Records a pending run of the on-arrival program for `coming`, if that was pushed or is caught up with. Blocks.
     fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
         // A job that has resumed after a restart has only the options that were saved.
         let is_missed = job.options.get().is_some() || (!coming.options().name.is_empty() && !to.has_had(coming));
@@ -252,7 +253,7 @@ impl Receiver {
         }
     }
 
-    /// Tells of the update, puts a single file into the inbox, and runs the program for arrivals if that is owed.
+    /// Reports the update, puts a single file into the inbox, and runs the on-arrival program if a run is pending.
     async fn conclude(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -271,7 +272,7 @@ impl Receiver {
         let (receiver, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let deliver = move || {
             if let Some(text) = shortfall {
-                // The program must not run on a part. The transfer that completes the folder owes it anew.
+                // The program must not run on an incomplete folder. The transfer that completes it records the run again.
                 at.root.strike_debt(&at.site.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
             }

@@ -43,10 +43,10 @@ use crate::library::{
     packages::{Content, Partial, Paused, Purpose, now_ms},
 };
 
-/// A transfer, as far as it is known before its pieces arrive.
+/// An incoming transfer, as far as it is known before its pieces arrive.
 #[derive(Debug, Clone)]
 struct Coming {
-    /// It has a title and attributes.
+    /// Its title and its attributes are always set.
     receipt: Receipt,
     sender: Sender,
     /// The peer that has pushed the transfer, also before a restart.
@@ -61,7 +61,7 @@ struct Fetched {
     unfetched: Unfetched,
 }
 
-/// The progress of a transfer, which its steps on blocking threads take turns with.
+/// The progress of a transfer, shared by its steps on blocking threads.
 type SharedProgress = Arc<Mutex<Progress>>;
 
 impl Coming {
@@ -73,14 +73,14 @@ impl Coming {
         self.receipt.attributes.as_ref().expect("it was made with attributes")
     }
 
-    /// Whether `other` is of a transfer that began after this one. A time that has not come yet says nothing: the clock was set back.
+    /// Whether `other` holds a transfer that began after this one. A time in the future is ignored: the clock was set back.
     fn is_older_than(&self, other: &ReceivedFolder) -> bool {
         let terms = other.receipt.attributes.as_ref().and_then(Attributes::terms);
         let is_same_command =
             terms.zip(self.attributes().terms()).is_some_and(|(one, other)| one.serial == other.serial);
         let options = self.options();
-        // All nodes must end with the same standing transfer, so the order of the records counts. Only its sender's push is
-        // compared by age with an ordinary transfer, which that sender could not know of.
+        // All nodes must end with the same standing transfer, so the order of the records decides. Only its sender's own
+        // push is compared by age with an ordinary transfer, which that sender could not know of.
         let is_older = if !options.record.is_empty() && (self.pushed_by.is_none() || !other.options.record.is_empty()) {
             options.version <= other.options.version
         } else {
@@ -131,7 +131,7 @@ impl Coming {
 }
 
 impl Receiver {
-    /// Brings the received folder of the job's sending up to date, or only compares the two if that is a dry run.
+    /// Brings the received folder of the job's transfer up to date, or only compares the two if that is a dry run.
     pub(crate) async fn receive(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
         if install {
             let text = format!("{} was sent as plain files, and has nothing to install", job.name);
@@ -216,7 +216,8 @@ impl Receiver {
             && to.earlier.is_some()
             && self.exchange.holders(job).is_empty()
         {
-            // A repair does not wait for a source to appear. That of a standing transfer does, and so serves its intact files.
+            // A repair does not wait for a source to appear. The repair of a standing transfer does, and so serves its
+            // intact files.
             drop(fetched.download);
             self.abandon(&to.root, fetched.work).await?;
             return Err(LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version)));
@@ -270,7 +271,7 @@ impl Receiver {
         }
     }
 
-    /// Gets the manifest and the attributes of the job's sending. Also returns the peers that have sent a wrong manifest.
+    /// Gets the manifest and the attributes of the job's transfer. Also returns the peers that have sent a wrong manifest.
     async fn learn(
         self: &Arc<Self>,
         job: &Arc<Job>,
@@ -334,7 +335,8 @@ impl Receiver {
                 let work = to.root.folder_for_title(&job.name, Some(&coming.sender));
                 let library = &to.root.library;
                 let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
-                // A sender repeats for the sake of other machines, and must not fill this disk by that.
+                // Only a local request may override the space check. A sender repeats for other machines, and must not
+                // fill this disk by that.
                 let leeway = Leeway {
                     paused_bytes,
                     is_resumed,

@@ -1,4 +1,4 @@
-//! A node that is among the receivers of its own transfer. It copies the pieces from the source instead of fetching them.
+//! A node that is a target of its own transfer. It copies the pieces from the source instead of fetching them.
 
 use std::{
     path::{Path, PathBuf},
@@ -26,7 +26,7 @@ impl Receiver {
         self.packages.snapshot(job.package).map(Some).ok_or(LibraryError::Cancelled)
     }
 
-    /// Completes the download `fetched` from the source of `parcel`.
+    /// Completes the download `fetched` from the source of `snapshot`.
     pub(super) async fn copy_from_source(
         &self,
         job: &Arc<Job>,

@@ -1,4 +1,5 @@
-//! Finds out what one attempt at a transfer depends on, before anything is written: what is at hand, and what there is room for.
+//! The preflight of one attempt at a transfer, before anything is written: which files are here already, and which fit on
+//! the disk.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -8,9 +9,9 @@ use banyan_system::platform::files::{free_bytes, identity};
 use super::{Coming, commit::plan, site::Destination};
 use crate::library::{error::LibraryError, receiver::room};
 
-/// The unit in which disks give room to a file.
+/// The allocation unit of a disk, in bytes.
 const BLOCK_BYTES: u64 = 4096;
-/// The room for the manifest, the plan and the record: at least, for each file, and for each piece.
+/// The space reserved for the manifest, the plan and the record, in bytes: (minimum, per file, per piece).
 const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 
 /// What the attempts at one transfer have learned and done.
@@ -18,16 +19,16 @@ const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 pub(crate) struct Progress {
     pub(super) survey: Survey,
     pub(super) reception: Reception,
-    /// The room that each file takes, as far as that was worked out.
+    /// The space that each file takes, as far as it has been computed.
     needed_bytes: BTreeMap<usize, u64>,
 }
 
-/// What the room for a download depends on, beside the disk.
+/// The inputs of the disk space check, beside the free space.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Leeway {
-    /// The room that an unfinished download of this name takes, and would reuse or free.
+    /// The space that an unfinished download of this name takes, and would reuse or free.
     pub(super) paused_bytes: u64,
-    /// Whether that download is of this very sending, which then has passed the check before.
+    /// Whether that download is of this same transfer, which then has passed the check before.
     pub(super) is_resumed: bool,
     /// Whether this node's user has asked for the transfer, and so gets past the check by asking again.
     pub(super) may_insist: bool,
@@ -60,7 +61,7 @@ impl Progress {
         // The pointer files are tiny, and come with the last instalment whatever the order of the others is.
         let pointers = update.as_ref().map(Update::pointers).unwrap_or_default();
         let work = self.reception.plan(&mut unfetched, room, |unfetched| {
-            // Room on another disk is of no use to the download.
+            // Space that is freed on another disk is of no use to the download.
             let update = if is_on_disk_of(&to.root.path, &to.site.top) { update.as_ref() } else { None };
             let mut demand = demand(coming, unfetched, update, &mut self.needed_bytes);
             demand.needs.retain(|need| !pointers.contains(&need.file));
@@ -77,7 +78,7 @@ impl Progress {
     }
 }
 
-/// What it takes to put each of the sender's files in place that is to be downloaded, and what `update` frees.
+/// The space needed by each of the sender's files that is to be downloaded, and the space that `update` frees.
 fn demand(
     coming: &Coming,
     unfetched: &Unfetched,

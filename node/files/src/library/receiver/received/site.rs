@@ -1,4 +1,4 @@
-//! Chooses the place of a transfer at this node: the path that its name and its options give, or none.
+//! Chooses the destination of a transfer at this node from its name and its options, or refuses it.
 //!
 //! A sender can name only places within a library, and outside of its packages.
 
@@ -49,7 +49,7 @@ impl Destination {
         self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
     }
 
-    /// Who else than the sender of `coming` has last sent something that is here: the whole, or a part that it affects.
+    /// The other sender, if any, who has last sent something that is here: the whole folder, or a part that `coming` affects.
     pub(super) fn colleague(&self, coming: &Coming) -> Option<PeerId> {
         let mut received_folders: Vec<&Arc<ReceivedFolder>> = self.earlier.iter().chain(self.parts(coming)).collect();
         received_folders.retain(|received| sender_of(received).as_ref() != Some(&coming.sender));
@@ -90,7 +90,7 @@ impl Destination {
         Ok(())
     }
 
-    /// Fails if one of the inner received folders at `tops` is something else from another sender.
+    /// Fails if one of the inner received folders at `tops` is unrelated content from another sender.
     pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
         for top in tops {
             let part = &self.inner[top];
@@ -108,8 +108,8 @@ impl Destination {
         Ok(())
     }
 
-    /// The place of a transfer that this node's user has asked for: the received folder that holds it, or an older sending of it, or
-    /// else its name. A peer that passes it on can name a new folder only within a received folder.
+    /// The place of a transfer that this node's user has asked for: the received folder that holds it, or an older
+    /// transfer of it, or else its name. A peer that passes it on can name a new folder only within a received folder.
     fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
         let into = coming.options().into.as_deref();
         let in_place = held_for(roots, coming.name(), into);
@@ -184,7 +184,7 @@ impl Destination {
         chosen
     }
 
-    /// The place `top` in `root`. Fails if a package is there, or something else of that name from another sender.
+    /// The place `top` in `root`. Fails if a package is there, or unrelated content of that name from another sender.
     fn at_path(root: &Arc<Root>, top: String, coming: &Coming) -> Result<Self, LibraryError> {
         let store = root.library.store();
         let earlier = root.sent_to(&top);
@@ -224,7 +224,7 @@ impl Destination {
         Ok(to)
     }
 
-    /// The error for a place that holds something else than `coming`.
+    /// The error for a place that holds content unrelated to `coming`.
     fn stranger(&self, coming: &Coming) -> LibraryError {
         let mut text =
             format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
@@ -272,12 +272,12 @@ pub(super) fn occupies(roots: &[Arc<Root>], into: Option<&str>, name: &str) -> b
         && roots.iter().any(|root| matches!(root.library.store().metadata(&path_of(&above, name)), Ok(Some(_))))
 }
 
-/// The node that has sent what `mirror` holds.
+/// The node that has sent what `received` holds.
 pub(super) fn sender_of(received: &ReceivedFolder) -> Option<Sender> {
     Sender::of_package(received.receipt.title.as_ref()?, &received.receipt.manifest, &received.receipt.authors)
 }
 
-/// Whether `mirror` holds an earlier sending of the same name from the same sender as `coming`.
+/// Whether `received` holds an earlier transfer of the same name from the same sender as `coming`.
 fn is_own(received: &ReceivedFolder, coming: &Coming) -> bool {
     received.receipt.title.as_ref().is_some_and(|title| title.name == coming.title().name)
         && sender_of(received).as_ref() == Some(&coming.sender)
@@ -313,7 +313,7 @@ fn is_name(name: &str) -> bool {
     parts(name).is_ok_and(|parts| parts.len() == 1) && name.len() <= PART_BYTES_MAX && (cfg!(unix) || suits_windows)
 }
 
-/// Whether something at `top` can be taken neither for the library's own files nor for the version file of a package.
+/// Whether something at `top` can be mistaken neither for the library's own files nor for the version file of a package.
 fn is_open_to_senders(top: &str) -> bool {
     let names: Vec<&str> = top.split('/').collect();
     // Disks of Windows know the library's folder by a short name too.

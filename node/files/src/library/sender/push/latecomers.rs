@@ -1,4 +1,4 @@
-//! The end of a transfer for the nodes that are offline, which fetch it from its receivers when they return.
+//! Hands a finished transfer over to its receivers, from which the nodes that were offline fetch it when they return.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::{NAMED_MAX, Push};
 use crate::library::{error::LibraryError, sender::Transfer};
 
 impl Push {
-    /// Provides for the nodes that lack `sending`, which has ended with `result`. Returns the result that then holds.
+    /// Writes the records for the nodes that lack `transfer`, which has ended with `result`. Returns the final result.
     pub(super) async fn provide_for_latecomers(
         &mut self,
         transfer: &Transfer,

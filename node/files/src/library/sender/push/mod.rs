@@ -206,7 +206,7 @@ impl Push {
 
     /// Offers the package to the target `peer`.
     fn attach(&mut self, peer: PeerId, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
-        // The ring is in the order of the ids: the next target is the nearest upstream.
+        // The ring is in the order of the ids: the target with the next higher id is the nearest upstream.
         let others = self.targets.range(peer..).skip(1).chain(self.targets.range(..peer));
         let ring = others.filter(|(other, target)| target.is_in_wave() && **other != self.sender.cx.me);
         let offer = self.offer(ring.map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect());
@@ -218,7 +218,7 @@ impl Push {
         }
     }
 
-    /// Tells the targets what the roll has for them.
+    /// Sends the targets the signals that are pending for them.
     fn send_signals(&mut self) {
         while let Some((peer, signal)) = self.targets.poll_signal() {
             let command = match signal {
@@ -277,7 +277,7 @@ impl Push {
 
     /// Offers all pieces at once to the targets in other sites.
     async fn exempt_far(&self) {
-        // Each survey of full links may find a site that is none.
+        // Each survey of saturated links may find a false site, so there is none while the ring keeps up.
         let is_keeping_up = self.offers.as_ref().is_some_and(|offers| offers.borrow().is_keeping_up());
         let Some(peers) = self.sender.cx.port.positions(!is_keeping_up).await else { return };
         let ring = self.targets.iter().filter(|(peer, target)| target.is_in_wave() && **peer != self.sender.cx.me);

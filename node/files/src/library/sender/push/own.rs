@@ -23,7 +23,7 @@ impl Push {
         }
     }
 
-    /// Notes how far this node is with its own offer. Fails as [`check_transfer`](Self::check_transfer) does.
+    /// Updates this node's progress with its own offer. Fails as [`check_transfer`](Self::check_transfer) does.
     pub(super) fn follow_own_offer(&mut self) -> Result<(), LibraryError> {
         let Some(own) = &mut self.own else { return Ok(()) };
         let ((state, _), job) = (own.poll(), own.job().cloned());

@@ -79,7 +79,7 @@ impl Push {
         Arc::clone(self.transfer.as_ref().expect("this is the push of a sending"))
     }
 
-    /// Goes on with `sending`, which has other files than the one before, for the targets that lack that one.
+    /// Continues with `transfer`, which has other files than the previous one, for the targets that lack that one.
     fn switch_to(&mut self, transfer: Arc<Transfer>) {
         self.manifest = Arc::clone(&transfer.snapshot.manifest);
         self.transfer = Some(transfer);
@@ -173,7 +173,7 @@ impl Push {
         }
     }
 
-    /// Runs a round, as soon as few enough other transfers do. Fails only if it is cut short.
+    /// Runs a round, once the limit on concurrent transfers allows it. Fails only if the round is cut short.
     async fn round_in_turn(&mut self) -> Result<(), LibraryError> {
         self.job.set_running(Phase::Pushing);
         let sender = Arc::clone(&self.sender);
@@ -210,7 +210,7 @@ impl Push {
             self.left_out.extend(transfer.snapshot.skipped.iter().cloned());
         }
         self.save_done().await;
-        // One that has failed or was cut off is meant tomorrow, too.
+        // Remember also the targets that have failed or were cut off: later transfers should expect them.
         let took = self.targets.those_of(asked, |target| !target.has_refused());
         let took = took.into_iter().filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
         self.sender.remember_receivers(took).await;
@@ -265,7 +265,7 @@ impl Push {
         self.job.note(self.job.view().note.into_iter().chain([clause]));
     }
 
-    /// Saves which targets have the package, if this is the push of a transfer that goes on after a restart.
+    /// Saves which targets have the package, if this is the push of a transfer that resumes after a restart.
     pub(super) async fn save_done(&self) {
         if let Some(transfer) = &self.transfer {
             let done = self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer);

@@ -1,4 +1,4 @@
-//! The *verdict* on a transfer that has ended: whether every node that was meant has everything, and what to do if not.
+//! The *verdict* on a transfer that has ended: whether every target has everything, and what to do if not.
 
 use banyan_library::Recipient;
 use banyan_proto::views::sending::VerdictView;

@@ -1,4 +1,4 @@
-//! Compares duties with the received folders that are here.
+//! Compares the duties (the desired state from the transfer records) with the received folders on the disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

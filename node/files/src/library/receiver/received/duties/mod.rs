@@ -1,5 +1,5 @@
-//! Carries out what the transfer records ask of this node: compares each [`Duty`] with the disk (`inspection`), starts a job
-//! where the two differ (`work`), and lists a problem if that does not help.
+//! A reconciliation loop for the transfer records: compares each [`Duty`] with the disk (`inspection`), starts a job
+//! where the two differ (`work`), and raises a problem if that does not help.
 
 mod inspection;
 mod work;
@@ -27,9 +27,9 @@ use crate::library::{
 };
 
 const FAILED: Kind = Kind::error("transfer_failed");
-/// The sources may just be restarting.
+/// Listed only after a delay, since the sources may just be restarting.
 const NO_SOURCE: Kind = Kind::error("transfer_no_source").after(RESTART).remote();
-/// The node's user may mean to refuse.
+/// Only a warning, since the node's user may refuse on purpose.
 const REFUSED: Kind = Kind::warning("transfer_refused");
 
 /// The interval between checks for changes.
@@ -43,12 +43,12 @@ const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const CATALOGS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of duties that are worked on at a time. It is above 1, so that a large transfer holds up no small one.
 const WORKING_MAX: usize = 4;
-/// The same including those that wait for a source: half of the jobs that may run.
+/// The limit including the duties that wait for a source: half of the jobs that may run.
 const RUNNING_MAX: usize = 32;
 /// Capacity of the queue of requests for reports.
 pub(crate) const REQUESTS_MAX: usize = 64;
 
-/// A request for this node's duties, each with how far it is.
+/// A request for this node's duties, each with its progress.
 pub(crate) type ReportRequest = oneshot::Sender<Vec<(Duty, Report)>>;
 
 /// The task that carries out the duties.
@@ -85,7 +85,7 @@ struct Running {
 }
 
 impl Receiver {
-    /// This node's duties, each with how far it is now.
+    /// This node's duties, each with its current progress.
     pub(crate) async fn reports(&self) -> Result<Vec<(Duty, Report)>, LibraryError> {
         let (request, reports) = oneshot::channel();
         self.cx.activate();
@@ -133,7 +133,7 @@ impl Receiver {
                 // The caller may have given up.
                 let _ = request.send(reports.clone());
             }
-            // A look costs time for every duty, and each of many small transfers would cause one.
+            // A pass costs time for every duty, and each of many small transfers would trigger one.
             sleep((began.elapsed() * 4).min(LOOK_INTERVAL)).await;
         }
     }
@@ -218,7 +218,7 @@ impl Keeper {
         }
     }
 
-    /// Starts an attempt at `duty` if one is needed and due. Returns how far the duty is.
+    /// Starts an attempt at `duty` if one is needed and due. Returns the duty's progress.
     fn pursue(&mut self, duty: Duty, found: Found) -> Report {
         let version = duty.record.version;
         let report = |state| Report::new(version, state);
@@ -246,7 +246,8 @@ impl Keeper {
                 (running.is_waiting, is_running) = (is_waiting, true);
             }
         }
-        // A resumed job may wait for what only its sender can tell. The record tells that too, so an attempt replaces the job.
+        // A resumed job may wait for details that it can ask only its sender for. The record has them too, so an attempt
+        // replaces the job.
         let job = job.filter(|job| {
             is_running
                 || !is_waiting
@@ -256,7 +257,7 @@ impl Keeper {
         if let Some(job) = job {
             return match job.view().bytes {
                 _ if is_waiting && self.receiver.packages.swarm(job.package).seeders.is_empty() => no_source,
-                // A retry has yet to get further than the attempt before it.
+                // Keep reporting the failure until the retry is downloading.
                 _ if last.state == DutyState::Failed && !job.is_downloading() => last,
                 bytes => Report { bytes, ..report(DutyState::Working) },
             };
@@ -309,7 +310,8 @@ impl Keeper {
         let has_tried_long = attempts.backoff.wait() >= RETRY.1;
         self.receiver.cx.spawn(async move {
             let result = receiver.carry_out(&duty, &unwanted).await;
-            // A source may just be starting. After any other failure the node waits for the next transfer, like one that was online.
+            // Retry only if a source may just be starting. After any other failure the node waits for the next transfer,
+            // like one that was online.
             let may_pass = matches!(result, Err(LibraryError::NoSource(_) | LibraryError::Busy(_))) && !has_tried_long;
             if duty.task == Task::CatchUp && !may_pass && !receiver.cx.stop.is_cancelled() {
                 receiver.records.settle(version).await;

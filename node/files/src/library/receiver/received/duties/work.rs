@@ -162,7 +162,7 @@ impl Receiver {
         let delete = async {
             let _turn = self.turn_for(&job, (&root, &received.site.top)).await?;
             let (receiver, job) = (Arc::clone(self), Arc::clone(&job));
-            // Another transfer may have had its turn meanwhile.
+            // Another transfer may have been committed meanwhile.
             let delete = move |_: &_| match withdrawn_received(&roots, &withdrawal) {
                 Some((root, received)) => receiver.remove(&root, &received.site.top, &job, false),
                 None => Ok(()),
