@@ -1,4 +1,4 @@
-//! The files in which a node keeps its state, and the one rule for those that are not as it has left them.
+//! A node's state files: atomic replacement, and one rule for files that are missing, damaged or unreadable.
 //!
 //! | a file that | is |
 //! |---|---|
@@ -27,7 +27,7 @@ use crate::{
 
 /// The extension of a file that was set aside.
 const DAMAGED: &str = "damaged";
-/// Most damaged copies of one file. Further ones replace the last, since the first has the longest history.
+/// Maximum number of damaged copies of one file. Further ones replace the last, since the first has the longest history.
 const COPIES_MAX: usize = 4;
 
 /// The unreadable files, each with the reason. A file's reader and its writers are often different tasks, and `doctor` is
@@ -208,7 +208,7 @@ impl StateFile {
         self.path.with_extension("tmp")
     }
 
-    /// What a failed write leaves would take the last room on the disk.
+    /// Removes what a failed write has left, which would take the last space on the disk.
     fn remove_temporary(&self) {
         let _ = fs::remove_file(self.temporary());
     }

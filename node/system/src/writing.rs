@@ -1,4 +1,4 @@
-//! Writing batches of frames to a peer.
+//! Vectored writes of batches of frames to a peer, with a stall timeout.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! When a problem is listed, and when it is no more. Time is an argument here.
+//! The state machine of the problem list: when a problem is listed, and when it ends. Time is an argument.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,7 +31,7 @@ pub(super) enum News {
 pub(super) struct List {
     /// By the kind, and then by the subject.
     entries: BTreeMap<(&'static str, Severity), BTreeMap<String, Entry>>,
-    /// The problem of the node that explains the remote ones.
+    /// The local problem, if any, that explains the problems with other machines.
     cause: Option<Kind>,
     news: Vec<News>,
     /// The last listed problems that have ended, each with its number and the time of its end.
@@ -82,7 +82,7 @@ impl List {
         entry.report = report;
         entry.raised = now;
         if kind.is_past {
-            // Each further loss is news.
+            // Each further loss is logged again.
             entry.state = State::Pending(entry.since + kind.delay);
         }
         self.news.extend(entry.list_if_due(now, has_cause));
@@ -193,7 +193,7 @@ impl Entry {
     fn list_if_due(&mut self, now: Instant, has_cause: bool) -> Option<News> {
         let State::Pending(due) = self.state else { return None };
         if has_cause && self.kind.is_remote {
-            // After the repair it has its whole delay to end as well.
+            // After the local cause has ended, a remote problem gets its whole delay again to clear.
             self.state = State::Pending(now + self.kind.delay);
             return None;
         }

@@ -1,9 +1,9 @@
-//! The one list of a node's problems.
+//! The central list of a node's problems.
 //!
-//! The part that knows of a problem raises it here, and clears it when its cause has ended. The status, `doctor`, `top`, the
-//! page, the metrics and the log all show this list, and judge nothing themselves.
+//! The component that detects a problem raises it here, and clears it when its cause has ended. The status, `doctor`,
+//! `top`, the web UI, the metrics and the log all show this list, and judge nothing themselves.
 //!
-//! A part declares its kinds as constants, and gives each a row in `docs/reference/problems.md`.
+//! A component declares its kinds as constants, and gives each a row in `docs/reference/problems.md`.
 
 mod list;
 
@@ -31,7 +31,7 @@ const TEXT_CHARS_MAX: usize = 600;
 pub struct Kind {
     name: &'static str,
     severity: Severity,
-    /// Whether it has happened, so that no repair ends it.
+    /// Whether it is a past event, which no repair ends.
     is_past: bool,
     /// Whether it blames another machine.
     is_remote: bool,
@@ -40,7 +40,7 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// Something that should run does not. It ends with its cause.
+    /// An error: something that should be running is not. It ends with its cause.
     pub const fn error(name: &'static str) -> Self {
         Self { name, severity: Severity::Error, is_past: false, is_remote: false, delay: Duration::ZERO }
     }
@@ -50,12 +50,12 @@ impl Kind {
         Self { severity: Severity::Warning, ..Self::error(name) }
     }
 
-    /// An error that has [happened](Self::past).
+    /// An error that is a [past event](Self::past), such as lost data.
     pub const fn loss(name: &'static str) -> Self {
         Self::error(name).past()
     }
 
-    /// The same kind, for what has happened: it is logged whenever it is raised, and listed until it is dismissed, or for a day.
+    /// The same kind, for a past event: it is logged whenever it is raised, and listed until it is dismissed, or for a day.
     #[must_use]
     pub const fn past(self) -> Self {
         Self { is_past: true, ..self }
@@ -67,7 +67,8 @@ impl Kind {
         Self { delay, ..self }
     }
 
-    /// The same kind, for what blames another machine. Its delay does not run while the [cause is here](Problems::set_cause).
+    /// The same kind, for a problem that blames another machine. Its delay does not run while the [cause is
+    /// local](Problems::set_cause).
     #[must_use]
     pub const fn remote(self) -> Self {
         Self { is_remote: true, ..self }
@@ -79,7 +80,7 @@ impl Kind {
     }
 }
 
-/// What a part says of one problem.
+/// A component's description of one problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     subject: String,
@@ -94,7 +95,7 @@ impl Report {
     }
 }
 
-/// Texts quote what peers and cameras have sent, and end up in terminals.
+/// Sanitises a text. Texts quote what peers and cameras have sent, and end up in terminals.
 fn shown(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).map(|c| if is_unprintable(c) { '?' } else { c }).collect()
 }
@@ -102,7 +103,7 @@ fn shown(text: &str) -> String {
 type Hook = Arc<dyn Fn(&str) + Send + Sync>;
 type Finder = Arc<dyn Fn() -> Vec<Report> + Send + Sync>;
 
-/// A handle on the problems of a node. Clones share the list. No call waits.
+/// A handle on the problems of a node. Clones share the list. No call blocks.
 #[derive(Clone, Default)]
 pub struct Problems {
     list: Arc<Mutex<List>>,
@@ -117,7 +118,7 @@ impl fmt::Debug for Problems {
 }
 
 impl Problems {
-    /// Raises a problem. If it exists already, its words are updated and its time stays.
+    /// Raises a problem. If it exists already, its texts are updated and its start time stays.
     pub fn raise(&self, kind: Kind, report: Report) {
         self.change(|list, now| list.raise(now, kind, report));
     }
@@ -141,8 +142,8 @@ impl Problems {
         }
     }
 
-    /// Names the node's problem that keeps it from all other machines, if it has one. Until that ends or is dismissed, no
-    /// further [remote](Kind::remote) problem is listed.
+    /// Sets the local problem that cuts the node off from all other machines, if it has one. Until that ends or is
+    /// dismissed, no further [remote](Kind::remote) problem is listed.
     pub fn set_cause(&self, cause: Option<Kind>) {
         self.change(|list, _| list.set_cause(cause));
     }
@@ -157,8 +158,8 @@ impl Problems {
         lock(&self.hooks).insert(kind.name, Arc::new(hook));
     }
 
-    /// Lets the user dismiss what `finder` returns at that moment, listed or not. For a kind of which commands warn earlier
-    /// than the list does. Replaces an earlier finder.
+    /// Lets the user dismiss what `finder` returns at that moment, listed or not. This is for a kind that commands warn
+    /// about before it is listed. Replaces an earlier finder.
     pub fn set_dismissible(&self, kind: Kind, finder: impl Fn() -> Vec<Report> + Send + Sync + 'static) {
         let finder: Finder = Arc::new(finder);
         lock(&self.finders).insert(kind.name, (kind, finder));

@@ -33,7 +33,7 @@ pub fn is_output_piped() -> bool {
         .is_ok_and(|stat| matches!(FileType::from_raw_mode(stat.st_mode), FileType::Fifo | FileType::Socket))
 }
 
-/// Removes the last `bytes` of standard output. Fails unless that is a file.
+/// Truncates standard output by `bytes`. Fails unless that is a file.
 pub fn take_back(bytes: u64) -> io::Result<()> {
     let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     file.set_len(file.metadata()?.len().saturating_sub(bytes))

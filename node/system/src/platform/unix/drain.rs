@@ -1,7 +1,8 @@
 //! Waiting until a local client has read what was written to it.
 //!
-//! Linux calls a unix socket writable while the unread writes take at most a quarter of its send buffer. With the smallest
-//! buffer that is one short write. So the buffer is made small for the wait; asking for the count would need unsafe code.
+//! Linux calls a unix socket writable while the unread writes take at most a quarter of its send buffer. With the
+//! smallest buffer that is one short write. So the buffer is made small for the wait; reading the queue's length by
+//! `ioctl` would need unsafe code.
 
 use std::{
     io,
@@ -51,7 +52,7 @@ impl Drain {
     }
 }
 
-/// Fails with `WouldBlock` unless the socket is writable or closed now. The runtime knows only that it was so once.
+/// Fails with `WouldBlock` unless the socket is writable or closed now. The runtime's cached readiness may be stale.
 fn check_writable(stream: &Stream) -> io::Result<()> {
     match poll(&mut [PollFd::new(stream, PollFlags::OUT)], Some(&Timespec::default())) {
         Ok(0) => Err(io::ErrorKind::WouldBlock.into()),

@@ -149,7 +149,7 @@ pub fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<
 /// Whether the `bytes` bytes from `offset` lie in a hole of `file`, and so need not be read. Short ranges are not looked up.
 #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd"))]
 pub fn is_hole(file: &File, offset: u64, bytes: usize) -> bool {
-    /// Reading less costs no more than asking.
+    /// For a shorter range, the read costs no more than the lookup.
     const BYTES_MIN: usize = 64 * 1024;
     if bytes < BYTES_MIN {
         return false;
@@ -186,7 +186,7 @@ pub fn mapped_for_writing() -> BTreeSet<u64> {
     inodes
 }
 
-/// What the tests of all crates do with files.
+/// File helpers for the tests of all crates.
 pub mod testing {
     use super::*;
 

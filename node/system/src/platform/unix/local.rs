@@ -88,7 +88,7 @@ struct Places {
     home: Place,
     /// Whether `home` was in the default folder when it was bound.
     is_default: bool,
-    /// The default path of the moment, if `home` was the default and no longer is.
+    /// A second listener at the current default path, if `home` was the default and no longer is.
     stand_in: Option<Place>,
     next_check: Instant,
 }
@@ -292,7 +292,7 @@ fn make_folder(folder: &Path, has_group: bool) -> Result<(), SocketError> {
             // What root has made for the node, such as a volume of a pod, stays as it is.
             return if found.uid() == ROOT { Ok(()) } else { Err(SocketError::ForeignFolder(folder.to_owned())) };
         }
-        // A passage stays open, since the node of another mesh may have a socket for a group here.
+        // Search permission for others stays, since the node of another mesh may have a socket for a group here.
         if found.is_dir() && (found.mode() & 0o066 != 0 || found.mode() & mode != mode) {
             fs::set_permissions(folder, Permissions::from_mode(mode)).map_err(failed)?;
         }

@@ -31,7 +31,7 @@ pub fn is_output_piped() -> bool {
     winapi_util::file::typ(winapi_util::HandleRef::stdout()).is_ok_and(|kind| kind.is_pipe())
 }
 
-/// Removes the last `bytes` of standard output. Fails unless that is a file.
+/// Truncates standard output by `bytes`. Fails unless that is a file.
 pub fn take_back(bytes: u64) -> io::Result<()> {
     let file = File::from(io::stdout().as_handle().try_clone_to_owned()?);
     file.set_len(file.metadata()?.len().saturating_sub(bytes))

@@ -163,7 +163,7 @@ pub const fn mapped_for_writing() -> BTreeSet<u64> {
     BTreeSet::new()
 }
 
-/// What the tests of all crates do with files.
+/// File helpers for the tests of all crates.
 pub mod testing {
     use std::os::windows::fs::symlink_file;
 
