@@ -1,4 +1,4 @@
-//! What the users of a link know of it.
+//! The details of an established link, for the subsystems that use it.
 
 use std::sync::{Arc, atomic::AtomicBool};
 

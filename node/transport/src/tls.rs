@@ -18,7 +18,7 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 /// Largest file of certificates or of a key, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Most certificates in a chain that a file of authorities completes.
+/// Maximum length of a chain that is completed from a file of authorities.
 const CHAIN_MAX: usize = 8;
 
 /// The error for a file that holds no usable certificate or key. The certificate in use, if any, stays.

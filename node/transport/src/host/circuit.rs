@@ -1,4 +1,4 @@
-//! The transport of circuits: streams that a third node forwards, each used in place of a socket.
+//! The transport of *circuits*: relayed connections, in which a stream through a third node replaces the socket.
 //!
 //! A circuit gets the same TLS, admission and Yamux as a TCP connection, so its forwarder can neither read nor change
 //! what it carries. The core task sets circuits up (see `banyan_runtime::circuit`), and hands them to the host.
@@ -38,7 +38,7 @@ pub struct Circuit {
     pub forwarder: PeerId,
     /// The stream to the forwarder.
     pub stream: Stream,
-    /// The signs of life of the forwarder, whose pings may wait behind the circuit's data.
+    /// When the forwarder was last heard. Data on the circuit counts, since its pings may queue behind that data.
     pub activity: Arc<Activity>,
 }
 

@@ -30,7 +30,7 @@ pub(super) enum Bulk {
     Streams,
     /// Packages of a library.
     Library,
-    /// Topics and questions.
+    /// Topics and requests.
     Topics,
     /// A connection between two nodes that a third forwards.
     Circuit,

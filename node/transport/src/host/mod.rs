@@ -249,7 +249,7 @@ pub enum HostEvent {
         /// The stream.
         stream: Stream,
     },
-    /// A peer opened a stream to read topics or to ask questions.
+    /// A peer opened a stream to read topics or to send requests.
     Topics {
         /// The remote peer, authenticated.
         peer: PeerId,

@@ -1,4 +1,5 @@
-//! Moving data connections to a better [network path](super::network_paths) when one appears.
+//! Connection migration, make-before-break: moves data connections to a better [network path](super::network_paths) when
+//! one appears.
 //!
 //! The better address is dialled while the old connection stays in use. Once the peer has accepted the new connection,
 //! new streams use it. The users of the old connection are told to reopen their streams. The old connection closes

@@ -1,5 +1,5 @@
-//! Which connections must prove a current key after a key was removed, and by when. [`revocation`](super::revocation) does
-//! the IO.
+//! The state machine of key revocation: which connections must prove a current key, and by when.
+//! [`revocation`](super::revocation) does the IO.
 //!
 //! Every connection that began before the removal is checked, whichever key admitted it. Connection ids ascend in the order
 //! in which connections begin, so one id separates them from the later ones, even if their handshakes were still running.
@@ -20,7 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The connections that owe a proof: at most one entry for each open connection.
 #[derive(Debug, Default)]
 pub(super) struct Rechecks {
-    /// Of the last removal: the id above all connections that began before it, and their deadline.
+    /// For the last removal: the id above all connections that began before it, and their deadline.
     removal: Option<(ConnectionId, Instant)>,
     checks: BTreeMap<ConnectionId, Check>,
 }

@@ -1,4 +1,4 @@
-//! Talking to the node that has issued an invitation, over a single connection and before the host is started.
+//! Redeems an invitation at the node that has issued it, over a single connection and before the host is started.
 
 use std::{io, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Ending the connections that a removed key has admitted. [`Rechecks`] decides which, and when.
+//! Key revocation: closes the connections that a removed key has admitted. [`Rechecks`] decides which, and when.
 //!
 //! A peer proves a current key on a stream of the open connection, by the first two messages of the admission handshake. So
 //! the other streams of a member are not disturbed.

@@ -77,13 +77,13 @@ pub(super) struct Driver {
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections that carry bulk streams and no control stream.
     carriers: BTreeMap<ConnectionId, PeerId>,
-    /// Connections that were dialled for [`Purpose::Identify`] or [`Purpose::Recheck`] and are established. Each is
-    /// closed when the peer's identify message arrives.
+    /// Connections that were dialled for [`Purpose::Identify`] and are established. Each is closed when the peer's
+    /// identify message arrives.
     identified: BTreeSet<ConnectionId>,
     /// The remote address of each connection. For an outgoing connection, this is the dialled address.
     pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
     pub(super) network_paths: NetworkPaths,
-    /// When the interfaces in `ways` were last read.
+    /// When the interfaces in `network_paths` were last read.
     pub(super) paths_read_at: Instant,
     /// The backoff state of each data connection for which a better network path was dialled.
     pub(super) moves: BTreeMap<ConnectionId, Attempts>,

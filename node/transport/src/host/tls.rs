@@ -88,7 +88,8 @@ impl Tls {
         let key = provider.key_provider.load_private_key(key)?;
         let identity = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));
 
-        // A server of rustls asks for P-384 whenever the client lists it, and that takes most of a handshake's processor time.
+        // Offer only X25519: a rustls server asks for P-384 whenever the client lists it, and that takes most of a
+        // handshake's processor time.
         let dialling = CryptoProvider { kx_groups: vec![kx_group::X25519], ..CryptoProvider::clone(&provider) };
         let mut client = ClientConfig::builder_with_provider(Arc::new(dialling))
             .with_protocol_versions(&[&rustls::version::TLS13])?

@@ -1,4 +1,4 @@
-//! What a node remembers about its keys, and the rule by which its settings change them.
+//! The history of a node's mesh keys, and the rule by which its settings change them.
 //!
 //! The keys are the node's state. Settings are edge-triggered: they replace the keys when they change, and are ignored
 //! otherwise. So a read-only secret that still holds an old key cannot undo a rotation.

@@ -39,7 +39,7 @@ pub(super) fn load(data_dir: &Path, keyring: &mut Keyring) -> Result<(), KeyFile
             keyring.invite(id, invite, 0).map_err(|error| bad(&error))?;
         }
     }
-    // Record the present keys, so that the next change is noticed, and undoing this one revives nothing.
+    // Record the present keys, so that the next change is noticed, and undoing this one revives no invitation.
     if is_outdated {
         save_or_warn(data_dir, keyring);
     }

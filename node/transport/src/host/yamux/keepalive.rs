@@ -15,8 +15,8 @@ pub(super) struct Periods {
     pub(super) answer: Duration,
 }
 
-/// On a slow uplink a ping waits behind data. The receiver of that data pings every 10 s, so the sum must be longer. It
-/// must also be shorter than the 30 s for which a reliable track waits for a subscriber.
+/// On a slow uplink a ping waits behind data. The receiver of that data pings every 10 s, so the sum of both periods must
+/// be longer. It must also be shorter than the 30 s for which a reliable track waits for a subscriber.
 pub(super) const PERIODS: Periods = Periods { idle: Duration::from_secs(5), answer: Duration::from_secs(10) };
 
 /// The next action of a keepalive.
