@@ -15,6 +15,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = ROOT / "docs/README.md"
 PROBLEMS = ROOT / "docs/reference/problems.md"
+# The level that the table shows for each constructor of `Kind`.
+LEVELS = {"error": "harm", "warning": "doubt", "loss": "loss"}
 INDEXED = ["docs", "docs/guides", "docs/reference", "docs/internals"]
 
 
@@ -56,8 +58,8 @@ def unlisted_problems() -> Iterator[str]:
     declared: set[tuple[str, str]] = set()
     for name in git("ls-files", "--cached", "--others", "--exclude-standard", "node/*/src/*.rs", "node/src/*.rs"):
         if (ROOT / name).exists():
-            found = re.findall(r'Kind::(harm|doubt|loss)\("(?!test_)(\w+)"', (ROOT / name).read_text())
-            declared.update((kind, level) for level, kind in found)
+            found = re.findall(r'Kind::(error|warning|loss)\("(?!test_)(\w+)"', (ROOT / name).read_text())
+            declared.update((kind, LEVELS[constructor]) for constructor, kind in found)
     rows = re.findall(r"^\| `(\w+)` \| ([a-z, ]+) \|", PROBLEMS.read_text(), re.MULTILINE)
     listed = {(kind, level) for kind, levels in rows for level in levels.split(", ")}
     for kind, level in sorted(declared - listed):
