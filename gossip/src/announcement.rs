@@ -1,4 +1,4 @@
-//! The announcement: the origin's signed announcement that it publishes a track under an epoch.
+//! The announcement: an origin's signed statement that it publishes a track under an epoch.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! The track *digest*: a Bloom filter (Bloom, 1970) of the tracks that do not fit into a row.
 //!
-//! A row lists few tracks. For any other track the filter says only that the peer may be a member, so a seeker asks the
-//! peer itself. About one match in a hundred is false.
+//! A row lists few tracks. For any other track the filter says only that the peer may be a member, so a node that looks for a
+//! parent asks the peer itself. About one match in a hundred is false.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -29,7 +29,7 @@ impl TrackKey {
     }
 }
 
-/// The fact that a digest records about a peer and a track.
+/// The kind of entry in a digest: what it states about the peer and a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Said {
     /// The peer is in the track's tree.

@@ -175,7 +175,7 @@ pub enum Event {
     Doubled,
 }
 
-/// A violation that no honest node commits.
+/// A protocol violation that no honest node commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Offence {
     /// The peer sent an op with a bad signature. Honest nodes pass on verified ops only.

@@ -1,4 +1,4 @@
-//! Signing and verifying.
+//! Ed25519 signing and verification, with domain separation by message kind and mesh.
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
@@ -19,7 +19,7 @@ impl<'a> Signed<'a> {
         Self { kind: "op", mesh, body: op }
     }
 
-    /// The data to sign for an encoded announcement (a peer's announcement that it publishes a track).
+    /// The data to sign for an encoded announcement (an origin's statement that it publishes a track).
     #[must_use]
     pub const fn track(mesh: &'a MeshName, announcement: &'a [u8]) -> Self {
         Self { kind: "track", mesh, body: announcement }

@@ -1,7 +1,7 @@
-//! The peer table of a mesh: its members, with their capacities and their depths in trees.
+//! Gossip-based membership: the peer table of a mesh, with each member's capacity and its depths in relay trees.
 //!
 //! Every peer writes one [`Row`] about itself, signed with its Ed25519 key and replaced as a whole.
-//! Rows spread as [`op::SignedOp`]s; merging keeps the greater `(incarnation, version)`, which makes
+//! Rows spread as signed operations, or *ops* ([`op::SignedOp`]); merging keeps the greater `(incarnation, version)`, which makes
 //! the table a state-based CRDT. This crate is pure: time and randomness are arguments, and it knows
 //! neither sockets nor trees.
 //!

@@ -1,4 +1,5 @@
-//! Peers that break the rules of gossip. An offence is reported when it begins and then at intervals, not for each op.
+//! Rate-limited reports of protocol violations (*offences*). One is reported when it begins and then at intervals, not for each
+//! op.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! Ops: the messages that gossip spreads. Each is signed once by its author and forwarded byte for byte.
+//! Ops (operations): the updates that gossip spreads. Each is signed once by its author and forwarded byte for byte.
 
 use std::sync::{Arc, OnceLock};
 

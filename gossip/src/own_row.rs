@@ -1,4 +1,4 @@
-//! This node's own row, and the timing of its publications.
+//! This node's own row, and the rate limit on publishing it.
 
 use std::time::{Duration, Instant};
 
@@ -122,13 +122,13 @@ enum Change {
 #[derive(Debug, Default)]
 pub(crate) struct OwnRow {
     pub(crate) body: Row,
-    /// Grows with each urgent change that is visible only in the row's digest.
+    /// A counter that grows with each urgent change that is visible only in the row's digest.
     pub(crate) news: u64,
     /// Whether changes of placement wait for [`SPARSE_DELAY`].
     pub(crate) relaxed: bool,
     /// The number of live nodes, each of which must verify and forward every publication.
     pub(crate) mesh_size: usize,
-    /// The body and the news at the last publication, and its time.
+    /// The row's body and the `news` counter at the last publication, and its time.
     published: Option<(Row, u64, Instant)>,
     /// Time of the first change that is not published yet.
     changed: Option<Instant>,
@@ -157,7 +157,7 @@ impl OwnRow {
             Change::Urgent => now,
             Change::LostPlace => changed + LOST_PLACE_DELAY,
             Change::Placement if self.relaxed => changed + SPARSE_DELAY,
-            // Trees are laid out by the estimates, and these change seldom.
+            // Tree layout depends on the uplink estimates, which seldom change.
             Change::Placement if self.body.uplink != published.uplink => changed + interval,
             Change::Placement => changed + self.placement_delay(interval),
             Change::Other => *published_at + interval,

@@ -1,4 +1,4 @@
-//! A bounded set of recently seen numbers.
+//! A bounded set of recently seen hashes, kept in two generations, for duplicate suppression.
 
 /// Maximum number of entries in each of the two generations.
 const GENERATION: usize = 4_096;

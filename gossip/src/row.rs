@@ -1,4 +1,4 @@
-//! A peer's row: its own description of itself.
+//! A peer's row in the peer table: its own description of itself.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ pub struct Row {
     /// Whether the peer may follow or relay tracks that neither `tracks` nor `more` names.
     #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_sparse: bool,
-    /// The tracks that the peer publishes, and that every member is to list in its own row.
+    /// A *roll call*: the tracks that the peer publishes and asks every member to list in its own row.
     #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]
     pub roll_call: Vec<TrackKey>,
     /// The number of publications that the peer has begun since its start, if `tracks` does not list all its tracks.
@@ -77,16 +77,17 @@ pub struct Row {
     /// The peer's site: a name or a subnet. If the peer has inferred the site from delays, `~` and an identifier follow.
     #[serde(rename = "l", default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
-    /// Bytes a second to which the outgoing link of the peer's site has held a track; `None` if that link was no bottleneck.
+    /// The rate to which the outgoing link of the peer's site has limited a track, in bytes a second; `None` if that link was no
+    /// bottleneck.
     #[serde(rename = "e", default, skip_serializing_if = "Option::is_none")]
     pub egress: Option<u64>,
-    /// Bytes a second that the peer can send at least, if its probes have not found the limit of its uplink.
+    /// A lower bound of the peer's uplink in bytes a second, if its probes have not found the limit.
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub uplink_bound: Option<u64>,
     /// Bytes a second that the peer can receive, as it has measured.
     #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
     pub downlink: Option<u64>,
-    /// Whether the peer's uplink holds up a full-speed track, so that the peer should relay no heavy track.
+    /// Whether the peer's uplink is the bottleneck of a full-speed track, so that the peer should relay no high-rate track.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub prefers_leaf: bool,
     /// Whether the peer is on Wi-Fi or behind a tunnel. A copy that such a node relays crosses the shared medium twice.
@@ -98,7 +99,7 @@ pub struct Row {
     /// Whether the peer's settings allow link probes.
     #[serde(rename = "p", default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_probes: bool,
-    /// The peer's advertisement of its topics and questions. It is opaque to gossip.
+    /// The peer's advertisement of its topics and requests. It is opaque to gossip.
     #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<u8>,
     /// The digest of the peer's transfer records, if it keeps them. It is opaque to gossip.

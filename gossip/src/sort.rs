@@ -1,4 +1,4 @@
-//! Stable sorting that is compiled once.
+//! Stable sorting without monomorphisation, to reduce code size and build time.
 //!
 //! The sorts of the standard library are compiled anew for each element type and closure, and each copy is large. These
 //! functions share one copy, which sorts indices. They allocate, and compare through a pointer, so code that sorts for each

@@ -1,4 +1,4 @@
-//! Suspicions: peers with which a node has lost contact. Each such peer must prove by a deadline that it is alive.
+//! SWIM-style suspicion: a peer with which a node has lost contact must prove by a deadline that it is alive.
 //!
 //! The timeout shrinks with the number of independent accusers, as in Lifeguard (<https://arxiv.org/abs/1707.00788>). It is
 //! longest with one accuser, and falls to the minimum with the logarithm of the number of confirmations.

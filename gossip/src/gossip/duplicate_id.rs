@@ -8,7 +8,7 @@ const UNKNOWN_ROWS_MAX: u32 = 2;
 /// Least interval between raises of the incarnation while another node has the same key. Each raise writes to disk.
 const RAISE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Evidence that a second node uses this node's key.
+/// Evidence of a duplicate id: a second node uses this node's key.
 #[derive(Debug, Default)]
 pub(super) struct Double {
     /// The number of unknown rows that made this node raise its incarnation.

@@ -1,8 +1,8 @@
-//! The choice of this node's *feeds*: the links that push other nodes' ops to it.
+//! The choice of this node's *feeds*: its eager-push links (as in Plumtree), which forward other nodes' ops to it.
 //!
-//! In a mesh of one site, the fastest links stay feeds and the slow ones are [pruned](super::push). With several sites,
-//! that would leave most nodes with far feeds, and each op would travel between two sites dozens of times. So in such a
-//! mesh a node chooses its feeds, and *keeps* them:
+//! A peer is *near* if it is in this node's site, and *far* if it is in another. In a mesh of one site, the fastest links stay
+//! feeds and the slow ones are [pruned](super::push). With several sites, that would leave most nodes with far feeds, and each op
+//! would travel between two sites dozens of times. So in such a mesh a node chooses its feeds, and *keeps* them:
 //!
 //! - A node's feeds are links to near peers. One of these peers has a lower id than the node.
 //! - A node that has no near link to a lower id is a *gateway*, and also keeps far feeds. Following the feeds to lower

@@ -1,4 +1,4 @@
-//! Failure detection: suspicions and death certificates for peers with which a node has lost contact.
+//! Failure detection as in SWIM: a peer with which a node has lost contact is first suspected, and then declared dead.
 
 use std::time::{Duration, Instant};
 
@@ -94,8 +94,8 @@ impl Gossip {
         }
     }
 
-    /// Sends `peer` the accusations of this node that are still open. The earlier links may have had no way to a
-    /// suspect, who would then be declared dead without a chance to refute the accusation.
+    /// Sends `peer` the accusations of this node that are still open. The earlier links may have had no route to a suspect, who
+    /// would then be declared dead without a chance to refute the accusation.
     pub(super) fn resend_own_accusations(&mut self, peer: PeerId) {
         let accusations: Vec<SignedOp> = self.suspicions.own_accusations().take(OPS_MAX).cloned().collect();
         if !accusations.is_empty() {

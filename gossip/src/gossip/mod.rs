@@ -1,4 +1,4 @@
-//! The gossip state machine, which maintains the peer table.
+//! The gossip state machine, which maintains the peer table by eager push and anti-entropy.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -207,9 +207,9 @@ impl Gossip {
         self.table.take_changes(keeps_recording)
     }
 
-    /// Sets how soon the following [`Input::Update`]s are published. A new value of `news` has the row published at once, for an
-    /// urgent change that is visible only in its digest. Changed depths and counts wait longer in a larger mesh, and with
-    /// `relaxed` for some seconds.
+    /// Sets how soon the following [`Input::Update`]s are published. `news` is a counter: a new value makes the row go out at
+    /// once, for an urgent change that shows only in its digest. Changed depths and counts wait longer in a larger mesh, and for
+    /// some seconds if `relaxed` is set.
     pub const fn pace_row(&mut self, news: u64, relaxed: bool) {
         self.own.news = news;
         self.own.relaxed = relaxed;
@@ -312,12 +312,13 @@ impl Gossip {
         }
     }
 
-    /// Answers a digest from the table, and from the ops that were forwarded [`lately`].
+    /// Answers a digest from the table, and from the [recently forwarded](recently_forwarded) ops.
     fn answer_digest(&mut self, now: Instant, digest: &Digest) -> Vec<Message> {
         let mut answers = self.shared(now).answer_digest(digest);
         let outside = digest.entries.iter().filter(|entry| self.table.entry(&entry.0).is_none());
         answers.extend(ops_messages(outside.filter_map(|entry| self.lately.newer_than(entry)).cloned().collect()));
-        // Only the slice of a full table opens a comparison. Answering the answers too would never end.
+        // Add the recently forwarded ops only if the digest opens a comparison of a full table. Adding them to every answer would
+        // make the exchange endless.
         if digest.full && digest.reply && digest.buckets.is_some() {
             answers.extend(self.lately.digests());
         }

@@ -34,7 +34,7 @@ impl Gossip {
         });
         std::hint::black_box(known.count());
         self.put_deaths_first(&mut marked);
-        // If the death of a stranger is not kept, neither is its row.
+        // If the death of an unknown peer is not stored, its row is not stored either.
         let mut unkept = BTreeMap::new();
         for (signed, op, mark) in marked {
             if matches!(op, Op::Row(row) if unkept.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
@@ -53,7 +53,7 @@ impl Gossip {
         }
     }
 
-    /// Moves the death of each stranger ahead of its row, so that the stranger does not seem to join.
+    /// Moves the death of each unknown peer ahead of its row, so that the peer does not appear to join.
     fn put_deaths_first(&self, marked: &mut [(&SignedOp, &Op, u64)]) {
         for at in 1..marked.len() {
             let (before, op) = (marked[at - 1].1, marked[at].1);
@@ -85,9 +85,9 @@ impl Gossip {
         applied
     }
 
-    /// Whether `op` was seen a moment ago, by its `mark`. Most incoming ops are duplicates, and most of those stop here. An op
-    /// that comes directly from its author, was asked for, or has room now is always checked: a full table may have seen the
-    /// row before without storing it.
+    /// Whether `op` was seen a moment ago; `mark` is the hash of its id. Most incoming ops are duplicates, and most of those stop
+    /// here. An op that comes directly from its author, was asked for, or has room now is always checked: a full table may have
+    /// seen the row before without storing it.
     fn is_copy(&self, from: Option<PeerId>, op: &Op, mark: u64) -> bool {
         if from == Some(op.id().author) || !self.push.has_seen_op(mark) {
             return false;

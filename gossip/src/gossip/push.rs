@@ -1,4 +1,4 @@
-//! Eager push: the queue of outgoing ops, and the choice of the links that carry them.
+//! Eager-push broadcast (Plumtree): the queue of outgoing ops, and the choice of the links that carry them.
 //!
 //! With flooding, a node would get each op once per link. So each node lets a few links *feed* it, and *prunes* the rest:
 //! it asks them to stop forwarding. A *graft* undoes a prune. This follows Plumtree (Leitão et al. 2007, "Epidemic
@@ -60,7 +60,7 @@ pub(super) struct Push {
     /// The bit mask of the links that are not pruned.
     feeding: u64,
     has_chosen_feeds: bool,
-    /// The peer of the first link, until another link has replaced it as a feed.
+    /// The peer of this node's first link (usually a bootstrap node), until another link has replaced it as a feed.
     introducer: Option<PeerId>,
     /// Ops that have not been sent to any link yet.
     pending: VecDeque<News>,
@@ -239,7 +239,7 @@ impl Push {
         if self.links.len() - pruned.len() >= feeds { None } else { rng.choice(pruned) }
     }
 
-    // --- News --------------------------------------------------------------------------------
+    // --- Outgoing ops ------------------------------------------------------------------------
 
     /// Queues an op. It is due at once if `coalesce` has passed since the last push; otherwise it is batched with later ops.
     pub(super) fn queue(&mut self, now: Instant, coalesce: Duration, news: News) {

@@ -1,4 +1,4 @@
-//! Rate limits: for the ops of one author, and for comparisons of tables.
+//! Token-bucket rate limits: for the ops of one author, and for table comparisons.
 
 use std::time::Instant;
 

@@ -1,6 +1,6 @@
-//! The rows and deaths that a node with a full table has forwarded lately.
+//! A cache of the rows and deaths that a node with a full table has recently forwarded, for anti-entropy.
 //!
-//! Two full tables share few rows, so a comparison of the tables seldom mends a row that a push has missed. But every node
+//! Two full tables share few rows, so a comparison of the tables seldom repairs a row that a push has missed. But every node
 //! forwards every op. So a node answers a comparison also with the versions that it has forwarded in the last minute, and keeps
 //! those ops for peers that lack them. In a quiet mesh this costs nothing.
 
@@ -18,16 +18,16 @@ use crate::{
 /// How long an op is kept: two of the longest intervals between a node's comparisons.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// The newest op about each peer.
+/// The newest recently forwarded op about each peer.
 #[derive(Debug, Default)]
 pub(super) struct Lately {
     ops: BTreeMap<PeerId, (Instant, SignedOp)>,
-    /// When each op came, the oldest first. Ops that a later one has replaced are listed too.
+    /// The arrival time of each op, the oldest first. Includes ops that a later one has replaced.
     order: VecDeque<(Instant, PeerId)>,
 }
 
 impl Lately {
-    /// Keeps `signed` if it is a row or a death. Beyond `most` ops the oldest goes.
+    /// Keeps `signed` if it is a row or a death. Beyond `most` ops, the oldest is evicted.
     pub(super) fn note(&mut self, now: Instant, signed: &SignedOp, most: usize) {
         let Some(DigestEntry(peer, ..)) = entry_of(signed) else { return };
         self.ops.insert(peer, (now, signed.clone()));

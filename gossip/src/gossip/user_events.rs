@@ -66,7 +66,8 @@ impl Gossip {
     /// Broadcasts a user event: every node in reach, including this one, emits an [`Output::UserEvent`].
     ///
     /// Delivery is not guaranteed, and a miss is not reported. A node that was cut off gets the event only from a neighbour
-    /// that still keeps it. Nodes keep the last 64 events for 30 s; in their own first 30 s, only those that they have told.
+    /// that still keeps it. Nodes keep the last 64 events for 30 s; in their own first 30 s, only those that they have sent
+    /// themselves.
     ///
     /// # Errors
     /// [`UserEventError`] if the event is invalid or exceeds the rate limit. Nothing is sent then.

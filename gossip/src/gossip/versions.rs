@@ -1,4 +1,4 @@
-//! A cache of the newest row version of each peer that is not in the table.
+//! A set-associative cache of the newest row version of each peer that is not in the table.
 //!
 //! A node that forwards rows without storing them must remember which ones it has forwarded. Otherwise an old row would look
 //! new at every node, circulate forever, and crowd out the newer row.

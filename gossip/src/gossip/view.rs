@@ -1,4 +1,4 @@
-//! The partial view: the choice of the peers that a full table holds.
+//! Partial-view membership: the choice of the peers that a table holds once it is *full* (at its row limit).
 //!
 //! Linked peers come first, then peers that are useful for this node's tracks, then a random sample of the rest. An op
 //! about any other peer is forwarded once, and not stored.
@@ -48,7 +48,7 @@ impl Gossip {
         }
     }
 
-    /// Whether `row` was left out of the full table, and others have made room for it since.
+    /// Whether `row` was left out when the table was full, and the table has room for it now.
     pub(super) fn has_room_at_last(&self, row: &Row) -> bool {
         !self.is_full()
             && self.outside.newest(&row.peer) == Some((row.incarnation, version_of(row.version)))

@@ -1,4 +1,4 @@
-//! Requests for the origin of a wanted track, when the table is full and does not hold that origin.
+//! Requests for the row of a wanted track's origin, when the table is full and does not hold that row.
 //!
 //! A pushed op is never resent, and full tables only update the rows that they hold. So a node that missed the origin's
 //! row would not get it until that row changes. Instead the node asks a few linked peers. They respond with the origin's

@@ -1,4 +1,4 @@
-//! What has changed in the table, so that a node with many tracks need not look at all of them.
+//! Change tracking for the table, so that a node with many tracks need not re-examine all of them.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::{PeerId, Row, TrackName};
 pub struct Changes {
     /// The tracks whose entry in some live row has changed, and all tracks in the rows of `peers`.
     pub tracks: BTreeSet<TrackName>,
-    /// The peers whose status has changed, or any field of their row by which a tree judges them.
+    /// The peers whose status has changed, or any row field that trees use to rate them.
     pub peers: BTreeSet<PeerId>,
 }
 
@@ -32,7 +32,7 @@ impl Changes {
     }
 }
 
-/// Whether two states of an entry are the same to a tree whose track has the same entry in both.
+/// Whether two states of an entry are equivalent for trees, apart from their track entries.
 fn is_same_to_trees(before: &Entry, after: &Entry) -> bool {
     let offer = |row: &Row| (row.incarnation, row.capacity, row.free, row.relay, row.uplink);
     let (Some(old), Some(new)) = (before.row(), after.row()) else { return false };

@@ -128,8 +128,8 @@ impl Entry {
         true
     }
 
-    /// The last known entries of unlisted tracks that outlive the stored row. There are two cases: the digest of the `new` row
-    /// contains the track, or that row is sparse and the peer has reported the entry directly.
+    /// The known entries of unlisted tracks that stay valid when `new` replaces the stored row. There are two cases: the digest
+    /// of `new` contains the track, or `new` is sparse and the peer has reported the entry directly.
     fn parts_to_keep(&self, new: &Row) -> BTreeMap<TrackName, TrackEntry> {
         let lives_on = new.incarnation == self.row_version().0 && new.presence == Presence::Alive;
         let before = match self.row() {

@@ -1,4 +1,4 @@
-//! The peer table: for each peer, the newest row and the newest death certificate.
+//! The peer table, a state-based CRDT: for each peer, the newest row and the newest death certificate.
 //!
 //! A merge keeps the greater value: rows compare by (incarnation, version), certificates by incarnation alone. So merging
 //! is commutative, associative and idempotent. A peer has left if its row says so. It is dead if the certificate covers
@@ -145,7 +145,7 @@ impl PeerTable {
         self.live(peer).is_some_and(|row| row.is_unwired)
     }
 
-    /// Whether the live `peer` is a Wi-Fi station.
+    /// Whether the live `peer` is on Wi-Fi (a *station*).
     #[must_use]
     pub fn is_station(&self, peer: &PeerId) -> bool {
         self.live(peer).is_some_and(|row| row.is_unwired && !row.is_tunnel)

@@ -1,4 +1,4 @@
-//! The live peers of each site. A site is a group of nodes with no narrow link between them, as their rows say.
+//! An index of the live peers by the site that their rows name. A site is a group of nodes with no bottleneck link between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

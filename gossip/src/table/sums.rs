@@ -1,4 +1,4 @@
-//! Checksums of the entries that table comparisons include. They show two nodes at once whether their tables agree.
+//! Incremental checksums for anti-entropy. They show two nodes at once whether their tables agree.
 //!
 //! Each entry has a hash of its key and its versions. A bucket's checksum is the sum of its entries' hashes, and the root is
 //! the sum of all. Order does not matter, so a change costs one subtraction and one addition.

@@ -81,13 +81,13 @@ struct Candidate {
     unlisted: Option<Box<Unlisted>>,
 }
 
-/// A candidate's entry that its signed row does not list. The index does not share the row that has all such entries, so that
-/// one of them can change without the others.
+/// A candidate's track entry that its signed row does not list. It is stored apart from the peer's other unlisted entries, so
+/// that it can change without them.
 #[derive(Debug, Clone)]
 struct Unlisted {
     track: TrackName,
     entry: TrackEntry,
-    /// The signed row with this entry, once somebody has asked for it.
+    /// The signed row extended by this entry; built on first use.
     row: OnceLock<Box<Row>>,
 }
 
