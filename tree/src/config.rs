@@ -17,7 +17,7 @@ pub struct Config {
     pub repair_slots: u16,
     /// A peer's free slots count only up to this number, whatever its row claims.
     pub capacity_ceiling: u16,
-    /// Interval between the pulses (heartbeats) to the children of a track that is not light. It must be above zero.
+    /// Interval between the pulses (heartbeats) to the children of a track that is not light (low-rate). It must be above zero.
     pub heartbeat: Duration,
     /// Number of backup parents that a node chooses in advance.
     pub backups: u8,
@@ -40,7 +40,7 @@ pub struct Config {
     pub burst: u32,
     /// The origin counts as alive if its last sign of life is more recent than this.
     pub origin_fresh: Duration,
-    /// Time that a shed child has to find another parent.
+    /// Time that a *shed* child, one that was told to leave, has to find another parent.
     pub shed_patience: Duration,
     /// Time that the children of a leaving node have to find other parents.
     pub leave_patience: Duration,
@@ -60,7 +60,7 @@ pub struct Config {
     pub summon_backoff: (Duration, Duration),
     /// Time after which an unused volunteer leaves.
     pub volunteer_patience: Duration,
-    /// Whether to try a second parent in parallel when the parent delivers nothing.
+    /// Whether to try a second parent in parallel (a *trial*) when the parent delivers nothing.
     /// Off by default, since a tree without objects has nothing to test.
     pub doubts: bool,
     /// The rules on who may publish and follow the track.

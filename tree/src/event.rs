@@ -80,7 +80,7 @@ pub enum MoveReason {
     ParentGone,
     /// A place nearer to the origin is free.
     MovedUp,
-    /// The parent asked this node to find another parent.
+    /// The parent asked this node to find another parent (*shed* it).
     Shed,
     /// The track was published anew.
     OriginChanged,
@@ -112,7 +112,7 @@ impl fmt::Display for MoveReason {
     }
 }
 
-/// Why a child was told to find another parent.
+/// Why a child was *shed*: told to find another parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShedFor {
     /// The node's capacity was lowered. The slot pool tracks children that are shed for this reason.

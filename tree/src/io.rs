@@ -172,14 +172,14 @@ pub enum Input {
         /// The child.
         peer: PeerId,
     },
-    /// Whether the followed publication is reliable. Only then does this node rescue orphans, or wait for a place without
-    /// a gap.
+    /// Whether the followed publication is reliable. Only then does this node accept orphans beyond its child limit, or wait for
+    /// a parent that can continue its stream without a gap.
     Reliable(bool),
     /// Only a part of the newest object has arrived. This holds until the next [`Input::Ring`].
     NewestIsPartial,
     /// The number of children that the uplink is known to carry. Without this input there is no such limit.
     ProvenChildren(u16),
-    /// Which links are much slower than the others. Their nodes are leaves until the track's rate shows what they carry.
+    /// Sets which links count as much slower than the others. Their nodes stay leaves until the track's rate is known.
     SlowLinks {
         /// The speed below which a link is slow, in bytes a second.
         below: u64,
@@ -193,13 +193,13 @@ pub enum Input {
         /// The number of linked peers.
         links: usize,
     },
-    /// A linked peer has made a new offer. If the peer had refused earlier, it may be asked again.
+    /// A linked peer has reported a new position in the track (an *offer*). If it had refused earlier, it may be asked again.
     Offer(PeerId),
     /// Free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
     Vacate,
     /// Send this node's only child to the parent, if this node prefers to be a leaf.
     StepAside,
-    /// End one spur that no longer fits. The estimates on which a spur rests may have been too low or too high.
+    /// End one *spur* (an extra leaf beside a chain) that no longer fits. The uplink estimates behind it may have been wrong.
     ReviewSpurs,
     /// New access rules. The tree drops children that may not follow the track, and leaves an origin that may not publish it.
     Rules(Arc<Rules>),

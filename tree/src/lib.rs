@@ -1,14 +1,14 @@
-//! The relay tree of a track: who feeds whom.
+//! The relay tree of a track: application-layer multicast, built without a coordinator.
 //!
 //! The origin feeds a few peers, and each of them feeds a few more. Every node runs one [`Tree`] per track,
 //! chooses its own parent from the gossiped [`PeerTable`](banyan_gossip::table::PeerTable), and admits its own children.
 //! No node plans a tree. The example `grow_and_repair` drives ten nodes.
 //!
 //! # Driving a tree
-//! [`Tree`] is a pure machine: time, randomness, the table, the node's slots and its links are
+//! [`Tree`] is a sans-IO state machine: time, randomness, the table, the node's slots and its links are
 //! arguments.
 //!
-//! 1. Feed what happened with [`Tree::handle_input`], or call [`Tree::handle_timeout`] when
+//! 1. Pass each event to [`Tree::handle_input`], or call [`Tree::handle_timeout`] when
 //!    [`Tree::poll_timeout`] is due (earlier or later does no harm).
 //! 2. Take every [`Output`] with [`Tree::poll_output`] and carry it out, in order.
 //! 3. On [`Output::RowChanged`], put [`Tree::entry`] into the node's own row.
@@ -29,8 +29,9 @@
 //! nobody has needed it for a while.
 //!
 //! # Crowds
-//! In a large mesh the table lists few members of a track. A seeker also knows the tree positions of its linked peers,
-//! and asks those peers at once. It dials a peer from the table only after a random delay, which grows with the mesh.
+//! In a large mesh (a *crowd*) the table lists few members of a track. A *seeker*, a node that looks for a parent, also knows the
+//! tree positions of its linked peers, and asks those peers at once. It dials a peer from the table only after a random delay,
+//! which grows with the mesh.
 //!
 //! # Sites
 //! If rows name several sites, a tree enters each site once. Inside a site the shallowest parent with room is chosen, as

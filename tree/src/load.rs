@@ -1,6 +1,6 @@
-//! The load of a track on links, and the number of children that a node's uplink carries.
+//! The bandwidth load of a track, and the fan-out that a node's uplink allows.
 //!
-//! The origin measures the track's rate, and pulses pass it down the tree. Each node decides for itself how many
+//! The origin measures the track's rate, and heartbeats (*pulses*) pass it down the tree. Each node decides for itself how many
 //! children fit, by the state of its own connections ([`Input::Fit`](crate::Input::Fit)).
 
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,8 @@ pub struct Load {
     /// assumes this value for itself. The maximum is used because one slow relay says nothing about the nodes below it.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// Whether the publisher's uplink carries only one child of this paced track, and a chain holds all followers.
+    /// Whether the publisher's uplink carries only one child of this paced (rate-limited) track, and all subscribers fit into a
+    /// chain.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
 }
@@ -26,7 +27,7 @@ pub struct Load {
 /// A limit on a node's children that does not follow from its uplink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChildLimit {
-    /// The track is unpaced, and every node feeds at most so many children.
+    /// The track is unpaced (published at full speed), and every node feeds at most this many children.
     #[serde(rename = "e")]
     Everywhere(u16),
     /// The receiver may not relay, because its own link is too slow.
@@ -72,7 +73,7 @@ impl Load {
 
     /// The number of children of this track that fit into an otherwise idle uplink of `uplink` bytes a second.
     ///
-    /// Two children may take more than [`SHARE`]: in a chain, each failure would pause half of the followers.
+    /// Two children may take more than [`SHARE`]: in a chain, each failure would pause half of the subscribers.
     #[must_use]
     pub fn fitting_into(&self, uplink: u64) -> u16 {
         let fitting = self.fitting_with_headroom(uplink);
@@ -108,8 +109,8 @@ pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
 /// Share of an uplink that the children of a rate-limited track may use. The rest is headroom for catching up.
 pub const SHARE: f64 = 0.7;
-/// Share of an uplink that the two children of a single track may take, and the most that several children keep. An estimate
-/// may be a tenth too high.
+/// Share of an uplink that two children of a single track may take. Children beyond this share are shed. An estimate may be a
+/// tenth too high.
 pub const SHARE_OF_TWO: f64 = 0.85;
 /// Share of an uplink that a single child may take.
 pub const SHARE_ALONE: f64 = 0.95;

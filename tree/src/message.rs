@@ -69,7 +69,7 @@ pub enum Message {
         /// Other children of the sender.
         backups: Vec<PeerId>,
     },
-    /// A heartbeat to a child, valid until the next. On a light track it is sent only when its content changes.
+    /// A heartbeat to a child, valid until the next. On a light (low-rate) track it is sent only when its content changes.
     Pulse {
         /// Time since the sender last heard of the origin, in milliseconds.
         origin_age_ms: u64,

@@ -1,4 +1,4 @@
-//! Access rules, set by the node's user: which peers may publish and which may follow each track.
+//! Access control lists (*rules*), set by the node's user: which peers may publish and which may follow each track.
 //!
 //! Each node enforces its own rules and does not share them. It follows no origin that may not publish, and accepts no child
 //! that may not follow. If all nodes have the same rules, one node that ignores them cannot spread forbidden traffic.
@@ -61,7 +61,7 @@ impl Rules {
         self.allow_name(right, track.as_str(), peer, tags)
     }
 
-    /// As [`Rules::allow`], for the name of a topic or a question.
+    /// As [`Rules::allow`], for the name of a topic or a request.
     #[must_use]
     pub fn allow_name(&self, right: Right, name: &str, peer: &PeerId, tags: Option<&BTreeMap<String, String>>) -> bool {
         let first = self.0.iter().find(|rule| rule.pattern.matches(name));
@@ -77,8 +77,9 @@ impl Rules {
         self.0.is_empty()
     }
 
-    /// Whether `proxy` may publish every name that begins with `prefix` and that `publisher` may publish. Each peer comes with its
-    /// tags. A rule counts even if an earlier rule hides it, which errs towards `false`. A peer with unknown tags has no tags.
+    /// Whether `proxy` may publish every name that begins with `prefix` and that `publisher` may publish. Each peer comes with
+    /// its tags. A rule counts even if an earlier rule hides it, which errs towards `false`. A peer with unknown tags has no
+    /// tags.
     #[must_use]
     pub fn allow_proxy(&self, prefix: &str, publisher: Tagged<'_>, proxy: Tagged<'_>) -> bool {
         let mut rules = self.0.iter().filter(|rule| rule.pattern.overlaps(prefix));

@@ -1,4 +1,4 @@
-//! The slots of a node: how many peers it feeds over all its tracks.
+//! The pool of a node's slots: its fan-out limit, shared by all its tracks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Candidates: the live peers that could feed this node. This module weights them and draws some at random.
+//! Weighted random sampling of *candidates*: the live peers that could be this node's parent.
 //!
 //! The table's index of the publication is read in order until a few suitable rows are found: least depth first, then
 //! fewest children. A candidate of depth `d` with `free` slots weighs `free · ¼^d`, less if its link is slow. The draw is
@@ -93,7 +93,7 @@ pub(crate) struct Query<'a> {
     pub(crate) linked_only: bool,
     /// If set, peers of other sites are skipped.
     pub(crate) site: Option<&'a str>,
-    /// Whether peers that have not measured their links come last, because the track may be too heavy for them.
+    /// Whether peers that have not measured their links come last, because the track may be too fast for their links.
     pub(crate) prefers_measured: bool,
     pub(crate) eligibility: &'a dyn Fn(&Row) -> Eligibility,
 }
@@ -103,7 +103,7 @@ impl Query<'_> {
         self.site.is_none_or(|site| self.peers.site(peer) == Some(site))
     }
 
-    /// Whether the seeker's subtree fits below a parent at this depth.
+    /// Whether this node's subtree stays within the depth limit below a parent at this depth.
     pub(crate) fn has_room_below(&self, depth: u8) -> bool {
         usize::from(depth) + 1 + usize::from(self.height) <= usize::from(self.config.max_depth)
     }
@@ -155,7 +155,7 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     keyed.sort_by_key(|(_, peer)| {
         if *peer == query.source.origin { (false, false) } else { (query.peers.is_unwired(peer), is_unmeasured(peer)) }
     });
-    // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
+    // All searching nodes of a site must ask the same parent outside it. That parent makes one of them the site's entry node.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
     if enters_site || origin_has_room_for_all(query) || origin_feeds_many(query) {
         keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
@@ -172,8 +172,8 @@ fn origin_has_room_for_all(query: &Query<'_>) -> bool {
     !query.repair && query.peers.live_len() <= slots + 1
 }
 
-/// Whether the origin has more tracks than its row lists, feeds this node another one, and has room on this one. A detour would
-/// only cost a move for each track later.
+/// Whether the origin has more tracks than its row lists, already feeds this node on another track, and has room on this one.
+/// Joining another parent would then only cause a later move for each track.
 fn origin_feeds_many(query: &Query<'_>) -> bool {
     let Some(row) = query.peers.live(&query.source.origin) else { return false };
     row.has_digest()

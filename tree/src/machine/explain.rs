@@ -1,5 +1,5 @@
-//! A read-only explanation of this node's place: the candidates as a search would rate them now, the running search,
-//! and the last events.
+//! Read-only diagnostics of this node's tree position: the candidates as a search would rate them now, the running search, and
+//! the last events.
 
 use std::{
     collections::VecDeque,

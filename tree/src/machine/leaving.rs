@@ -1,4 +1,4 @@
-//! Leaving a track without orphaning the children.
+//! Graceful departure from a track: the children move to other parents first.
 
 use std::time::Instant;
 

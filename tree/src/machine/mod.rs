@@ -1,6 +1,6 @@
 //! The state machine of one track.
 //!
-//! The plain case is in three places, best read in this order:
+//! The *core* (the basic algorithm) is in three places, best read in this order:
 //!
 //! | place | holds |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | [`upstream`] | the child's side: the choice of a parent, the join, the repair |
 //! | [`children`] | the parent's side: the admission, the rank of children, their sessions |
 //!
-//! Each refinement owns its state, and its first page lists where the plain case calls it: [`fit`] (limited uplinks),
-//! [`sites`] and [`crowd`]. The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
+//! Each refinement owns its state, and its module documentation lists where the core calls it: [`fit`] (limited uplinks),
+//! [`sites`] and [`crowd`] (large meshes). The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
 //! of [`Tree`] is called from outside of its folder; all others are not.
 
 mod children;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-/// A peer is far ahead if this node needed one to two such periods for as many objects as the peer is ahead.
+/// A peer is far ahead if its lead exceeds the objects that this node has received in the last one to two such periods.
 const PERIOD: Duration = Duration::from_millis(500);
 /// A lead of this many objects is never far: they may be in flight.
 const IN_FLIGHT: u64 = 4;

@@ -1,4 +1,5 @@
-//! The *shape* that a track's rate and the uplinks force on its tree.
+//! The *shape* (fan-out) that a track's rate and the uplinks force on its tree. A track is *light* if its rate is too low to load
+//! a link, and otherwise *heavy*. It is *unpaced* if it is published at full speed, and otherwise *paced*.
 //!
 //! | an uplink carries | the tree is | test |
 //! |---|---|---|
@@ -73,12 +74,13 @@ impl Shape {
         self.uplink.max(self.load.uplink)
     }
 
-    /// Whether `peer` would rather be a leaf, and the track is heavy enough for that to count.
+    /// Whether `peer` prefers to be a leaf, and the track is heavy enough for that to matter.
     pub(crate) fn prefers_leaf(&self, peers: &PeerTable, peer: &PeerId) -> bool {
         !self.is_light() && peers.live(peer).is_some_and(|row| row.prefers_leaf)
     }
 
-    /// Whether orphans are rescued. On a live track a gap costs less than a surplus child, which would delay everybody below this node.
+    /// Whether orphans are accepted beyond the child limit. On a live track a gap costs less than a surplus child, which would
+    /// delay this node's whole subtree.
     pub(crate) fn is_tight_and_reliable(&self) -> bool {
         self.is_tight() && self.is_lossless()
     }

@@ -1,4 +1,4 @@
-//! One step of the machine: an input or a timeout goes to the part that it concerns, and then all changes are reported.
+//! One step of the state machine: dispatches an input or a timeout, and then reports all changes.
 
 use std::time::Instant;
 
@@ -91,7 +91,7 @@ impl Tree {
     }
 
     /// Processes the finding that a link between sites makes the path to the far `child` too slow for the track. The child may
-    /// relay again, and is sent to another site. With `any_order`, any other site that this site feeds will do.
+    /// relay again, and is sent to another site. With `any_order`, any other site that this site feeds is acceptable.
     ///
     /// Returns whether the child is about to move.
     pub fn handle_narrow_path(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId, any_order: bool) -> bool {

@@ -1,9 +1,9 @@
 //! Volunteers: nodes that relay a track which they do not follow, for as long as other nodes need them.
 //!
-//! The seeker: when all followers' slots are taken, it *summons* (recruits) one peer with spare slots, and after a while
-//! another. It draws two random peers and asks the one with more slots (the power of two choices). Each seeker first
-//! waits for a random time, and a volunteer's row soon shows its free slots. So even many seekers recruit only a few
-//! volunteers.
+//! The seeker (a node that looks for a parent): when all subscribers' slots are taken, it *summons* (recruits) one peer with
+//! spare slots, and after a while another. It draws two random peers and asks the one with more slots (the power of two choices).
+//! Each seeker first waits for a random time, and a volunteer's row soon shows its free slots. So even many seekers recruit only
+//! a few volunteers.
 //!
 //! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
 //! unused for [`Config::volunteer_patience`](crate::Config), and sooner once the publication has ended.

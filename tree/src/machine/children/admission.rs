@@ -1,4 +1,4 @@
-//! The parent's side of a join. [`Tree::admit`] decides without changing anything, and [`Tree::on_join`] acts.
+//! Admission control: the parent's side of a join. [`Tree::admit`] decides without changing anything, and [`Tree::on_join`] acts.
 
 use std::time::Instant;
 
@@ -27,7 +27,7 @@ enum Admission {
 /// The reason for one child more than the limit allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extra {
-    /// This peer, the newcomer or a child, becomes a leaf beside a chain.
+    /// This peer, the newcomer or a child, becomes a *spur*: an extra leaf beside a chain.
     Spur(PeerId),
     /// The peer is an orphan that would otherwise lose objects.
     Rescue,
@@ -73,7 +73,7 @@ impl Tree {
         Admission::Refuse(RefuseReason::Full)
     }
 
-    /// Checks every condition of a join but room.
+    /// Checks every condition of a join except whether there is room.
     fn check_join(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Result<(), RefuseReason> {
         if self.source.is_none() || self.part == Part::Idle {
             return Err(RefuseReason::NotHere);
@@ -101,7 +101,7 @@ impl Tree {
         if !self.can_serve_need(join) {
             return Err(RefuseReason::Behind);
         }
-        // `Behind` would make the asker give up its backlog, which does not help here.
+        // Refusing as `Behind` would make the asker accept a gap, which does not help here.
         if self.is_outrun_by(join) {
             return Err(RefuseReason::Detached);
         }

@@ -1,4 +1,4 @@
-//! Turns a tree into a chain in one step, without a planner.
+//! Turns a tree into a chain in one step, by a distributed depth-first ordering.
 //!
 //! Each node orders its children, and reports the *tail* of its subtree: the last relay in that order, depth first. When only one
 //! child fits, the node keeps its first child, and sends each other child to the tail of the child before.
@@ -26,7 +26,7 @@ struct Place {
     cannot_relay: bool,
     is_shed: bool,
     is_only_reserved: bool,
-    /// Near children come first, so that the chain leaves this site once.
+    /// Children in this node's site come first, so that the chain leaves the site only once.
     is_far: bool,
     peer: PeerId,
 }
@@ -45,7 +45,7 @@ impl Tree {
         let Some((first, others)) = places.split_first() else { return };
         let mut before = first.peer;
         for place in others {
-            // If the tail has changed meanwhile, the child before names the new one.
+            // If the tail has changed meanwhile, the preceding child will suggest the new one.
             let mut named = vec![self.tail_of(before), before];
             named.dedup();
             self.shed_child(now, cx, place.peer, named, ShedFor::Link);

@@ -1,4 +1,4 @@
-//! The peers that a parent suggests: to a peer that it refuses or sheds, and as backups to a child.
+//! The alternative parents that a node suggests: to a *seeker* (a peer that it refuses or sheds), and as backups to a child.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ struct Suggestion {
     is_full: bool,
     is_unmeasured: bool,
     is_only_reserved: bool,
-    /// Spreads the seekers over equal children.
+    /// A random tie-breaker, which spreads the seekers over equally good children.
     lot: u32,
     peer: PeerId,
 }

@@ -14,7 +14,7 @@ impl Tree {
     /// each node feeds as many children as its uplink is expected to carry.
     pub(crate) fn shed_to_planned_places(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked_children(now, cx);
-        // Stations get no children while a wired child can take them.
+        // Children on Wi-Fi get no children of their own while a wired child can take them.
         if ranked.iter().any(|child| child.wired && child.fits > 0) {
             for station in ranked.iter_mut().filter(|child| !child.wired) {
                 station.fits = 0;

@@ -69,7 +69,7 @@ struct Child {
     instead_of: Option<PeerId>,
     /// Whether the child was rescued beyond the limit. If so, some child is shed once this one is fed.
     is_surplus: bool,
-    /// Whether the child has slots and a cable.
+    /// Whether the child can relay, and is neither on Wi-Fi nor behind a tunnel.
     is_good_relay: bool,
     /// The parent that this child had lost before it joined this node.
     lost: Option<PeerId>,
@@ -153,7 +153,7 @@ impl Children {
         self.all.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
     }
 
-    /// Whether a child that stays has slots and a cable.
+    /// Whether a child that is not shed can relay, and is wired.
     pub(crate) fn has_good_relay(&self) -> bool {
         self.all.values().any(|child| child.is_good_relay && child.stays())
     }
@@ -202,7 +202,7 @@ impl Children {
         }
     }
 
-    /// Lets all children stay that get only the bandwidth that their siblings leave. Returns whether there were any.
+    /// Cancels the shedding of all low-priority (deferred) children. Returns whether there were any.
     pub(crate) fn keep_deferred(&mut self) -> bool {
         let mut any = false;
         for child in self.all.values_mut().filter(|child| child.yields_bandwidth()) {
@@ -212,7 +212,7 @@ impl Children {
         any
     }
 
-    /// Lets up to `count` children stay that were shed for the reason `why`.
+    /// Cancels the shedding of up to `count` children that were shed for the reason `why`.
     pub(crate) fn keep_shed_for(&mut self, why: ShedFor, count: usize) {
         for child in self.all.values_mut().filter(|child| child.is_shed_for(why)).take(count) {
             child.shed = None;

@@ -1,5 +1,5 @@
-//! The root path of the children: all nodes from the origin down to this one. A node that finds itself in its own path is
-//! in a cycle.
+//! Path-vector loop detection: sends the children their *root path*, all nodes from the origin down to this one. A node that
+//! finds itself in its own path is in a cycle.
 
 use banyan_gossip::PeerId;
 
@@ -15,7 +15,8 @@ impl Tree {
         if self.children.told_path.as_ref().is_some_and(|(of, told)| *of == source && *told == path) {
             return;
         }
-        // The children would drop such a path. An ancestor has moved down, or a long cycle is forming, which ends here.
+        // The children would reject so long a path. Either an ancestor has moved down, or a long cycle is forming, which this
+        // breaks.
         if path.len() > PATH_MAX {
             self.end_all_children(cx, DetachReason::TooDeep);
         }

@@ -1,8 +1,8 @@
-//! Pulses are heartbeats from a parent to its children. They say whether the origin is alive, and carry the track's load.
+//! Heartbeats (*pulses*) from a parent to its children. They say whether the origin is alive, and carry the track's load.
 //!
 //! A pulse is a *lease*: it is valid until the next pulse, or until the root path breaks. Each link detects failures by
-//! itself. So a light track needs a pulse only when the pulse's content changes, and an idle track costs nothing. Children
-//! on a heavy track get a pulse at every heartbeat interval.
+//! itself. So a light (low-rate) track needs a pulse only when the pulse's content changes, and an idle track costs nothing.
+//! Children on a heavy track get a pulse at every heartbeat interval.
 
 use std::time::Instant;
 

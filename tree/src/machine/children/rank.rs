@@ -1,4 +1,4 @@
-//! The rank of children: a child that can relay is worth more than one that cannot, because it makes room for others.
+//! The priority of children for preemption. A child that can relay ranks above one that cannot, because it adds slots.
 //!
 //! [`Weakness`] says which child gives its place to a newcomer, and [`Ranked`] which children stay if the uplink is full.
 
@@ -12,7 +12,7 @@ use crate::{ChildLimit, Context, machine::Tree};
 /// How long an orphan's lost parent must have been silent towards this node before the orphan may take that parent's slot.
 const SILENT_AFTER: Duration = Duration::from_millis(200);
 
-/// The reason why a newcomer outranks a child. The least goes first.
+/// The reason why a newcomer outranks a child. The child with the smallest value is replaced first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Weakness {
     /// The child is silent, and the newcomer is its orphan.
@@ -20,7 +20,7 @@ enum Weakness {
     /// The child cannot relay. Such leaves could otherwise take every reachable slot. A displaced leaf displaces no other
     /// node, so there is no cascade.
     CannotRelay,
-    /// The child's site belongs below the newcomer's. The smallest subtree goes first.
+    /// The child's site comes after the newcomer's in the chain of sites. The smallest subtree is replaced first.
     LaterSite { height: u8 },
     /// The child prefers to be a leaf, and has sent the newcomer here.
     StepsAside,
@@ -35,7 +35,7 @@ pub(super) struct Ranked {
     keeps_up: bool,
     /// Whether the child's stream is open. A reservation may never be used.
     pub(super) open: bool,
-    /// Whether the child is no Wi-Fi station. A station that relays takes airtime from its own children.
+    /// Whether the child is not on Wi-Fi. A Wi-Fi relay takes airtime from its own children.
     pub(super) wired: bool,
     /// Whether the child has measured its uplink.
     known: bool,
@@ -163,7 +163,7 @@ impl Tree {
         Some(row.capacity > 0 && self.uplink_carries_child(now, cx, peer) && !self.is_spent(row))
     }
 
-    /// Whether a row shows a leaf that has slots, but whose uplink is spent on other tracks.
+    /// Whether a row shows a leaf that has slots, but whose uplink is used up by other tracks.
     fn is_spent(&self, row: &Row) -> bool {
         if self.shape.is_unpaced() || row.free == 0 || row.uplink.is_none() {
             return false;

@@ -1,4 +1,4 @@
-//! The session with a child: a reserved slot becomes an open stream, and ends at once or after the child was shed.
+//! The life cycle of a child's session: slot reservation, open stream, and the end, at once or after the child was shed.
 
 use std::time::Instant;
 
@@ -50,7 +50,7 @@ impl Tree {
         cx.slots.release(&peer);
         self.fit.forget_child(&peer);
         self.sites.forget_child(&peer);
-        // The child that this one was to replace may stay.
+        // Cancel the shedding of the child that this one was to replace.
         if let Some(outranked) = child.instead_of.and_then(|other| self.children.all.get_mut(&other))
             && outranked.is_shed_for(ShedFor::Newcomer)
         {

@@ -1,17 +1,18 @@
-//! The search for a parent in a *crowd*: a mesh with sparse rows, where the table shows only the origin and a few relays.
+//! Parent search with randomised dial delays, for a *crowd*: a mesh so large that the table shows only a track's origin and a few
+//! relays.
 //!
-//! A seeker also knows the places of its linked peers, which report them on request ([`Offers`]). Asking a linked peer
-//! costs nothing, so a publication spreads over the existing links. The peers in the table are the same for all seekers,
-//! and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in multicast feedback
-//! suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number doubles after
-//! each [`DOUBLING`]. Most seekers have a parent before their turn comes. In a mesh of any size, a newcomer whose slow dial was refused
-//! waits for a new turn.
+//! A *seeker* (a node that looks for a parent) also knows the tree positions of its linked peers, which report them on request
+//! ([`Offers`]). Asking a linked peer costs nothing, so a publication spreads over the existing links. The peers in the table are
+//! the same for all seekers, and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in
+//! multicast feedback suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number
+//! doubles after each [`DOUBLING`]. Most seekers have a parent before their turn comes. In a mesh of any size, a newcomer whose
+//! slow dial was refused waits for a new turn.
 //!
 //! Two rules keep the tree flat and the connections few. First, a waiting seeker accepts a deep offer only after a while,
 //! so the tree grows level by level. Second, a node dials for one track at a time if its neighbours want the same tracks.
 //! So publications that begin together do not connect every node with every other.
 //!
-//! | the core asks | when |
+//! | the core calls | when |
 //! |---|---|
 //! | `narrow_to_links` ([`turn`]) | a search picks its next candidate |
 //! | `is_in_crowd`, `is_fast` ([`offers`]) | it decides whether a dial is worth its cost: for a backup, a move, or a repair |
@@ -69,7 +70,7 @@ impl Crowd {
         is_renewed && self.fast_until.replace(now + FAST_FOR).is_none()
     }
 
-    /// Called when a search begins, or gets another goal.
+    /// Resets the dial delay. Called when a search begins, or gets another goal.
     pub(crate) const fn forget_turn(&mut self) {
         self.turn = None;
         self.dialled_at = None;

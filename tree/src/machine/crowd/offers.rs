@@ -1,4 +1,4 @@
-//! What a node in a crowd needs from its linked peers, and what it gives up for them.
+//! In a large mesh: which linked peers a node asks for their tree positions (*offers*), and how it frees a slot for others.
 
 use std::time::Instant;
 

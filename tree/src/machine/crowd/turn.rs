@@ -1,4 +1,4 @@
-//! A seeker's turn to dial. Until then it asks only linked peers.
+//! The random delay before a searching node (*seeker*) may dial, called its *turn*. Until then it asks only linked peers.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +17,8 @@ const LEVEL_WAIT: Duration = Duration::from_millis(80);
 const DENSE_DEMAND: f64 = 0.5;
 /// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
-/// A newcomer whose dial has taken this long, and ended in a refusal, waits about [`DIAL_PAUSE`] for its next turn. Dials are slow
-/// where many handshakes share a link or a processor, and more of them only delay the tree's growth.
+/// A newcomer whose dial has taken this long, and ended in a refusal, waits about [`DIAL_PAUSE`] for its next turn. Dials are
+/// slow where many handshakes share a link or a processor, and more of them only delay the tree's growth.
 const SLOW_DIAL: Duration = Duration::from_millis(30);
 const DIAL_PAUSE: Duration = Duration::from_millis(750);
 /// How long an orphan on a low-rate track waits for offers from linked peers before it dials another peer.
@@ -66,7 +66,7 @@ impl Tree {
         }
     }
 
-    /// Draws the time until this seeker's turn, if the share `demand` of all nodes seeks too.
+    /// Draws the time until this seeker's turn, assuming that the fraction `demand` of all nodes is searching too.
     fn draw_wait(&mut self, cx: &Context<'_>, demand: f64, is_optional: bool) -> Duration {
         let rank = self.rng.f64() * demand * cx.peers.live_len() as f64;
         let mut wait = DOUBLING.mul_f64((rank / f64::from(self.listed_free_slots(cx))).max(1.0).log2());

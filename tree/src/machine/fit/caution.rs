@@ -1,10 +1,11 @@
-//! Keeps a tree narrow until there is evidence for more children.
+//! A conservative initial fan-out: keeps a tree narrow until there is evidence that more children fit.
 //!
 //! A star of thirty overloads most uplinks, and its backlog then competes with the moves that relieve it. A narrow tree that
 //! could have been wider costs a few milliseconds. So a node admits few children, unless
 //!
 //! - the track has [proved light](Tree::is_proved_light);
-//! - the driver [raises the limit](crate::Input::ProvenChildren): the uplink is known to carry more, or a follower has no place;
+//! - the driver [raises the limit](crate::Input::ProvenChildren): the uplink is known to carry more, or a subscriber has no
+//!   parent;
 //! - none of its children is a good relay, so that a refused peer would find no better place below.
 //!
 //! Until the track's rate is known, nobody can tell whether a link carries it. A node whose link is much slower than the
@@ -35,12 +36,12 @@ impl Tree {
         self.fit.proven < u16::MAX && !self.is_proved_light()
     }
 
-    /// The limit for new children that follows from the lack of evidence.
+    /// The limit on new children while there is no evidence that more fit.
     pub(super) fn cautious_max(&self) -> u16 {
         match self.fit.proven {
             _ if !self.is_cautious() => u16::MAX,
             proven if self.is_slow_member() => proven,
-            // A slow node is no leaf in a tree of its own.
+            // Allow one child at least: a slow node must still relay a track that it publishes.
             proven if self.children.has_good_relay() => proven.max(1),
             _ => u16::MAX,
         }
@@ -64,7 +65,7 @@ impl Tree {
         if self.is_weight_unknown() { speed < self.fit.slow_links.0 } else { !self.shape.load.fits_alone(speed) }
     }
 
-    /// Records which links are slow. A node that has joined before it knew its own to be slow gives its children away.
+    /// Records which links are slow. A node that joined before it knew that its own link is slow sheds its children.
     pub(crate) fn on_slow_links(&mut self, now: Instant, cx: &mut Context<'_>, below: u64, is_own: bool) {
         let (_, was_own) = std::mem::replace(&mut self.fit.slow_links, (below, is_own));
         if was_own != is_own && self.is_slow_member() {

@@ -1,14 +1,14 @@
 //! Takes a node that [prefers to be a leaf](banyan_gossip::Row::prefers_leaf) out of a chain.
 //!
-//! The node sends its child to its parent. A parent with a wide uplink then feeds both, and the node is a *spur* of the chain.
-//! Any other parent sends the node down the chain, to a wider uplink or to the end.
+//! The node sends its child to its parent. A parent with a fast uplink then feeds both, and the node is a *spur*: an extra leaf
+//! beside the chain. Any other parent sends the node down the chain, to a faster uplink or to the end.
 //!
 //! ```text
 //! P ─▶ N ─▶ C     becomes     P ─▶ C     or     P ─▶ C ─▶ … ─▶ N
 //!                             └──▶ N
 //! ```
 //!
-//! The node still accepts children, so the preference leaves nobody unfed.
+//! The node still accepts children, so the preference leaves no node without a parent.
 
 use std::time::Instant;
 
@@ -47,8 +47,8 @@ impl Tree {
         None
     }
 
-    /// Whether `parent`, with so many `children`, can feed one more if `spur` is among them. The spur's link limits the rate of
-    /// the track, so the parent's uplink must carry that rate for each child.
+    /// Whether `parent`, which has `children` children, can feed one more if `spur` is among them. The spur's link limits the
+    /// rate of the track, so the parent's uplink must carry that rate for each child.
     fn may_be_spur(&self, cx: &Context<'_>, spur: &PeerId, parent: &PeerId, children: u16) -> bool {
         let Some(each) = cx.peers.live(spur).and_then(|row| row.uplink) else { return false };
         let Some(all) = cx.peers.live(parent).and_then(|row| row.uplink) else { return false };

@@ -1,4 +1,4 @@
-//! The limit on a node's children, and the shedding of those beyond it.
+//! The fan-out limit of a node, and the shedding of children beyond it.
 
 use std::time::Instant;
 
@@ -21,7 +21,7 @@ impl Tree {
         let most = self.children_max().min(self.cautious_max());
         let has_own_limit = self.fit.fitting < u16::MAX || self.shape.uplink.is_some();
         match self.shape.load.uplink {
-            // A node can pass on what it gets from above, however little that is.
+            // Allow one child at least: a node can forward what it receives, however slow its ancestors are.
             Some(inherited) if !has_own_limit => most.min(self.shape.load.fitting_into(inherited).max(1)),
             _ => most,
         }

@@ -17,14 +17,15 @@ impl Tree {
         let load = self.carry_over_ban(now, cx, load);
         let limit_before = self.children_max();
         let before = std::mem::replace(&mut self.shape.load, load);
-        // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
+        // The fan-out at this rate is not known yet. Moves would now pile children onto the shallow nodes.
         if before.is_light() && !load.is_light() {
             self.moves.pause(now);
         } else if before.uplink.is_none() {
             self.postpone_moves(now);
         }
         if before != load {
-            // The children must know a new limit before they get join requests, and a heartbeat would pass one level at a time.
+            // Send a pulse now: the children must know a new limit before they get join requests, and periodic pulses would
+            // spread it by only one level per interval.
             self.pulse(now);
         }
         if self.children_max() != limit_before {
@@ -73,7 +74,7 @@ impl Tree {
             return;
         }
         self.pulse(now);
-        // Shed children wait until the others have caught up, and a slow one never does. So choose again who stays.
+        // Shed children are paused until the others have caught up, which a slow child never does. So choose again which stay.
         if self.children.keep_deferred() {
             self.fit_children(now, cx);
         }

@@ -1,9 +1,9 @@
-//! Keeps the number of children within what the uplink carries. Without it, only slots limit them.
+//! Bandwidth-aware fan-out: keeps the number of children within what the uplink carries. Otherwise only slots limit it.
 //!
-//! | the core asks | when |
+//! | the core calls | when |
 //! |---|---|
 //! | `admitted_max` ([`limit`], [`caution`]) | it counts its room |
-//! | `spur_for`, `steps_aside_for` ([`spur`]), `is_due_for_rescue` ([`rescue`]) | it is full, and a peer wants to join |
+//! | `spur_for`, `steps_aside_for` ([`leaf_preference`]), `is_due_for_rescue` ([`rescue`]) | it is full, and a peer wants to join |
 //! | `load_for`, `on_load` ([`load`]) | it sends or gets a pulse |
 //! | `can_avoid_gap` ([`rescue`]) | no candidate with room holds the needed object |
 
@@ -27,13 +27,13 @@ pub(crate) struct Fit {
     fitting: u16,
     /// The number of children that the uplink is known to carry; `u16::MAX` without a limit.
     proven: u16,
-    /// Links below this many bytes a second are much slower than the others, and whether this node's is one of them.
+    /// (The speed in bytes a second below which a link counts as slow, whether this node's link is slow.)
     slow_links: (u64, bool),
     /// The children whose links are too slow for the track, each with the time until which it may not relay.
     slow_until: BTreeMap<PeerId, Instant>,
     /// The parent that has last forbidden this node to relay because of its slow link, and the time of that pulse.
     banned: Option<(PeerId, Instant)>,
-    /// The children that are leaves beside a chain.
+    /// The children that are extra leaves beside a chain.
     spurs: BTreeSet<PeerId>,
     /// The orphans that this node has refused for lack of room, each with the time of its first refusal.
     refused_orphans: BTreeMap<PeerId, Instant>,
@@ -68,7 +68,7 @@ impl Fit {
         self.slow_until.get(child).is_some_and(|until| *until > now)
     }
 
-    /// Lets a child relay again that was taken for slow.
+    /// Lifts the ban on relaying from a child whose link was considered slow.
     pub(crate) fn clear_slow(&mut self, child: &PeerId) {
         self.slow_until.remove(child);
     }

@@ -1,4 +1,5 @@
-//! Accepts an orphan beyond the child limit (a *rescue*) if a [tight](crate::machine::shape::Shape::is_tight) tree has no usable place for it.
+//! Accepts an orphan beyond the child limit (a *rescue*) if a [tight](crate::machine::shape::Shape::is_tight) tree has no usable
+//! place for it.
 //!
 //! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
 //! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
@@ -21,7 +22,7 @@ const RESCUE_WITHIN: Duration = Duration::from_secs(4);
 const ORPHANS_MAX: usize = 64;
 
 impl Tree {
-    /// Whether the asker, for which there is no room, becomes a surplus child.
+    /// Whether to accept the asker as a surplus child, although there is no room for it.
     pub(crate) fn is_due_for_rescue(&self, now: Instant, cx: &Context<'_>, join: &Join) -> bool {
         let Some(&refused_at) = self.fit.refused_orphans.get(&join.peer) else { return false };
         let has_waited = (refused_at + RESCUE_AFTER..refused_at + RESCUE_WITHIN).contains(&now);

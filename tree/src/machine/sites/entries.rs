@@ -1,4 +1,5 @@
-//! The entries of a site. If a site has several, the shallowest stays, and the others move below it.
+//! Merges the *entries* of a site, the nodes whose parents are in other sites. The shallowest stays, and the others move below
+//! it.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,8 @@ use crate::{
 
 /// Backoff of a *surplus entry* (its site has a better entry) between tries to move below a near peer: (first, longest).
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
-/// Tries of an entry to move without a gap. A new entry holds the needed objects by then, unless this node lags.
+/// Number of tries in which an entry insists on a move without a gap. By then a new entry holds the needed objects, unless this
+/// node lags.
 const GAPLESS_TRIES: u32 = 2;
 
 impl Tree {
@@ -104,14 +106,14 @@ impl Tree {
         }
     }
 
-    /// The goal of an optional move at any depth. A surplus entry that has tried for long gives up its backlog for it.
+    /// The goal of an optional move to any depth. A surplus entry that has tried for long accepts a gap in order to move.
     pub(crate) fn better_place(&self) -> Goal {
         let may_skip = self.sites.merge.is_some_and(|(_, tries)| self.gives_up_backlog(tries));
         Goal { may_skip, ..Goal::optional(MoveReason::MovedUp) }
     }
 
-    /// Whether this node accepts a gap after so many `tries` to relieve a link. Only on a live track: behind a full link the
-    /// node may lag by more than any ring holds, and its own copy keeps that link full.
+    /// Whether this node, after `tries` tries to relieve a link by moving, accepts a gap. Only on a live track: behind a
+    /// saturated link the node may lag by more than any ring holds, and its own copy keeps that link saturated.
     pub(super) fn gives_up_backlog(&self, tries: u32) -> bool {
         !self.shape.is_lossless() && tries > GAPLESS_TRIES
     }

@@ -1,4 +1,5 @@
-//! Sends one copy of a track to each site. A member with a parent in another site is its site's *entry*; one is enough.
+//! Locality-aware trees: one copy of a track enters each site. A member with a parent in another site is its site's *entry*. A
+//! peer is *near* if it is in the same site, and *far* if it is in another. A *seeker* is a node that looks for a parent.
 //!
 //! - A seeker asks the members of its own site while any of them can feed it. After a timeout it also asks other sites, so
 //!   it is still fed if its site is full or wrongly named.
@@ -12,7 +13,7 @@
 //!
 //! Where sites form a chain, their `Rank` gives the order. A node that is alone in its site is ranked if it has an egress limit.
 //!
-//! | the core asks | when |
+//! | the core calls | when |
 //! |---|---|
 //! | `narrow_to_site`, `nearest_first`, `full_peer_in_site`, `referral_in` ([`seeker`]) | a search picks its next candidate, or is refused |
 //! | `referral_for`, `belongs_below` ([`parent`]) | a peer wants to join |
@@ -99,13 +100,13 @@ impl Sites {
         }
     }
 
-    /// The number of the next try to follow a redirect. Other failures count half: if the named site lags, it is better that
-    /// its entry moves here first.
+    /// The number of the next try to follow a redirect. A failure counts fully if the named site no longer held the needed
+    /// object, and otherwise half: if that site lags, its entry should rather move here first.
     fn redirect_tries(&self) -> u32 {
         self.redirects_too_late.max(self.redirects_failed / 2).saturating_add(1)
     }
 
-    // --- Forgetting --------------------------------------------------------------------------
+    // --- Resetting ---------------------------------------------------------------------------
 
     /// Called when a search begins.
     pub(crate) const fn forget_referral(&mut self) {

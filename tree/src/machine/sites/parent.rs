@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl Tree {
-    /// If the asker is in another site and a child of this node is that site's entry: the child, to which the asker is referred.
+    /// The child to which the asker is referred: the entry of the asker's site, if that is another site and its entry is a child
+    /// of this node.
     pub(crate) fn referral_for(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
         if !cx.peers.is_far(&self.me, &join.peer) {
             return None;

@@ -1,4 +1,4 @@
-//! A seeker's rules for sites: it asks its own site first, and a move adds no hop between sites.
+//! Site locality in the search for a parent: a node asks its own site first, and a move adds no hop between sites.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Backup parents: chosen in advance, with links that are already up.
+//! Backup parents for fast failover: chosen in advance, with links that are already up.
 
 use std::{collections::BTreeMap, time::Instant};
 

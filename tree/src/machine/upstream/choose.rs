@@ -1,4 +1,4 @@
-//! The choice of a parent: first the peers that others have named, then peers [drawn](crate::candidates) from the table.
+//! Parent selection: first the peers that others have suggested, then peers [drawn](crate::candidates) from the table.
 //!
 //! [`Tree::next_step`] decides what a search does next, and [`Tree::pick`] whom it asks.
 
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 enum Next {
     Ask(PeerId),
-    /// Nobody is to be asked before this time, when the scope is wider or an overdue answer is given up.
+    /// Ask no peer before this time, at which the scope widens or an overdue answer times out.
     Wait(Instant),
     /// No candidate is left for now.
     BackOff(StuckReason),

@@ -1,4 +1,4 @@
-//! The peers that a search does not ask for now, because they have refused, failed or lied.
+//! A temporary deny list for the parent search: peers that have refused, failed or forged data.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! The child's view of the origin: its age by the parent's pulses, which is zero while a lease holds.
+//! The origin's liveness as a child sees it. Each pulse (heartbeat) is a lease; while it holds, the origin's age (the time since
+//! it was last heard of) is zero.
 
 use std::time::{Duration, Instant};
 

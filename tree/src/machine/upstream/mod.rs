@@ -2,7 +2,7 @@
 //!
 //! | file | question |
 //! |---|---|
-//! | [`search`] | what is a search for, and how far has it come? |
+//! | [`search`] | what is the goal and the state of a search? |
 //! | [`choose`], [`query`], [`exclusions`] | whom does it ask next? |
 //! | [`seek`], [`answer`] | how does it ask, and what does it do with the answer? |
 //! | [`repair`], [`backup`] | what happens when the parent fails, or sheds this node? |

@@ -1,5 +1,5 @@
-//! The periodic checks (*upkeep*) of an attached node. It chooses backups and moves to shallower places. It also seeks a
-//! new parent if the table says that the parent is dead, or if its fragment stays detached.
+//! Periodic tree optimisation (*upkeep*) by an attached node. It chooses backups and moves to shallower places. It also seeks a
+//! new parent if the table says that the parent is dead, or if its subtree stays cut off from the origin.
 //!
 //! All moves are make-before-break. Hysteresis prevents flapping. A node moves at once if it gains two levels. It moves
 //! for one level only if that gain lasts. After each move it pauses.
@@ -189,7 +189,7 @@ impl Tree {
     /// The greatest depth of a new parent for which a move is worthwhile; `None` if no move is.
     ///
     /// If uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree keeps
-    /// shifting. In that case the limit is twice the depth of a binary tree of all followers: only a deeper node moves,
+    /// shifting. In that case the limit is twice the depth of a binary tree of all subscribers: only a deeper node moves,
     /// and only to a place within the limit.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         // A link that is too slow for the track has no room for the second stream of a move.

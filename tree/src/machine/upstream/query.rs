@@ -1,4 +1,4 @@
-//! Joins what the table says of a candidate with what this node knows itself: its children, its parent, and the exclusions.
+//! Builds the query for candidate parents from the peer table and this node's own state: its children, parent and exclusions.
 
 use std::time::Instant;
 

@@ -1,7 +1,7 @@
-//! The repair: what a node does when its parent is silent, is lost, sheds it, or leads it into a loop.
+//! Tree repair (failover): what a node does when its parent is silent, is lost, sheds it, or leads it into a loop.
 //!
-//! An orphan keeps its children, and [seeks](Tree::seek) a parent for its whole subtree. The nodes below it only learn their
-//! new root path.
+//! An *orphan*, a node that has lost its parent, keeps its children, and [seeks](Tree::seek) a parent for its whole subtree. The
+//! nodes below it only learn their new root path.
 
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 //! |---|---|---|---|---|
 //! | is new | `Joined` | yes | | |
 //! | is an orphan | `ParentLost` and others | yes | its backups | |
-//! | doubts its parent | `ParentSilent`, `ParentGone` | yes, until the doubt ends | its backups | |
+//! | suspects its parent | `ParentSilent`, `ParentGone` | yes, until the suspicion ends | its backups | |
 //! | is shed | `Shed` | yes | the peers that its parent names | |
 //! | sees a better place | `MovedUp` | no | | `deepest` |
 //! | frees its slot, or merges two entries of a site | `MovedUp` | no | its other parents, or none | |
@@ -93,7 +93,7 @@ pub(crate) struct Search {
     pub(crate) has_met_holder: bool,
     /// The number of refusals by candidates that did not hold the needed object.
     pub(super) behind: u32,
-    /// Once a gap is all that is left: the end of the wait for overdue answers.
+    /// Set once only a gap remains possible: the end of the wait for overdue answers.
     pub(super) gap_at: Option<Instant>,
     /// The number of candidates asked since the last backoff.
     pub(super) burst: u32,
@@ -123,7 +123,7 @@ impl Search {
         }
     }
 
-    /// Continues with another goal. A pending request stays, and so does the verdict on a gap.
+    /// Continues with another goal. A pending request stays, and so does the decision whether to accept a gap.
     pub(super) fn change_goal(&mut self, now: Instant, goal: Goal) {
         // If a silent parent is then lost, the search keeps its start time: the beginning of the silence.
         if self.goal.reason != MoveReason::ParentSilent {
@@ -224,5 +224,5 @@ impl Phase {
 
 /// Maximum number of suggested peers that a search keeps.
 pub(super) const HINTS_MAX: usize = 16;
-/// Maximum number of timed-out requests whose answers are still used, and of timed-out dials whose links are.
+/// Maximum number of timed-out requests whose late answers are still used, and of timed-out dials whose late links are used.
 pub(super) const TIMED_OUT_MAX: usize = 4;

@@ -16,7 +16,7 @@ use crate::{
     machine::{Part, Tree},
 };
 
-/// Timeout for a link during a repair, or while a crowd may be dialling the same peer.
+/// Timeout for a link during a repair, or while many nodes may be dialling the same peer.
 const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Join timeout of a shed node on a heavy track. It is longer than in a repair: a node that times out asks another peer, and
 /// takes the place that was planned for a different node.

@@ -41,7 +41,7 @@ impl Tree {
         }
     }
 
-    /// Ends every session above this node, which leaves the track.
+    /// Ends all upstream sessions, because this node leaves the track.
     pub(crate) fn leave_parent(&mut self, cx: &Context<'_>, has_orphans: bool) {
         self.cancel_search(cx);
         if !has_orphans {
@@ -53,7 +53,7 @@ impl Tree {
         self.close_given_up(None);
     }
 
-    /// Ends every session above this node, and forgets all but the running search: the publication is another.
+    /// Ends all upstream sessions and resets all state but the running search, because the publication has changed.
     pub(crate) fn reset_upstream(&mut self, cx: &Context<'_>) {
         if let Some(parent) = self.upstream.parent.take() {
             self.close_parent(cx, &parent, DetachReason::OriginChanged);

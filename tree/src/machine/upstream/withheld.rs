@@ -20,7 +20,7 @@ const PARENT_GRACE: Duration = Duration::from_millis(300);
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest pause between objects after which a second parent is tried.
 const TRIAL_AFTER: Duration = Duration::from_secs(1);
-/// The [`notice_delay`] for each of the first [`UPPER_LEVELS`], in which a child has the time to find a second parent.
+/// The [`notice_delay`] for each of the first [`UPPER_LEVELS`]: enough time for a child to find a second parent.
 const NOTICE_PER_UPPER_LEVEL: Duration = Duration::from_millis(250);
 const UPPER_LEVELS: u8 = 8;
 /// The [`notice_delay`] for each further level: the time of a packet on a slow link.
@@ -74,7 +74,7 @@ impl Pauses {
         self.at
     }
 
-    /// Whether few trials have found nothing in this pause.
+    /// Whether the fruitless trials in this pause are still few.
     pub(crate) const fn is_early(&self) -> bool {
         self.fruitless < FREQUENT_TRIALS_MAX / 2
     }
