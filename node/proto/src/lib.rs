@@ -1,4 +1,4 @@
-//! The protocols of a Banyan node as state machines, without sockets, files or clocks.
+//! The protocols of a Banyan node as sans-IO state machines, without sockets, files or clocks.
 //!
 //! Programs depend on `banyan-node`, which re-exports these modules under the same names.
 

@@ -1,4 +1,4 @@
-//! The handshake, without IO: see the [module](super).
+//! The challenge-response handshake that proves a mesh key, as a sans-IO state machine: see the [module](super).
 
 use banyan_gossip::{MeshName, PeerId};
 

@@ -1,4 +1,4 @@
-//! Mesh keys.
+//! Mesh keys: the pre-shared secrets of a private mesh, with their text form and fingerprints.
 
 use std::{fmt, str::FromStr};
 

@@ -170,14 +170,14 @@ impl Keyring {
         self.keys.iter().map(MeshKey::fingerprint).collect()
     }
 
-    /// Whether this keyring admits every node that one with the keys `before` has admitted. Without a key that was anybody.
+    /// Whether this keyring admits every node that a keyring with the keys `before` admitted. An empty `before` admitted anybody.
     #[must_use]
     pub fn accepts_all(&self, before: &[Fingerprint]) -> bool {
         before.is_empty() == self.keys.is_empty() && before.iter().all(|key| self.position(*key).is_ok())
     }
 
-    /// Whether an invitation from the time of the keys `before` still holds: none of them was removed, and the same is in use.
-    /// It would otherwise hand the new key to a machine that the change is to shut out.
+    /// Whether an invitation that was issued under the keys `before` is still valid: none of them was removed, and the same key
+    /// is in use. Otherwise it could hand the new key to a machine that the change was meant to lock out.
     #[must_use]
     pub fn honours_invites_from(&self, before: &[Fingerprint]) -> bool {
         self.accepts_all(before) && self.keys.first().map(MeshKey::fingerprint).as_ref() == before.first()

@@ -17,8 +17,8 @@
 //! *accepts* that key. So two nodes that accept a common key admit each other, and keys can be rotated without an outage:
 //! accept the new key everywhere, then use it everywhere, then remove the old one.
 //!
-//! Removing a key ends what it has granted. The node repeats hello and answer on each open connection, and closes those on
-//! which no remaining key is proved. Its invitations end then, and already when another key comes into use.
+//! Removing a key revokes the access that it granted. The node repeats hello and answer on each open connection, and closes those
+//! on which no remaining key is proved. Open invitations are revoked when a key is removed, or another key comes into use.
 
 mod gate;
 pub(crate) mod handshake;

@@ -1,4 +1,4 @@
-//! Turns the answers to an inquiry for lag into each member's lag, and finds the members that hold up the publisher.
+//! Computes each member's lag from the answers to a lag inquiry (a mesh-wide query), and finds those that block the publisher.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +29,7 @@ pub(super) struct Place {
 pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) -> Lag {
     let place = |peer: &PeerId, parent: Option<PeerId>| Place { name: inspect::name(mesh, peer), parent };
     let mut places = BTreeMap::new();
-    // Rows may leave the track out, so a gauge alone makes a member too.
+    // Rows may omit the track, so a peer that has sent a gauge counts as a member too.
     for (peer, statement) in &answers.statements {
         if statement.gauge.is_some() && mesh.allows(Right::Subscribe, track, peer) {
             places.insert(*peer, place(peer, None));
@@ -70,7 +70,7 @@ pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, an
     Lag { is_reliable: head.stable.is_some(), publisher_waits: head.publisher_waits, members, ..Lag::default() }
 }
 
-/// All that an inquiry has found.
+/// The data that an inquiry has collected.
 struct Evidence<'a> {
     places: &'a BTreeMap<PeerId, Place>,
     answers: &'a Answers,
@@ -111,7 +111,7 @@ impl Evidence<'_> {
         member.behind_objects = member.behind_objects.map(|objects| objects.saturating_add(gauge.earlier));
         let is_overdue = self.head.timeline.age_of(gauge.received, self.head.received, gauge.silence) >= LASTING;
         let is_bottleneck = self.is_bottleneck(gauge);
-        // On a reliable track a loss is past, and who holds the track up now matters more.
+        // On a reliable track a loss lies in the past, so report it only if the member does not block the track now.
         if gauge.missed > 0 && (gauge.stable.is_none() || gauge.pace == Pace::KeepsUp && !is_overdue) {
             member.set_state(LagState::Losing, &format!("it has just missed {} of the objects", gauge.missed));
         } else if gauge.pace == Pace::Stalled {
@@ -173,8 +173,8 @@ impl Evidence<'_> {
         })
     }
 
-    /// Takes the blame from members whose lag another member causes: a claim lags if any descendant does, and a member
-    /// starves if its parent does.
+    /// Clears the verdict of members whose lag is caused by another member: a member's acknowledgements lag if any descendant's
+    /// do, and a member receives nothing if its parent receives nothing.
     fn clear_the_innocent(&self, verdicts: &mut BTreeMap<PeerId, MemberLag>) {
         let with = |states: &[LagState]| -> BTreeSet<PeerId> {
             verdicts.iter().filter(|(_, it)| states.contains(&it.state)).map(|(peer, _)| *peer).collect()
@@ -213,7 +213,7 @@ impl Evidence<'_> {
     }
 }
 
-/// A sentence about the subscribers with the node's worst pace, with the predicate for `one` or for `several`.
+/// A sentence about the subscribers with the node's worst pace. `one` and `several` are its predicate in singular and plural.
 fn subscribers(gauge: &Gauge, one: &str, several: &str) -> String {
     match (gauge.at_pace, gauge.subscribers) {
         (1, 1) => format!("a subscriber {one}"),

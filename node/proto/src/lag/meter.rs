@@ -108,7 +108,7 @@ fn backlog_age(now: Instant, track: &Track, subscriber: &Progress) -> Duration {
 }
 
 impl Gauge {
-    /// Adds the followers that do not read the current publication: they have finished it, or have not reached it.
+    /// Adds the durable subscribers that do not read the current publication: they have finished it, or have not reached it.
     pub fn count_followers<L: Line>(&mut self, epochs: &Epochs<L>) {
         self.subscribers = self.subscribers.max(epochs.subscribers() as u64);
         let Some(line) = epochs.line() else { return };

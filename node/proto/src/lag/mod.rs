@@ -1,9 +1,9 @@
-//! Lag: how far each member of a track is behind, and who holds up a reliable track.
+//! Lag monitoring: how far each member of a track is behind, and which one causes backpressure on a reliable track.
 //!
 //! Acknowledgements are a minimum over a subtree, so the origin cannot tell a stuck subscriber from the relays above it. Each
-//! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry collects the gauges,
-//! and the asker compares them with the origin's ([`judge`]). Nothing is sent unless a user asks, or a publisher
-//! keeps waiting ([`HoldupWatch`]).
+//! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry (a mesh-wide query)
+//! collects the gauges, and the asker compares them with the origin's ([`judge`]). Nothing is sent unless a user asks, or a
+//! publisher keeps waiting ([`HoldupWatch`]).
 
 pub(crate) mod judge;
 pub(crate) mod meter;
@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 use self::{meter::LagMeter, watch::HoldupWatch};
 use timeline::Timeline;
 
-/// A backlog or a silence is reported once it has lasted this long. The claim of a lost child and the repair after it end sooner.
+/// A backlog or a silence is reported once it has lasted this long. The wait for a lost child, and the repair after it, are
+/// shorter.
 pub(crate) const LASTING: Duration = Duration::from_secs(3);
 /// Maximum number of children's claims in a gauge.
 const CLAIMS_MAX: usize = 5;
@@ -56,16 +57,16 @@ pub struct Gauge {
     /// The time for which that object has been at the node.
     #[serde(rename = "backlog_age_ms", with = "millis")]
     pub backlog_age: Duration,
-    /// The objects of earlier publications that the slowest follower has not consumed.
+    /// The objects of earlier publications that the slowest durable subscriber has not consumed.
     pub earlier: u64,
     /// The objects that the node and its subscribers have missed lately.
     pub missed: u64,
-    /// The stable mark; `None` on a live track.
+    /// The stable mark (all subscribers have consumed the objects below it); `None` on a live track.
     pub stable: Option<u64>,
     /// Whether the node's publisher keeps waiting for readers.
     pub publisher_waits: bool,
     subscribers: u64,
-    /// Whether a follower is behind, and not reading this publication's ring.
+    /// Whether a durable subscriber is behind, and not reading this publication's ring.
     catches_up: bool,
     /// The worst pace among the subscribers.
     pace: Pace,

@@ -1,4 +1,4 @@
-//! The ages of a publication's objects, in a few numbers. Clocks of different nodes are never compared.
+//! The ages of a publication's objects, sampled on an exponential scale. Clocks of different nodes are never compared.
 
 use std::time::{Duration, Instant};
 

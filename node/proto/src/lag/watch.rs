@@ -1,4 +1,4 @@
-//! The origin's watch over its publisher: when to ask the mesh who holds up a reliable track, and when to say so.
+//! Detects lasting backpressure at the origin: when to ask the mesh which member blocks a reliable track, and when to warn.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The shortest pause between two inquiries, and the pause per live peer: an inquiry costs two messages for each link.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_PER_PEER: Duration = Duration::from_millis(20);
-/// The pause doubles up to this factor while objects flow and nobody is to blame, as with any file at full speed.
+/// The pause doubles up to this factor while objects flow and no member is the cause, as with any file at full speed.
 const PAUSE_FACTOR_MAX: u32 = 4;
 /// Maximum number of members that are named at once for holding up one track.
 const HOLDERS_MAX: usize = 8;
@@ -114,7 +114,7 @@ impl HoldupWatch {
     }
 }
 
-/// Limits the warnings about holdups to one a minute for each member.
+/// Limits the warnings about members that block a track to one a minute for each member.
 #[derive(Debug, Default)]
 pub struct Reminders {
     /// When each member was last named, by its id.

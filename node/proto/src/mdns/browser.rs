@@ -1,4 +1,4 @@
-//! Finds the instances of the service, and keeps their records fresh (RFC 6762, 5.2).
+//! The mDNS browser: finds the instances of the service, and keeps their records fresh (RFC 6762, 5.2).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,7 +14,7 @@ use super::{
     packet::{Data, Message, Name, Question, Record, SEND_BYTES_MAX, kind},
 };
 
-/// Delay of the first question. By then the hosts that heard this node's announcement have had time to connect.
+/// Delay of the first query. By then the hosts that heard this node's announcement have had time to connect.
 const FIRST_DELAY_MS: RangeInclusive<u64> = 520..=620;
 /// Intervals between the queries of a search, as (first, longest). The interval doubles each time (RFC 6762, 5.2).
 const QUERY_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hours(1));

@@ -1,4 +1,4 @@
-//! Announces and withdraws this node's records, and answers queries for them.
+//! The mDNS responder: announces and withdraws this node's records, and answers queries for them.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,5 +1,5 @@
-//! Announcements: an origin's signed proof that it began a publication. The origin signs the announcement, and each parent passes it to its
-//! children with the publication's age.
+//! Announcements: an origin's signed proof that it began a publication. Each parent passes it to its children, with the
+//! publication's age.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use banyan_tree::{Message, Source, Tree};
 use super::{Control, Mesh, Output};
 use crate::relay::Terms;
 
-/// A track's announcements (signed proofs of publication). Holds at most two: one for the publication that this node follows, and one
+/// A track's announcements. Holds at most two: one for the publication that this node follows, and one
 /// for the publication that a peer offered last.
 pub(super) type Announcements = BTreeMap<Source, DatedAnnouncement>;
 

@@ -1,4 +1,5 @@
-//! Fair slots. A slot serves one peer on any number of tracks, so a peer with several parents can often do without one of them.
+//! Fair sharing of slots. A slot serves one peer on any number of tracks, so a peer with several parents can often give one of
+//! them up.
 //!
 //! A node that finds every slot of a track taken sends a *slot request* to one linked member. That member asks one of its
 //! children to vacate its slot, and the child moves each track to another of its parents, if one accepts. No child is dropped,

@@ -1,4 +1,5 @@
-//! The members that are gone for good: a table that all nodes replicate, with one last-writer-wins register for each peer.
+//! The members that are permanently removed (`banyan forget`): a table that all nodes replicate, with one last-writer-wins
+//! register for each peer.
 //!
 //! A node writes *forgotten* at its user's request, and *returned* when it hears from a forgotten peer. So a wrong or outdated
 //! entry cannot keep a running node out. Entries are not signed, because any member may write any of them.
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Mesh;
 
-/// Maximum number of entries; the oldest make room. The whole table takes at most 160 KiB, and fits into one control message.
+/// Maximum number of entries; the oldest are evicted. The whole table takes at most 160 KiB, and fits into one control message.
 pub const VERDICTS_MAX: usize = 1024;
 
-/// What was last said of one peer.
+/// The entry of one peer: whether it is forgotten, or has returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// The peer.
@@ -27,7 +28,7 @@ pub struct Verdict {
     /// Whether the peer was heard again after it had been forgotten.
     #[serde(rename = "r")]
     pub has_returned: bool,
-    /// Whether a timeout has forgotten the peer, and no user. A node that knows better may overrule that.
+    /// Whether the peer was forgotten by a timeout rather than by a user. A node with better information may overrule that.
     #[serde(rename = "t", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_timed_out: bool,
     /// The peer's last label.
@@ -42,7 +43,7 @@ impl Verdict {
         Self { peer, version, has_returned: true, is_timed_out: false, label: None }
     }
 
-    /// Of two verdicts on a peer, the greater holds.
+    /// The merge order: of two entries for a peer, the greater wins.
     const fn rank(&self) -> (u64, bool, bool, Option<&Label>) {
         (self.version, self.has_returned, !self.is_timed_out, self.label.as_ref())
     }
@@ -119,13 +120,13 @@ impl Forgotten {
 }
 
 impl Mesh {
-    /// The members that are gone for good.
+    /// The table of forgotten members.
     #[must_use]
     pub const fn forgotten(&self) -> &Forgotten {
         &self.forgotten
     }
 
-    /// Merges `verdicts`, and returns those that were news.
+    /// Merges `verdicts`, and returns those that have changed the table.
     pub fn merge_forgotten(&mut self, verdicts: Vec<Verdict>) -> Vec<Verdict> {
         let news = self.forgotten.merge(verdicts);
         for verdict in news.iter().filter(|verdict| !verdict.has_returned) {
@@ -134,7 +135,8 @@ impl Mesh {
         news
     }
 
-    /// What users are told of a `peer` that has `status` in the peer table: a dead peer that is forgotten has left.
+    /// The status to show to users for a `peer` that has `status` in the peer table: a dead peer that is forgotten counts as
+    /// left.
     #[must_use]
     pub fn membership(&self, peer: &PeerId, status: Status) -> Status {
         if status == Status::Dead && self.forgotten.contains(peer) { Status::Left } else { status }

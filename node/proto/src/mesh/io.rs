@@ -318,7 +318,7 @@ pub enum Event {
     User(UserEvent),
     /// From the tree of a track.
     Tree(TrackName, banyan_tree::Event),
-    /// A peer forwarded or offered something that the track's origin has not signed.
+    /// A forgery: a peer forwarded or offered data that the track's origin has not signed.
     Liar(TrackName, PeerId),
     /// The uplink is saturated. Fields: its rate in bytes a second, and the number of children asked to find another parent.
     UplinkFull(u64, usize),

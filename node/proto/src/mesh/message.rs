@@ -137,7 +137,7 @@ pub enum Control {
         #[serde(rename = "c")]
         carries: u64,
     },
-    /// About the kept objects of a track. The driver passes it to the track's [`Replica`](super::Replica).
+    /// A message about the retained objects of a track. The driver passes it to the track's [`Replica`](super::Replica).
     #[serde(rename = "k")]
     Kept {
         /// The track.
@@ -159,7 +159,7 @@ pub enum Control {
         /// The prefix.
         #[serde(rename = "p")]
         prefix: TrackName,
-        /// The number of the receiver's first publications that are to be left out.
+        /// The number of the receiver's publications that the sender knows already. The answer omits them.
         #[serde(rename = "k")]
         known: u64,
     },
@@ -258,7 +258,7 @@ impl Control {
         if bytes.is_empty() { Ok(message) } else { Err(ControlError("bytes follow it".to_owned())) }
     }
 
-    /// Whether the message may be dropped for a slow peer. Only a new link repairs the loss of the others.
+    /// Whether the message may be dropped for a slow peer. The loss of any other message can be repaired only by a new link.
     #[must_use]
     pub const fn is_expendable(&self) -> bool {
         !matches!(

@@ -1,9 +1,9 @@
-//! Gossip and the trees of all tracks, composed into one machine.
+//! Gossip and the trees of all tracks, composed into one sans-IO state machine.
 //!
 //! [`Mesh`] holds the peer table, one [`Tree`] for each track, the links, and the choice of peers to dial. It uses neither
 //! sockets nor clocks. To drive it:
 //!
-//! 1. feed what happened: [`Mesh::handle_input`], or [`Mesh::handle_timeout`] when
+//! 1. pass each event to [`Mesh::handle_input`], or [`Mesh::handle_timeout`] when
 //!    [`Mesh::poll_timeout`] is due;
 //! 2. take every [`Output`] from [`Mesh::poll_output`] and carry it out, in order;
 //! 3. sleep until the next input or timeout.
@@ -100,7 +100,7 @@ pub struct Mesh {
     life: u64,
     /// When this node started.
     started: Instant,
-    /// How far the wall clock was ahead of `life` and the time since `started`, when the driver last read it.
+    /// How far the wall clock was ahead of `life` plus the time since `started`, when the driver last read it.
     clock_lead: Duration,
     /// The epoch of this node's last publication.
     last_epoch: u64,

@@ -1,4 +1,4 @@
-//! Watches for the tracks that are published below a prefix.
+//! Prefix watches: discovery of the tracks that are published below a name prefix.
 //!
 //! The peer table shows the tracks that rows list. A row that omits some has the number of its node's publications instead.
 //! When that number has grown, the watching node asks the peer for the names that are new. So a quiet mesh costs nothing, and
@@ -27,7 +27,7 @@ const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::fr
 /// Maximum number of peers that are dialled in one round, and the pause before the next ones.
 const DIALS_MAX: usize = 8;
 const DIAL_PAUSE: Duration = Duration::from_millis(100);
-/// After so many attempts without an answer, a peer is left to the census.
+/// After this many attempts without an answer, the peer's tracks are found by a census instead.
 const ATTEMPTS_BEFORE_CENSUS: u32 = 3;
 /// The interval between two censuses.
 const CENSUS_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ const CENSUS_INTERVAL: Duration = Duration::from_secs(10);
 /// Identifies a watch on its node.
 pub type WatchId = u64;
 
-/// The watches of this node, and what it tells those of its peers.
+/// The watches of this node, and the state from which it answers its peers' watches.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
     watches: BTreeMap<WatchId, Watch>,
@@ -47,7 +47,7 @@ pub(super) struct Prefixes {
     last_census: Option<Instant>,
     /// The number of publications that this node has begun.
     pub(super) publications: u64,
-    /// That number after the last publication of each track. An entry goes with the track's tree.
+    /// For each track: the value of `publications` after its last publication. An entry is removed with the track's tree.
     pub(super) published: BTreeMap<TrackName, u64>,
 }
 
@@ -62,7 +62,7 @@ struct Watch {
 #[derive(Debug, Default)]
 struct Publisher {
     incarnation: u64,
-    /// The names of so many of the peer's publications are known.
+    /// The number of the peer's publications whose names are known.
     known: u64,
     /// The time of the next attempt, and whether the last one was a query rather than a dial. `None` after an answer.
     pending: Option<(Instant, bool)>,
@@ -119,7 +119,7 @@ impl Mesh {
         self.prefixes.last_census = None;
         self.prefixes.schedule(now);
         self.report_published(&known);
-        // No change is lost: every input ends with none left.
+        // Start recording table changes. This discards none, because each input consumes all pending changes.
         self.gossip.take_changes(true);
         Some(id)
     }
@@ -164,7 +164,7 @@ impl Mesh {
             for row in table.iter_live().filter(|row| row.peer != self.me && row.has_digest()) {
                 let Some(publications) = row.publications else { continue };
                 let publisher = watch.peers.entry(row.peer).or_default();
-                // The attempts go on counting: a failed dial makes a suspect, which then takes a new incarnation.
+                // Keep counting the attempts: a failed dial makes the peer a suspect, which then takes a new incarnation.
                 if std::mem::replace(&mut publisher.incarnation, row.incarnation) != row.incarnation {
                     publisher.known = 0;
                 }
@@ -230,7 +230,7 @@ impl Mesh {
         self.send(from, Control::Names { watch: id, names, covers: Some((known, self.prefixes.publications)) });
     }
 
-    /// Takes an answer. Its last message has the range of the peer's publications that it `covers`.
+    /// Handles an answer. Its last message has the range of the peer's publications that it `covers`.
     pub(super) fn on_names(
         &mut self,
         now: Instant,

@@ -192,8 +192,9 @@ impl Mesh {
         self.table().sparse_len() > 0 || self.is_awaited(track, epoch)
     }
 
-    /// Whether this node, as a late joiner, need not fetch the beginning of a young publication for other subscribers. That
-    /// is so if none is awaited and uplinks limit the mesh. The beginning would then delay everybody behind the same link.
+    /// Whether this node, as a late joiner, need not fetch the beginning of a young publication for other subscribers. That is
+    /// the case if no subscriber is awaited and uplinks are the bottleneck. The beginning would then delay everybody behind the
+    /// same link.
     #[must_use]
     pub fn may_skip_beginning(&self, track: &TrackName, epoch: u64) -> bool {
         self.are_members_listed(track)
@@ -201,8 +202,8 @@ impl Mesh {
             && self.table().iter_live().any(|row| row.uplink.is_some() || self.is_full_with_free_slots(row, track))
     }
 
-    /// Whether `row` shows a relay that has slots to spare, but none for `track`. So its uplink is the limit. A chain at full
-    /// speed forms without any estimate, and shows only in this way.
+    /// Whether `row` shows a relay that has free slots, but none for `track`, which means that its uplink is the limit. A
+    /// full-speed chain forms without any uplink estimate, and can be recognised only in this way.
     fn is_full_with_free_slots(&self, row: &Row, track: &TrackName) -> bool {
         let Some(entry) = row.tracks.get(track) else { return false };
         let is_full = entry.role == Role::Member && entry.children > 0 && entry.free == 0;
@@ -326,7 +327,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Puts the encoded summary of this node's topics and queries into its row.
+    /// Puts the encoded summary of this node's topics and requests into its row.
     pub fn set_topics(&mut self, now: Instant, advert: Vec<u8>) {
         self.row_changed |= self.topics != advert;
         self.topics = advert;

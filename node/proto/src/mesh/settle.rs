@@ -79,7 +79,7 @@ impl Mesh {
         }
     }
 
-    /// The tracks that changes of the table have concerned since the last call.
+    /// The tracks that table changes have affected since the last call.
     pub fn take_concerned(&mut self) -> BTreeSet<TrackName> {
         self.trees.take_concerned()
     }

@@ -19,7 +19,7 @@ pub(super) struct Trees {
     touched: BTreeSet<TrackName>,
     /// Tracks whose trees have received an input, or were removed, since [`Trees::take_stepped`].
     stepped: BTreeSet<TrackName>,
-    /// Trees that a change of the table has concerned since [`Trees::take_concerned`].
+    /// Trees that a change of the table has affected since [`Trees::take_concerned`].
     concerned: BTreeSet<TrackName>,
     timeouts: BTreeSet<(Instant, TrackName)>,
     /// This node's parents, each with its number of tracks.
@@ -87,14 +87,14 @@ impl Trees {
         std::mem::take(&mut self.stepped)
     }
 
-    /// Records that a change of the table has concerned `track`.
+    /// Records that a change of the table has affected `track`.
     pub(super) fn note_concerned(&mut self, track: &TrackName) {
         if self.trees.contains_key(track) {
             self.concerned.insert(track.clone());
         }
     }
 
-    /// Records that a change of the table has concerned all tracks.
+    /// Records that a change of the table has affected all tracks.
     pub(super) fn note_all_concerned(&mut self) {
         if self.concerned.len() < self.trees.len() {
             self.concerned = self.trees.keys().cloned().collect();
@@ -152,7 +152,7 @@ impl Trees {
                 return Some((track.clone(), output));
             }
             let offers = cached.tree.offers();
-            // The parent's site decides whether far peers are among the few.
+            // The parent's site decides whether far peers are among those asked under `Offers::Few`.
             let has_moved = offers == Offers::Few && cached.parent != cached.tree.parent();
             self.revision += u64::from(std::mem::replace(&mut cached.offers, offers) != offers || has_moved);
             let now = (cached.tree.poll_timeout(), cached.tree.parent());

@@ -1,11 +1,12 @@
-//! Watches the peer table for orphans (nodes that have lost their parent), to decide which followers a reliable track waits
+//! Watches the peer table for orphans (nodes that have lost their parent), to decide which subscribers a reliable track waits
 //! for.
 //!
 //! A parent keeps a lost child's *claim* (its unacknowledged objects) for a fixed time, since it cannot tell whether the child
 //! is still alive. But the row of a live child shows whether that child has a parent. If the child has no parent, the origin
 //! waits for it. If the child has found a new parent, its claim ends early.
 //!
-//! Claims end so that other readers can go on. While no reader of the origin answers, nobody would gain, and the origin waits too.
+//! Claims end so that other readers can go on. While no reader of the origin answers, ending a claim helps nobody, so the origin
+//! waits too.
 
 use std::{
     collections::BTreeMap,
@@ -21,14 +22,14 @@ use crate::relay::{
     epochs::{FOLLOWER_WAIT_MAX, YOUNG},
 };
 
-/// Time budget for all waits together, so that followers that come and go cannot stall a track. The budget refills
+/// Time budget for all waits together, so that subscribers that come and go cannot stall a track. The budget refills
 /// `REFILL_DIVISOR` times more slowly than waiting uses it up.
 const WAIT_BUDGET: Duration = Duration::from_secs(20);
 const REFILL_DIVISOR: u32 = 3;
 /// Maximum time after a publication's start during which its tree counts as still being built.
 const FORMING_MAX: Duration = Duration::from_secs(2);
 
-/// Which followers of one track have lost their parent, and how long the origin waits for them.
+/// Which subscribers of one track have lost their parent, and how long the origin waits for them.
 #[derive(Debug, Default)]
 pub struct Whereabouts {
     /// The epoch and the table's revision when the table was last read.
@@ -48,7 +49,7 @@ pub struct Whereabouts {
 }
 
 impl Whereabouts {
-    /// Updates which followers `track` waits for. Call it several times a second. Returns whether the publisher or the parent
+    /// Updates which subscribers `track` waits for. Call it several times a second. Returns whether the publisher or the parent
     /// must be notified.
     pub fn tend(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epoch: u64, track: &mut Track) -> bool {
         if track.mode() != Mode::Reliable {
@@ -90,7 +91,7 @@ impl Whereabouts {
         self.is_deserted = track.stable() < track.newest() && absent > 0 && (absent == all || self.is_deserted);
     }
 
-    /// Whether the origin holds the stable mark: for an orphan, or because it is deserted.
+    /// Whether the origin freezes the stable mark: for an orphan, or because none of its readers answers.
     fn should_wait(&mut self, now: Instant) -> bool {
         if let Some((at, waited)) = self.last_decision {
             let passed = now.saturating_duration_since(at);

@@ -1,4 +1,4 @@
-//! Adaptive size of a send buffer, so that it holds a short time's worth of data at any connection speed.
+//! Send buffer auto-tuning against bufferbloat: the buffer holds a short time's worth of data at any connection speed.
 //!
 //! Buffered bytes cannot be withdrawn, and they hide congestion from the node. With large buffers, thirty children on a 10
 //! Mbit/s uplink queue three seconds of data. With small buffers, a fast connection needs many system calls.

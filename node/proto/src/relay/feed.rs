@@ -25,7 +25,7 @@ pub struct Feed {
     sent_start: Option<u64>,
     /// Whether `Frame::End` or `Frame::CutOff` has been sent.
     ended: bool,
-    /// Whether the child was told that the publication rests.
+    /// Whether the child was told that the publication is suspended (*rests*).
     told_rest: bool,
 }
 
@@ -127,7 +127,7 @@ impl Feed {
         Filled { cut_off, acked: track.acked() != acked }
     }
 
-    /// Whether the child waits for the store, or for its own window.
+    /// Whether the child waits for objects from the publisher's store, or for room in its own window.
     fn is_behind(&self, track: &Track) -> bool {
         track.has_store() && track.reader_id(self.reader) < track.newest()
     }

@@ -1,4 +1,4 @@
-//! The framing of a byte stream. A publication carries that of its source, so that a subscriber can write the same bytes.
+//! The framing of a byte stream. A publication carries its source's framing, so that a subscriber can write the same bytes.
 
 use std::{fmt, str::FromStr};
 

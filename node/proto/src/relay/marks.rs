@@ -1,4 +1,4 @@
-//! Start points: the objects at which a reader may begin, and the header that must precede them.
+//! Start points (random access points): the objects at which a reader may begin, and the header that must precede them.
 //!
 //! Most tracks can be read from any object on. A late viewer of a video needs the header of its container and a key
 //! frame. The publisher marks these objects ([`Mark`]). Every node keeps the header after the ring has evicted it, and

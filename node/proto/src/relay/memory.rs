@@ -1,4 +1,4 @@
-//! How the rings of a node share memory.
+//! Max-min fair sharing of memory among the rings of a node.
 //!
 //! Each ring keeps recent objects for late readers and repairs, up to [`RingConfig::bytes_max`]. With hundreds of tracks that
 //! would be gigabytes, so all rings together are limited to [`RINGS_BYTES_MAX`]. Above that, the largest rings shrink, those of
@@ -75,7 +75,7 @@ pub fn history_share(kept: &[usize], others: usize, bytes_max: usize, total_max:
     fair_share(options, left).min(left)
 }
 
-/// The greatest per-ring limit, at least [`SHARE_BYTES_MIN`], that keeps the sum of `wishes` within `total`.
+/// The greatest per-ring limit, at least [`SHARE_BYTES_MIN`], that keeps the sum of the requested sizes within `total`.
 fn fair_share(mut options: Vec<usize>, total: usize) -> usize {
     if options.iter().sum::<usize>() <= total {
         return usize::MAX;

@@ -275,7 +275,8 @@ impl Acks {
     fn next_deadline(&self, now: Instant, track: &Track) -> Instant {
         let delay = if self.is_slow_track && !track.is_hurried() { COALESCE_SLOW } else { COALESCE_DELAY };
         match self.last_ack_at {
-            // Only leaves coalesce, or each level would add the delay again. A relay merely limits the rate of its acknowledgements.
+            // Only leaves coalesce, or each level would add the delay again. A relay merely limits the rate of its
+            // acknowledgements.
             Some(last) if track.readers(ReaderKind::Child) > 0 => last + delay / 4,
             Some(last) if track.is_hurried() => last + delay,
             _ => now + delay,

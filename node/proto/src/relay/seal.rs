@@ -1,11 +1,11 @@
-//! Seals: the origin's signatures on a signed track.
+//! Stream authentication by batch signatures: *seals* are the origin's signatures on a signed track.
 //!
 //! The origin signs its objects in *groups*. A [`Seal`] is a signature over the mesh, the track, the epoch, the group's
 //! first and end positions, and the BLAKE3 hash of all frames between. Each group is verified alone, so a reader may
 //! begin with any group and skip any; the positions show gaps.
 //!
 //! Relays pass frames on at once, but a seal only after verifying it. So a seal that does not fit its frames proves
-//! that the direct parent has lied. A relay that has passed on frames without a valid seal retracts them
+//! that the direct parent has forged data. A relay that has passed on frames without a valid seal retracts them
 //! ([`super::Frame::Retract`]). See `docs/decisions/0011-seals.md`.
 
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
-//! The window of a reliable track: enough bytes in flight to keep its links busy, without a standing queue.
+//! The congestion window of a reliable track: enough bytes in flight to keep its links busy, without a standing queue.
 //!
-//! The window is delay-based, as in TCP Vegas. The delay is the time from publishing an object until it is stable. It is
-//! averaged over each *round*, the time to deliver one window. The window grows while the delay stays near its recent
-//! minimum, and shrinks when the delay is longer. Periodically the window is reduced to measure that minimum again, as in
-//! BBR's ProbeRTT.
+//! The window is delay-based, as in TCP Vegas. The delay is the time from publishing an object until it is stable (consumed by
+//! all subscribers). It is averaged over each *round*, the time to deliver one window. The window grows while the delay stays
+//! near its recent minimum, and shrinks when the delay is longer. Periodically the window is reduced to measure that minimum
+//! again, as in BBR's ProbeRTT.
 //!
 //! If the delay does not fall with the window, the queue belongs to other traffic. The window then stops yielding, as in Copa's
 //! competitive mode, and leaves the sharing of the link to TCP.
@@ -281,7 +281,8 @@ impl Window {
                 return;
             }
         }
-        // A publisher that is not limited by the window shows nothing about the path's capacity. Nor does a path in doubt.
+        // A publisher that is not limited by the window shows nothing about the path's capacity. Nor does a round in which the
+        // tree may just have become shorter.
         if !self.was_limited || self.was_shorter {
             return;
         }
@@ -305,7 +306,7 @@ impl Window {
 
     /// Shrinks the window after a round whose `delay` was more than `allowed`, unless the last decreases had no effect.
     fn decrease(&mut self, delay: Duration, allowed: Duration) {
-        // An own queue falls in proportion to the window, which ends the series.
+        // A queue that this track causes shrinks in proportion to the window, which ends the series.
         self.decreases.take_if(|series| delay < series.longest_delay.mul_f64(DECREASE));
         let series =
             self.decreases.get_or_insert(Decreases { rounds: 0, bytes_before: self.bytes, longest_delay: delay });

@@ -1,4 +1,4 @@
-//! All streams to one peer, over one connection.
+//! The stream multiplexer: all streams to one peer, over one connection.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -300,7 +300,7 @@ impl Link {
         !self.disconnected
     }
 
-    // --- Pipe --------------------------------------------------------------------------------
+    // --- Connection --------------------------------------------------------------------------
 
     /// Adds frames to a batch until it holds `budget_bytes` or there are no more.
     pub fn fill(&mut self, budget_bytes: usize, batch: &mut Batch) {

@@ -1,4 +1,4 @@
-//! Typed streams between this node and one peer: credit, fairness, generations, closing.
+//! Stream multiplexing between this node and one peer, with credit-based flow control and weighted fair scheduling.
 //!
 //! [`Link`] is the state machine for one ordered, lossless connection. It knows neither sockets nor clocks. A stream
 //! has an id that both ends agreed on beforehand. The first end to open the id creates the stream; the other opens the

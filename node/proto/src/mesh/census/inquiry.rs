@@ -1,7 +1,7 @@
-//! Inquiries: mesh-wide queries for data that only the nodes' drivers have, such as their subscribers' progress.
+//! Inquiries: mesh-wide scatter-gather queries for data that only the nodes' drivers have, such as their subscribers' progress.
 //!
-//! An inquiry floods as [any census](crate::mesh::census) does, and every node answers with one [`Statement`], even an empty one. So
-//! the initiator can distinguish a node without a subscriber from a node that was not reached.
+//! An inquiry floods as [any census](crate::mesh::census) does, and every node answers with one [`Statement`], even an empty one.
+//! So the initiator can distinguish a node without a subscriber from a node that was not reached.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -14,7 +14,7 @@ use crate::mesh::Mesh;
 /// Maximum number of publications or tracks in one inquiry.
 pub const SUBJECTS_MAX: usize = 32;
 
-/// The query of an inquiry.
+/// What an inquiry asks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Inquiry {
     /// Asks how much of these publications each node's subscribers have received.
@@ -131,7 +131,7 @@ impl Statement {
         let ages = [&self.rival_ended_ms, &self.diverted_ms, &self.newest_ages_ms].map(BTreeMap::len);
         let mut lengths = ages.into_iter().chain([self.receipts.len(), self.rival_of.len()]);
         match &self.gauge {
-            // Both together might not fit into a message of statements.
+            // A gauge and the other fields together might not fit into a message of statements.
             Some(gauge) => gauge.is_bounded() && lengths.all(|len| len == 0),
             None => lengths.all(|len| len <= SUBJECTS_MAX),
         }
@@ -142,7 +142,8 @@ impl Mesh {
     /// Starts an inquiry and returns its id; `own` is this node's answer. [`Mesh::poll_statements`] has the result
     /// within 1.5 s.
     pub fn inquire(&mut self, now: Instant, inquiry: Inquiry, own: Statement) -> u64 {
-        // A publisher returns when it has the answers. By then its peers should know of the publication and of its end.
+        // Flush gossip first: a publisher exits once it has the answers, and by then its peers should know of the publication and
+        // its end.
         self.gossip.flush(now);
         self.collect_gossip(now);
         let id = self.rng.u64(..);

@@ -1,4 +1,4 @@
-//! The census: a mesh-wide query, started by a user, for the data that rows leave out.
+//! The census: a mesh-wide query by flooding and convergecast, started by a user, for the data that rows leave out.
 //!
 //! It uses the echo algorithm (Chang, 1982). The query floods over existing links, and each node remembers the link that
 //! delivered it first. Responses (*returns*) flow back along those links and are merged on the way. A link carries at most one
@@ -47,7 +47,7 @@ const CACHE_TIME_RANGE: (Duration, Duration) = (Duration::from_millis(100), Dura
 /// How long an expired result is still shown.
 const STALE_GRACE: Duration = Duration::from_secs(1);
 
-/// The subject of a census.
+/// What a census asks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Query {
     /// The origins of all tracks, and the number of members of each.
@@ -192,7 +192,7 @@ impl Mesh {
         }
     }
 
-    /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `question`.
+    /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `query`.
     pub fn take_census(&mut self, now: Instant, query: &Query) {
         let is_needed = self.needs_census(query);
         let is_known = self.census.results.get(query).is_some_and(|count| now < count.fresh_until);
@@ -202,7 +202,7 @@ impl Mesh {
         }
     }
 
-    /// Whether the table alone cannot answer `question`.
+    /// Whether the table alone cannot answer `query`.
     fn needs_census(&self, query: &Query) -> bool {
         let table = self.table();
         let mut partial = table.iter_live().filter(|row| row.peer != self.me && is_partial(row));
@@ -215,7 +215,7 @@ impl Mesh {
         }
     }
 
-    /// Whether this node's census of `question` is still running. A census takes at most 1.5 s.
+    /// Whether this node's census of `query` is still running. A census takes at most 1.5 s.
     #[must_use]
     pub fn is_counting(&self, query: &Query) -> bool {
         self.census.running.values().any(|state| state.upstream.is_none() && !state.done && state.query == *query)
@@ -350,7 +350,7 @@ impl Mesh {
         }
     }
 
-    /// Passes the publications that the last census has found to the watches of prefixes.
+    /// Passes the publications that the last census has found to the prefix watches.
     pub(super) fn report_census_of_tracks(&mut self) {
         let Some(result) = self.census.results.get(&Query::Tracks).filter(|_| self.prefixes.is_watching()) else {
             return;
@@ -399,7 +399,7 @@ impl Mesh {
 
     // --- Results -----------------------------------------------------------------------------
 
-    /// The peer table, extended with the tree positions that the last census of `question` found.
+    /// The peer table, extended with the tree positions that the last census of `query` found.
     pub(super) fn table_with_census(&self, query: &Query) -> Cow<'_, PeerTable> {
         let Some(count) = self.census.results.get(query) else { return Cow::Borrowed(self.table()) };
         let mut of_peers: BTreeMap<PeerId, Vec<(TrackName, TrackEntry)>> = BTreeMap::new();
@@ -418,7 +418,7 @@ impl Mesh {
         self.census.results.get(&Query::Tracks).map(|count| &count.returns.members)
     }
 
-    /// The free slots of the peer of `row`: from the last census of `question` if it has them, otherwise from the row.
+    /// The free slots of the peer of `row`: from the last census of `query` if it has them, otherwise from the row.
     pub(super) fn free_slots_of(&self, query: &Query, row: &Row) -> u16 {
         let counted = self.census.results.get(query).and_then(|count| count.returns.slots.get(&row.peer));
         if row.peer == self.me { self.slots.free() } else { counted.copied().unwrap_or(row.free) }

@@ -1,4 +1,4 @@
-//! The origin's list of the receivers of one publication, from the table and from [receipts](super::inquiry).
+//! Delivery tracking: the origin's list of the receivers of one publication, from the table and from [receipts](super::inquiry).
 //!
 //! A *receiver* is a node with a subscriber of the track. Dead and departed receivers stay in the list, for reports.
 
@@ -165,7 +165,7 @@ impl Tally {
             let receipt = match (statement.receipts.get(&index), entry.receipt) {
                 (Some(receipt), _) => *receipt,
                 (None, Some(last)) if !last.open => last,
-                // The subscriber has gone before it got anything, or its node has restarted.
+                // The subscriber left before it received anything, or its node has restarted.
                 (None, Some(last)) => Receipt { open: false, consumed: None, ..last },
                 // The row was out of date.
                 (None, None) => return false,

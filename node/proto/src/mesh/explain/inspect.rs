@@ -329,7 +329,7 @@ pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
     })
 }
 
-/// The part of `of_all` that others than the origin have sent, in percent.
+/// The percentage of the bytes `of_all` that were sent by nodes other than the origin.
 fn offloaded_percent(of_origin: u64, of_all: u64) -> Option<f64> {
     if of_all == 0 {
         return None;

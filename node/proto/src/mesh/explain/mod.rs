@@ -1,4 +1,4 @@
-//! A node's account of the mesh for its user: views, diagnoses, the repair log and the relays' totals.
+//! Diagnostics for the node's user: views of the mesh, explanations, the repair log and the relays' totals.
 
 pub mod inspect;
 pub mod offload;

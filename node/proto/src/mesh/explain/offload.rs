@@ -1,4 +1,4 @@
-//! The forwarding totals of a track's relays, as reports that travel up the tree.
+//! Tree aggregation of the bytes that a track's relays have forwarded, by reports that travel up the tree.
 //!
 //! Each relay counts the bytes sent to each child since its start. Once a second it reports changed totals to its
 //! parent, together with its children's reports. So the origin knows all relays, and any other node its subtree. A

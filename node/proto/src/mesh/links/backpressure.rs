@@ -3,7 +3,7 @@
 //! Each row reaches a node over several links. While a tree is rebuilt, those copies can exceed a narrow link, and queue for
 //! many seconds. The messages that would complete the tree wait behind them. So after every few rows a node sends a ping as a
 //! *marker*. While the marker is late, the node's own row waits. The rows of others are dropped, between sites also for a
-//! second afterwards. A comparison of tables makes up for the dropped rows afterwards.
+//! second afterwards. A later table comparison (anti-entropy) recovers the dropped rows.
 
 use std::{
     collections::BTreeMap,
@@ -74,7 +74,7 @@ impl Mesh {
             ops.retain(|op| op.routine_row_author().is_none_or(|author| author == self.me));
             outgoing.has_dropped_rows |= ops.len() < count;
         }
-        // The pong of a pending marker queues the comparison.
+        // If a marker is pending, the comparison is queued when its pong arrives.
         if outgoing.marker.is_none() && std::mem::take(&mut outgoing.has_dropped_rows) {
             self.gossip.queue_comparison(now, peer);
         }

@@ -1,5 +1,5 @@
-//! The choice of peers to dial: bootstrap addresses, discovered peers, a few random members, *gone* (dead or departed)
-//! members that may be back, the address book, and peers that a tree needs.
+//! Connection management, with exponential backoff. It chooses the peers to dial: bootstrap addresses, discovered peers, a few
+//! random members, *gone* (dead or departed) members that may be back, the address book, and peers that a tree needs.
 //!
 //! A node that has just started dials its whole address book once. A node without any link keeps dialling all peers
 //! that it ever knew. Otherwise one dead and one departed member are dialled at intervals. That joins the halves of a
@@ -286,7 +286,7 @@ impl Connector {
     fn remember_gone(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, left: bool) {
         let addresses = peers.row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
         if self.gone.len() >= REMEMBERED_MAX && !self.gone.contains_key(&peer) {
-            // Visitors that have left long ago must not keep out a peer that the mesh depends on.
+            // Peers that left long ago must not displace a peer that the mesh depends on.
             let departed = self.gone.iter().filter(|(_, lost)| lost.left);
             if let Some((&oldest, _)) = departed.min_by_key(|(_, lost)| lost.since) {
                 self.gone.remove(&oldest);
@@ -519,7 +519,8 @@ impl Connector {
             let young = now.saturating_duration_since(lost.since) < REDIAL_GONE_FOR;
             (young || alone) && peers.live(peer).is_none()
         });
-        // In a node with links, departed peers have a turn of their own, so that they do not delay the healing of a partition.
+        // While this node has links, departed peers are dialled on a separate schedule, so that they do not delay the healing of
+        // a partition.
         let candidates = self.gone.iter().filter(|(peer, lost)| {
             (alone || !lost.left) && links.link(peer).is_none() && !self.dialling.contains_key(*peer)
         });
@@ -544,7 +545,7 @@ impl Connector {
     }
 
     /// The departed peer to dial now, if one is due: the one that has not been dialled for the greatest part of its absence.
-    /// So a recent departure gets most dials, and no peer is passed over for good.
+    /// So a recent departure gets most dials, and no peer is skipped forever.
     fn next_departed(&self, now: Instant, links: &Links) -> Option<PeerId> {
         let revisit = self.config.revisit;
         let mut next = None;

@@ -39,8 +39,9 @@ impl Mesh {
         }
     }
 
-    /// Whether the link to `peer`, which is being dialled, is worth a circuit. It is if the local user holds it, or if a
-    /// tree has asked for it while one has no parent. A tree with a parent only looks for a backup or a better place.
+    /// Whether the link to `peer`, which is being dialled, justifies a relayed connection (a circuit). It does if the local user
+    /// holds the link, or if a tree has asked for it while some tree has no parent. A tree with a parent only looks for a backup
+    /// or a better place.
     #[must_use]
     pub fn needs_link(&self, peer: &PeerId) -> bool {
         self.held.contains(peer) || (self.wanted_links.contains(peer) && self.trees.values().any(is_unfed))

@@ -1,4 +1,5 @@
-//! The links of this node: liveness checks, round-trip times, and which links lead to parents.
+//! An adaptive ping-based failure detector for this node's links. It also measures round-trip times, and knows which links lead
+//! to parents.
 //!
 //! Liveness is local: both ends of a link monitor it, and rows do not report it. Any byte from a peer is a sign of life, so
 //! pings are sent only after silence. A silent parent is replaced long before its link is closed, because a stalled peer need

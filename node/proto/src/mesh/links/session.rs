@@ -1,4 +1,4 @@
-//! Chooses which of two connections to the same peer becomes the link.
+//! Tie-breaking for simultaneous dials: chooses which of two connections to the same peer becomes the link.
 
 use banyan_gossip::PeerId;
 

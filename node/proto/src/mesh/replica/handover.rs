@@ -1,7 +1,7 @@
-//! The handover of a track's kept objects, by a node that stops in order.
+//! The handover of a track's retained objects, by a node that shuts down gracefully.
 //!
-//! The stopping node may be their only holder. So it asks one linked peer after the other to become its *heir*. The heir
-//! joins the track, copies the history by an ordinary search, and stays a member until those objects have expired.
+//! The stopping node may be their only holder. So it asks one linked peer after the other to become its *heir* (the next holder).
+//! The heir joins the track, copies the history by an ordinary search, and stays a member until those objects have expired.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +15,7 @@ use crate::{
     relay::history::{HistoryMessage, Taking},
 };
 
-/// The interval at which the heir is asked how far it has come.
+/// Interval at which the heir is asked for its progress.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 /// Either side gives up on the other after this time without a message.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const HEIR_TRACKS_MAX: usize = TRACKS_MAX / 2;
 /// The state of a handover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Handed {
-    /// A peer is being asked, or copies.
+    /// A peer is being asked, or is copying.
     Pending,
     /// An heir has the objects, or there were none.
     Over,
@@ -50,7 +50,7 @@ pub(super) struct Handover {
 #[derive(Debug)]
 struct Heir {
     peer: PeerId,
-    /// The time of its last answer, or of its choice.
+    /// The time of the heir's last answer, or at which it was chosen.
     heard: Instant,
     next_query: Instant,
 }
@@ -97,7 +97,8 @@ impl Handover {
         }
     }
 
-    /// The origin comes first, then the other members: they have little to copy. Chance spreads the tracks over the rest.
+    /// Prefers the origin, then the other members, which have little to copy. Other peers are chosen at random, to spread the
+    /// tracks.
     fn choose_heir(&mut self, mesh: &mut Mesh, name: &TrackName) -> Option<PeerId> {
         let mut rng = mesh.rng.fork();
         let mut candidates = Vec::new();

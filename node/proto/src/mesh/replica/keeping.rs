@@ -1,7 +1,7 @@
-//! Why a node stays a member of a track without a subscriber: it may be the only holder of kept objects.
+//! Keeps a node in a track without a local subscriber, while it may be the only holder of retained objects.
 //!
-//! The origin answers for a track's history. Another node *takes charge* of what it holds when it stops being the origin, when
-//! it becomes an heir, and when its last subscriber goes while the track has no origin.
+//! The origin is responsible for a track's history. Another node *takes charge* of the objects that it holds in three cases: it
+//! stops being the origin, it becomes the heir in a handover, or its last subscriber leaves while the track has no origin.
 
 use std::time::Instant;
 
@@ -59,7 +59,7 @@ impl Replica {
         self.handover.as_ref().map(|handover| handover.state)
     }
 
-    /// Returns whether this node takes part in a handover, on either side.
+    /// Advances the handovers. Returns whether this node takes part in one, on either side.
     pub(super) fn tend_handovers(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName) -> bool {
         self.givers.retain(|giver, heard| now < *heard + SILENCE_MAX && mesh.links.link(giver).is_some());
         if let Some(handover) = &mut self.handover {
@@ -83,7 +83,7 @@ impl Replica {
         }
         if let Some(search) = &mut self.search {
             if is_new {
-                // An earlier answer may lack the giver's last objects.
+                // An earlier answer may lack the last objects of the stopping peer.
                 search.members.remove(&giver);
             } else if search.members.get(&giver).is_some_and(|member| member.failures >= FAILURES_MAX) {
                 return Taking::Refused;
@@ -93,7 +93,8 @@ impl Replica {
         Taking::Copying
     }
 
-    /// Takes charge for each giver whose objects are all here, and lets that giver go. Nothing must be left to fetch.
+    /// Takes charge of the objects of each stopping peer (*giver*) once all are copied, and tells that peer that it may stop.
+    /// Call it only when nothing is left to fetch.
     pub(super) fn release_givers<L: Line>(
         &mut self,
         now: Instant,

@@ -1,10 +1,11 @@
-//! One node's replica of a track's [history](crate::relay::history): keeps it whole with the help of other members.
+//! One node's replica of a track's [history](crate::relay::history), repaired by fetching missing ranges from other members.
 //!
-//! The node *searches* when a follower waits for objects that the rings lack, and once when it finds a kept publication. In a
-//! search it asks members for their holdings, and fetches what it lacks, one slice at a time. When nothing is left to fetch,
-//! the search ends, and the followers report the remaining holes as gaps.
+//! The node *searches* when a durable subscriber waits for objects that the rings lack, and once when it finds a *kept*
+//! publication (one with a retention). In a search it asks members for their holdings, and fetches what it lacks, one slice at a
+//! time. When nothing is left to fetch, the search ends, and the durable subscribers report the remaining holes as gaps.
 //!
-//! A node with a subscriber is a member anyway. [`keeping`] has the reasons to be one without, and [`handover`] passes them on.
+//! A node with a subscriber is a member anyway. [`keeping`] decides when a node stays a member without one, and [`handover`]
+//! passes that duty on when the node stops.
 
 mod handover;
 mod keeping;
@@ -39,7 +40,7 @@ const FAILURE_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Durati
 /// The pause before a search is repeated for the same waits, and before a search that cannot end asks its members again.
 const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 
-/// Maximum number of ranges that one fetch can show a store to lack.
+/// Maximum number of ranges that one fetch may record as missing from a publisher's store.
 const NOT_IN_STORE_MAX: usize = 64;
 
 /// The history of one track at one node.
@@ -54,9 +55,9 @@ pub struct Replica {
     is_offered: bool,
     /// The greatest epoch that rows have named beside this node's own kept publication.
     rival: u64,
-    /// What a member has said is kept of a publication. The word may come before the publication's first frame.
+    /// The epoch and the retention that a member has reported. The report may arrive before the publication's first frame.
     promised: Option<(u64, Keep)>,
-    /// The children that know what is kept, with their tickets.
+    /// The children that were told the retention, with their tickets.
     told: BTreeSet<(PeerId, u64)>,
     is_fetching: bool,
     /// Whether this node's register was read.
@@ -70,7 +71,7 @@ pub struct Replica {
     reports: Reports,
 }
 
-/// The followers' waits and the current epoch, as a search found them.
+/// The durable subscribers' waits and the current epoch, as a search found them.
 type Cause = (Vec<(Need, Position)>, Option<u64>);
 
 /// The result of [`Replica::tend`].
@@ -78,14 +79,15 @@ type Cause = (Vec<(Need, Position)>, Option<u64>);
 pub struct Tended {
     /// A stream to open. Pass the fetch to [`Replica::on_fetched`] when the stream has ended, for whatever reason.
     pub fetch: Option<Fetch>,
-    /// Whether the followers must be woken.
+    /// Whether the durable subscribers must be woken.
     pub has_news: bool,
-    /// Whether the replica must be tended again soon.
+    /// Whether [`Replica::tend`] must be called again soon.
     pub is_busy: bool,
 }
 
 impl Replica {
-    /// Learns this node's publications of the track from its `register`, once. Call it before each message and each tending.
+    /// Loads this node's earlier publications of the track from its `register`, once. Call it before each message and each call
+    /// of `tend`.
     pub fn recall<L: Line>(
         &mut self,
         (now, wall_ms): (Instant, u64),
@@ -101,7 +103,7 @@ impl Replica {
         register.recall(now, wall_ms, name, running_epoch(mesh, name).unwrap_or(0), epochs);
     }
 
-    /// Handles a message from the linked peer `from`. Tend the replica and wake the followers afterwards.
+    /// Handles a message from the linked peer `from`. Tend the replica and wake the durable subscribers afterwards.
     pub fn on_message<L: Line>(
         &mut self,
         now: Instant,
@@ -139,7 +141,7 @@ impl Replica {
                     self.is_offered |= held.keep.is_some_and(|keep| !keep.is_stored()) && !held.spans.is_empty();
                     let Some(keep) = held.keep else { continue };
                     if Some(held.epoch) == running {
-                        // The answer may come before the word of the parent.
+                        // The answer may arrive before the parent's `Keep` message.
                         self.promised = Some((held.epoch, keep));
                     } else if let Some(line) = epochs.stored(held.epoch) {
                         // A publication can be over before this node has learned its retention from a parent.
@@ -188,7 +190,7 @@ impl Replica {
         let mut waits = epochs.archive.waits();
         let has_ended = epochs.line().is_some_and(|line| line.with(|track| track.end().is_some()));
         if inspect::has_origin(mesh, name) && !has_ended {
-            // The tree brings the newer objects. The tree of an ended publication may hide a later one with a smaller epoch.
+            // Newer objects arrive through the tree. The tree of an ended publication may hide a later one with a smaller epoch.
             waits.retain(|(need, _)| *need > Need::Newer);
         }
         let need = waits.iter().map(|(need, _)| *need).max();
@@ -203,7 +205,8 @@ impl Replica {
             }
         }
         let is_heir = !self.givers.is_empty();
-        // What a publisher has in its store needs no copy. Its own node searches all the same, and so learns of a successor.
+        // Objects in a publisher's store need no copy. The publisher's own node still searches, in order to learn of a later
+        // publication.
         let needs_no_copy =
             epochs.line().is_some_and(|line| line.with(|track| track.is_stored() && !track.is_origin()));
         let must_copy = is_heir || is_kept && !needs_no_copy && self.copied != Some(epoch);
@@ -260,7 +263,7 @@ impl Replica {
             let entries = mesh.table().iter().filter_map(|(_, row)| row.tracks.get(name));
             epochs.archive.in_rows = entries.map(|entry| entry.epoch).collect();
         }
-        // The followers of a publication that is not kept want its new objects more than old ones.
+        // The durable subscribers of a publication that is not kept want its new objects more than old ones.
         let is_patient = is_kept || epoch.is_none();
         let mut is_over = !waits.is_empty() || search.may_end(now, mesh, name, epochs, None);
         is_over &= self.givers.is_empty();
@@ -294,7 +297,8 @@ impl Replica {
         Tended { has_news: true, is_busy: true, ..tended }
     }
 
-    /// Applies what is kept to the current ring, and tells the children. Returns whether the current publication is kept.
+    /// Applies the retention to the current ring, and tells the children. Returns whether the current publication has a
+    /// retention.
     fn spread_keep<L: Line>(&mut self, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<L>) -> bool {
         let Some(line) = epochs.line() else { return false };
         let promised = self.promised.take_if(|(epoch, _)| *epoch == line.epoch());
@@ -316,8 +320,8 @@ impl Replica {
         true
     }
 
-    /// Stores what a fetch has brought. `new_line` makes the line of a publication that this node has no ring of. Tend the
-    /// replica and wake the readers afterwards.
+    /// Stores the result of a fetch. `new_line` creates the state of a publication of which this node has no ring. Afterwards,
+    /// call `tend` and wake the readers.
     pub fn on_fetched<L: Line>(
         &mut self,
         now: Instant,
@@ -360,7 +364,7 @@ impl Replica {
     }
 }
 
-/// The earliest object that a follower waits for.
+/// The earliest object that a durable subscriber waits for.
 fn first_wanted(waits: &[(Need, Position)]) -> Option<Position> {
     waits.iter().find(|(need, _)| *need == Need::Hole).map(|(_, at)| *at)
 }

@@ -1,4 +1,4 @@
-//! The reports by which [named subscribers](crate::relay::history::NamedSubscribers) tell the origin how far they have come.
+//! Offset reports, by which [named subscribers](crate::relay::history::NamedSubscribers) tell the origin their progress.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,25 +18,25 @@ use crate::{
     },
 };
 
-/// The least time between two reports of a follower that advances, and of one that does not.
+/// The least time between two reports of a durable subscriber that advances, and of one that does not.
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
-/// An advance by so many bytes is reported at once, because a publisher at full speed may wait for it.
+/// An advance by this many bytes is reported at once, because a publisher at full speed may wait for it.
 const ADVANCE_BYTES: usize = 1024 * 1024;
 
 /// The reports of one node on one track.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The parents that have said that the track is kept. Only they get reports.
+    /// The parents that have said that the track has a retention. Only they get reports.
     pub(super) takers: BTreeSet<PeerId>,
-    /// The last report of each local follower, and its time.
+    /// The last report of each local durable subscriber, and its time.
     sent: BTreeMap<Label, (Position, Instant)>,
     /// At the origin: the newest reports, until the driver takes them.
     arrived: Vec<SubscriberReport>,
 }
 
 impl Replica {
-    /// The reports that have reached this node as the origin. Take them after each message and each tending.
+    /// The reports that have reached this node as the origin. Take them after each message and each call of `tend`.
     pub fn take_reports(&mut self) -> Vec<SubscriberReport> {
         std::mem::take(&mut self.reports.arrived)
     }
@@ -67,13 +67,13 @@ impl Replica {
 
     /// Handles the report that the peer `from` has sent.
     pub(super) fn on_report(&mut self, mesh: &mut Mesh, name: &TrackName, from: PeerId, report: SubscriberReport) {
-        // Only a child reports, so no report goes round in circles for longer than a loop in the tree lasts.
+        // Accept reports only from children, so that a report can circulate only for as long as the tree has a loop.
         if mesh.tree(name).into_iter().flat_map(Tree::children).any(|(child, _)| child == from) {
             self.pass_report(mesh, name, report);
         }
     }
 
-    /// Passes a report on towards the origin. Returns `false` if there is no way.
+    /// Forwards a report towards the origin. Returns `false` if there is no parent that takes it.
     fn pass_report(&mut self, mesh: &mut Mesh, name: &TrackName, report: SubscriberReport) -> bool {
         if mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin) {
             self.reports.arrived.push(report);

@@ -1,4 +1,4 @@
-//! A search: which members are asked, what is fetched from them, and when nothing more can be hoped for.
+//! A search for missing history: which members are asked, what is fetched from them, and when the search gives up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Number of members that are asked at a time. Further ones are asked only while a follower waits at a hole.
+/// Number of members that are asked at a time. Further ones are asked only while a durable subscriber waits at a hole.
 const ASKED_AT_ONCE: usize = 8;
 /// Maximum number of members that are asked in one search.
 const ASKED_MAX: usize = 64;
@@ -28,7 +28,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES_MAX: u32 = 10;
 /// A node that has just started does not know its mesh yet, and ends no search.
 const START_UP: Duration = Duration::from_secs(3);
-/// How long a search waits for holders that are out of reach: frozen, restarting, or beyond a cut.
+/// How long a search waits for holders that are unreachable: frozen, restarting, or beyond a partition.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One search.
@@ -37,7 +37,7 @@ pub(super) struct Search {
     pub(super) began: Instant,
     /// The end of the current ring when the search began. The answers cover no later object.
     pub(super) horizon: Option<Position>,
-    /// For each publication in which a follower has waited: the first object that was waited for.
+    /// For each publication in which a durable subscriber has waited: the first object that was waited for.
     pub(super) wanted: BTreeMap<u64, u64>,
     pub(super) members: BTreeMap<PeerId, Member>,
     /// No fetch begins before this time.
@@ -49,12 +49,12 @@ pub(super) struct Search {
 /// The objects that a fetch is chosen from.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Scope {
-    /// Those that followers wait for, and the later ones of the same publications.
+    /// Those that durable subscribers wait for, and the later ones of the same publications.
     Wanted,
     All,
 }
 
-/// The members that are added to a search.
+/// Which members are added to a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Circle {
     /// The first few, among those that need no new link.
@@ -99,9 +99,10 @@ impl Search {
         }
     }
 
-    /// Adds members to ask; returns whether any was added. The origin and the parent come first, then linked
-    /// members. Only a hole is worth new links, and the origin's knowledge in a small mesh. Outside of the running publication
-    /// the other linked peers come last: one may have published the track before its restart, or be about to rejoin it.
+    /// Adds members to ask; returns whether any was added. The origin and the parent come first, then linked members. Unlinked
+    /// members are added only to fill a hole; in a small mesh the origin is added in any case. If a subscriber waits outside the
+    /// running publication, the other linked peers come last: one may have published the track before its restart, or be about to
+    /// rejoin it.
     pub(super) fn add_members<L: Line>(
         &mut self,
         now: Instant,
@@ -170,7 +171,7 @@ impl Search {
     }
 
     /// The fetch for the earliest objects that a member holds and this node lacks, among those of `scope`. Of several holders,
-    /// the one with the fewest children is chosen: its uplink delays nobody.
+    /// the one with the fewest children is chosen: a load on its uplink delays the fewest nodes.
     pub(super) fn next_fetch<L: Line>(
         &self,
         mesh: &mut Mesh,
@@ -206,7 +207,7 @@ impl Search {
                 }
             }
         }
-        // A store is asked last, and again and again: its publisher may be restarting.
+        // A store is asked last, and repeatedly: its publisher may be restarting.
         for at in epochs.archive.holes_for_store() {
             if let Some((holder, Some((from, to)))) = self.store_offer(epochs, at) {
                 offers.push((at.epoch(), from, (u32::MAX, 0, 0), to, holder));
@@ -229,8 +230,8 @@ impl Search {
         Some((holder, without((id, end), lacking).first().copied()))
     }
 
-    /// Whether a follower must wait at the hole `at` until the publisher's store has been heard. That may take days, but the
-    /// objects would otherwise be given up while their files exist.
+    /// Whether a durable subscriber must wait at the hole `at` until the publisher's store has been heard. That may take days,
+    /// but the objects would otherwise be given up while their files exist.
     fn awaits_store<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, at: Position) -> bool {
         let is_elsewhere = epochs.stored(at.epoch()).is_some_and(|line| {
             line.with(|track| {
@@ -244,7 +245,7 @@ impl Search {
             && self.store_offer(epochs, at).is_none_or(|(_, offer)| offer.is_some())
     }
 
-    /// Whether the members that were asked are all that can be hoped for, for a follower's `wait` or else for a copy.
+    /// Whether the search may end, because no further member can help: with a durable subscriber's `wait`, or else with a copy.
     pub(super) fn may_end<L: Line>(
         &self,
         now: Instant,
@@ -270,8 +271,8 @@ impl Search {
         }
     }
 
-    /// Whether a member that has not answered may hold what a follower is about to give up. A member that has left has handed
-    /// its objects over, and one that has been dead for long is not expected back.
+    /// Whether a member that has not answered may hold what a durable subscriber is about to give up. A member that has left has
+    /// handed its objects over, and one that has been dead for long is not expected back.
     pub(super) fn awaits_holder<L: Line>(
         &self,
         now: Instant,
@@ -290,7 +291,7 @@ impl Search {
         let is_worth_a_wait = match need {
             Need::Newer => false,
             Need::Successor => !at.is_before_all(),
-            // The objects must be known to exist. The origin answers for a running publication.
+            // Wait only for objects that are known to exist. For a running publication the origin's answer is authoritative.
             Need::Hole => {
                 let known_end = archive.extent(at.epoch(), epochs.stored(at.epoch())).next;
                 at.id().is_some_and(|id| id < known_end) && !may_go_on(mesh, name, epochs, at.epoch())
@@ -299,8 +300,8 @@ impl Search {
         if !is_worth_a_wait {
             return false;
         }
-        // Nothing says that such a peer ever had the track. It is worth a wait only for objects that are known to be lost
-        // otherwise, or while this node has not found its former mesh at all.
+        // There is no evidence that such a peer ever had the track. Wait for it only if objects are known to be lost otherwise,
+        // or while this node has met none of its former peers.
         let is_former_peer_awaited = need == Need::Hole || !has_met_former_peer(mesh);
         if is_former_peer_awaited && now < mesh.started + PATIENCE && misses_former_peer(mesh) {
             return true;
@@ -339,8 +340,8 @@ impl Search {
         }
     }
 
-    /// Whether the origin of `epoch` has said what it holds, or cannot say so. A restarted origin gets back what is kept from
-    /// its publisher, so without its word a hole is no gap.
+    /// Whether the origin of `epoch` has reported what it holds, or cannot do so. A restarted origin gets the retained objects
+    /// back from its publisher, so a hole is not declared a gap before the origin has answered.
     fn has_heard_origin<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> bool {
         let Some(tree) = mesh.tree(name) else { return false };
         let Some(origin) = tree.source().filter(|source| source.epoch == epoch).map(|source| source.origin) else {
@@ -397,8 +398,8 @@ impl Search {
     }
 }
 
-/// Whether a peer from before this node's restart may be a member unknown to all. A peer that has been running for long would
-/// have told of it, had it not been gone for long too.
+/// Whether a peer from this node's address book may be a member that no live node knows of. A long-running live peer would know
+/// of it, unless it has been gone for long too.
 fn misses_former_peer(mesh: &Mesh) -> bool {
     let table = mesh.table();
     // An incarnation is about the Unix time of a node's start, in milliseconds.
@@ -426,7 +427,7 @@ pub(super) fn running_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
 }
 
 /// Whether this node takes history from `peer`. Members of an unsigned publication trust each other. While this node has
-/// no publication that says so, it trusts only peers that may publish the track themselves.
+/// no publication that is known to be unsigned, it trusts only peers that may publish the track themselves.
 pub(super) fn is_trusted<L: Line>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, peer: &PeerId) -> bool {
     match epochs.line() {
         Some(line) => line.with(|track| track.integrity() == Integrity::None) && mesh.may_read_history(name, peer),

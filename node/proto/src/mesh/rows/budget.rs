@@ -1,4 +1,4 @@
-//! The gossip budget: which of this node's track memberships are listed in its row.
+//! Limits gossip traffic in a large mesh, by choosing which of this node's track memberships its row lists.
 //!
 //! Each change of a row reaches every node, so listing every member's tree position costs O(n²) messages per track. Above
 //! [`ENTRIES_MAX`] a row becomes *sparse*: it lists the tracks that the node publishes, but a track that it follows only if
@@ -7,7 +7,7 @@
 //! - the node is its site's entry point (its parent is in another site), which the site's other members must find;
 //! - the node is an orphan (it has lost its parent) on a reliable track, so the origin must wait for it;
 //! - the node has found no place for seconds although the track is published, so that the origin can warn its publisher;
-//! - the origin makes a *roll call* (asks all members to list the track), to count the followers of a track that fills uplinks.
+//! - the origin makes a *roll call* (asks all members to list the track), to count the subscribers of a track that fills uplinks.
 //!
 //! A few advertisers and orphans are enough. Each candidate waits for a random time, and is not listed if enough others are.
 
@@ -34,7 +34,7 @@ const ADVERTISERS_MAX: usize = 8;
 /// An orphan lists the track after 1 to 2 times this delay. Most repairs finish sooner, and the orphan's unacknowledged objects
 /// are kept for 1.5 s.
 const ORPHAN_LISTING_DELAY: Duration = Duration::from_millis(400);
-/// A node without a place lists the track after 1 to 2 times this delay. A crowd takes some seconds to join.
+/// A node without a place lists the track after 1 to 2 times this delay. A large number of nodes takes some seconds to join.
 const UNPLACED_LISTING_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of orphans (nodes that have lost their parent) that list themselves for one track.
 const ORPHANS_MAX: usize = 4;
@@ -51,7 +51,7 @@ enum Reason {
     Entry,
     /// This node has lost its parent on a reliable track.
     Orphan,
-    /// Every slot that this node could take is taken.
+    /// This node finds no parent, because every slot that it could use is taken.
     Unplaced,
     /// Required by the origin's roll call (all members must list the track).
     Demanded,

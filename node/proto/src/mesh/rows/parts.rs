@@ -1,4 +1,4 @@
-//! Queries between linked nodes for the track entries (*parts*) that their rows do not list.
+//! Standing queries (subscriptions) between linked nodes for the track entries (*parts*) that their rows do not list.
 //!
 //! A row omits tracks that do not fit (it then has a digest of them), and in a large mesh most followed tracks (it is then
 //! *sparse*, see [`super::budget`]). A node asks a linked peer about each local track that matches the peer's digest. If the
@@ -20,8 +20,8 @@ use crate::mesh::{Control, Mesh, TRACKS_MAX};
 
 /// Minimum interval between rounds of queries and responses; changes in between are batched.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// A round visits every tree, so the interval grows by [`ROUND_INTERVAL`] for so many of them. Rounds then take the same share of
-/// the processor with any number of tracks.
+/// A round visits every tree, so the interval grows by [`ROUND_INTERVAL`] per this number of trees. Rounds then take the same
+/// share of the processor with any number of tracks.
 const TREES_PER_INTERVAL: usize = 1024;
 /// Delay before a change is sent, so that further changes are batched with it.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
@@ -68,7 +68,7 @@ struct Exchange {
     query_inputs: Option<((u64, u64), bool)>,
     /// The peer's incarnation when its responses were last in the table.
     incarnation: u64,
-    /// Whether some queries were left out for the limit.
+    /// Whether some queries were omitted because of the limit.
     is_full: bool,
 }
 

@@ -1,5 +1,5 @@
-//! The search for peers that take part in a track: first its publisher, then members of its tree. They are found by their
-//! digests (the rows' summaries of unlisted tracks), and are then dialled and asked for their entries ([`super::parts`]).
+//! The Bloom filter search for peers that take part in a track: first its publisher, then members of its tree. They are found by
+//! their digests (the rows' filters of unlisted tracks), and are then dialled and asked for their entries ([`super::parts`]).
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! The peers that surveys have found far. Later surveys may miss them, because trees soon avoid a saturated link.
+//! A cache of the peers that surveys have found *far* (beyond a bottleneck link). Later surveys may miss them, because trees soon
+//! avoid a saturated link.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +15,8 @@ use super::{
 
 /// Maximum number of far peers that are remembered.
 const FAR_MAX: usize = 256;
-/// The least time in which a machine is carried to another site. Findings that reverse sooner show a node between two links.
+/// The least time in which a machine can be moved to another site. A finding that reverses sooner indicates a node between two
+/// bottlenecks.
 const RELOCATION_MIN: Duration = Duration::from_secs(20);
 
 /// The latest survey that has found a peer far.

@@ -1,4 +1,4 @@
-//! The steps by which a node learns its site: when it surveys, whom it asks, and when it votes.
+//! The state machine of site inference: when a node surveys round-trip times, which peers it asks, and when it votes.
 
 use std::{
     collections::BTreeSet,

@@ -1,8 +1,9 @@
-//! This node's site: the nodes that it reaches without crossing a narrow link.
+//! Site inference by delay measurements. A node's site is the set of nodes that it reaches without crossing a bottleneck
+//! (*narrow*) link. Those nodes are *near*, and the others are *far*.
 //!
 //! A site is declared, as a name or a subnet. While heavy traffic flows, nodes [survey] their round-trip times to detect
-//! saturated (*full*) links. They then correct their sites by a [vote], and keep them if they [help](payoff). Each row names its node's site, and trees and downloads
-//! use the sites in the rows (`docs/decisions/0018-sites.md`).
+//! saturated (*full*) links. They then correct their sites by a [vote], and keep them if they [help](payoff). Each row names its
+//! node's site, and trees and downloads use the sites in the rows (`docs/decisions/0018-sites.md`).
 
 mod far;
 mod learning;

@@ -1,4 +1,4 @@
-//! The path to a peer, according to the rows and the surveys.
+//! The network path to a peer: whether it leaves the site or has a queue, according to the rows and the surveys.
 
 use std::time::Duration;
 
@@ -57,7 +57,8 @@ impl SurveyResult {
     ) -> Option<bool> {
         let beside = self.findings.iter().filter(|(other, _)| is_beside(other));
         let (peer, finding) = self.findings.get_key_value(peer).or_else(|| beside.clone().next())?;
-        // A link that was opened while the queue stood has never seen the idle path. Other links between the two sites may have.
+        // A link that was opened while the queue existed has never seen the idle path. Other links between the two sites may
+        // have.
         let same_path = beside.filter(|(_, of)| of.distance != Distance::Near).chain([(peer, finding)]);
         let idle = same_path.flat_map(|(other, of)| [least_rtt(other), of.idle_rtt]).flatten().min()?;
         // Between busy hosts no peer counts as far, although the delay shows the queue.

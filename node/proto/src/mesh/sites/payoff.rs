@@ -1,4 +1,4 @@
-//! The trial of learned sites: they stay only if they help.
+//! A before-and-after throughput test of learned sites: a node keeps its learned site only if that helps.
 //!
 //! A node compares the throughput of its heavy tracks with that at the last moment at which the mesh had no learned site. A node
 //! that has not seen such a moment, because it came later or has no heavy track, has no evidence and keeps its site.
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 const TRIAL: Duration = Duration::from_secs(30);
 /// Traffic has ended after this long without a sample. That ends a trial early.
 const ENDED_AFTER: Duration = Duration::from_secs(2);
-/// Throughput has changed if it differs by this factor. One copy less in a saturated link gains at least a third.
+/// Throughput has changed if it differs by this factor. One copy fewer on a saturated link gains at least a third.
 const CHANGE_FACTOR: f64 = 1.25;
 
 /// The throughput of this node's heavy tracks at one sample, in bytes a second.

@@ -1,4 +1,4 @@
-//! Measures for how long this process stands still while a survey runs.
+//! Measures the scheduling stalls of this process while a survey runs.
 //!
 //! Echoes are timed in user space, so a node that waits for a processor looks like one behind a queue. The node itself can tell
 //! the two apart: its own timers are late too.

@@ -1,5 +1,5 @@
-//! A survey: a few rounds of echo requests to the linked peers. It shows for each peer whether a saturated link
-//! lies on the path.
+//! Bottleneck detection by queueing delay. A *survey* is a few rounds of echo requests to the linked peers. It shows for each
+//! peer whether a saturated link lies on the path.
 //!
 //! The round-trip time between two nodes is the sum of the queues at their own links and those in between. A node's *floor* is
 //! its least round-trip time to any peer. The floor includes the queues of the node's own link, and the delay of a busy

@@ -1,11 +1,11 @@
-//! Measures the rate of traffic that waits for a link.
+//! Measures a link's throughput while traffic queues for it (a *backlog*).
 
 use std::time::{Duration, Instant};
 
 use super::SAMPLE_EVERY;
 
-/// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
-/// catches up after a move.
+/// A backlog must last this long in total, and ends after a break of the same length. A shorter backlog may be a burst, or a
+/// child that catches up after a move.
 pub(super) const BACKLOG_FOR: Duration = Duration::from_secs(1);
 
 /// A recurring backlog. The connection's buffers hold most of a small window, so even the relay at the bottleneck sees a backlog
@@ -33,7 +33,7 @@ pub(super) struct BacklogMeter(Option<Backlog>);
 
 impl BacklogMeter {
     /// Records a `sample`: the bytes sent, and whether more were waiting. `None` ends the measurement.
-    /// Returns the bytes a second each time a backlog has stood for [`BACKLOG_FOR`].
+    /// Returns the bytes a second each time a backlog has lasted for [`BACKLOG_FOR`].
     pub(super) fn note(&mut self, now: Instant, sample: Option<(u64, bool)>) -> Option<u64> {
         self.0.take_if(|backlog| sample.is_none() || now > backlog.last_seen + BACKLOG_FOR);
         let (sent, is_behind) = sample?;

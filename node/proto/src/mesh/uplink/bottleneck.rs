@@ -1,4 +1,5 @@
-//! Detects that this node's uplink is the bottleneck of an *unpaced* (full-speed) track, and need not be.
+//! Detects that this node's uplink is the bottleneck of an *unpaced* (full-speed) track, and that another node could relay it
+//! better.
 //!
 //! A relay in a chain sends what it receives. Its uplink fills before its downlink if it also publishes, or if its link is
 //! slower outwards. The track is then slowed for everybody. Such a node says in its row that it *prefers to be a leaf*, and stops
@@ -19,7 +20,7 @@ const SHED_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::
 /// Whether this node prefers to be a leaf.
 #[derive(Debug)]
 pub(super) enum Bottleneck {
-    /// The uplink holds up nothing.
+    /// The uplink is not a bottleneck.
     No,
     /// An unpaced track had a backlog at this time, and the uplink has been full since.
     Suspected(Instant),
@@ -81,7 +82,7 @@ impl Uplink {
         }
     }
 
-    /// Whether other nodes could relay better than this one with its `uplink`. Among equal relays a move gains nothing.
+    /// Whether other nodes could relay better than this one, whose speed is `uplink`. Among equal relays a move gains nothing.
     fn gains_as_leaf(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName], uplink: u64) -> bool {
         let mut published = 0.0;
         let mut relayed = 0.0;
@@ -96,7 +97,7 @@ impl Uplink {
         if published >= least {
             return true;
         }
-        // A node that publishes little gains only if its uplink is narrow.
+        // A node that publishes little gains only if its uplink is slow.
         shape::usual_uplink(cx.table).is_some_and(|usual| uplink <= usual / 2)
     }
 }

@@ -29,7 +29,7 @@ impl Mesh {
         self.uplink.rate()
     }
 
-    /// The speed of this node's link, and the source of that figure.
+    /// The speed of this node's link, and the source of that estimate.
     #[must_use]
     pub fn link_speed(&self) -> LinkSpeed {
         let Uplink { capacity, congestion, prober, .. } = &self.uplink;
@@ -61,7 +61,8 @@ impl Mesh {
         self.uplink.capacity.rate().filter(|_| !self.uplink.capacity.is_configured())
     }
 
-    /// Called when this node has come to a network: forgets the estimate, and assumes the `rate` that it has measured there before.
+    /// Called when this node has joined a network: forgets the estimate, and assumes the `rate` that it has measured there
+    /// before.
     pub fn recall_uplink(&mut self, now: Instant, rate: Option<u64>) {
         self.step_uplink(now, |uplink, cx| {
             uplink.capacity.enter_network(rate);
@@ -71,8 +72,8 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Lets this node measure its link while it is idle, and be a partner for the probes of others. Only for a driver that reports
-    /// all heavy [traffic](crate::mesh::Input::Traffic).
+    /// Lets this node measure its link while it is idle, and be a partner for the probes of others. Only for a driver that
+    /// reports all heavy [traffic](crate::mesh::Input::Traffic).
     pub fn enable_probes(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.uplink.prober.is_on, true) {
             self.row_changed = true;
@@ -88,22 +89,23 @@ impl Mesh {
     }
 
     /// The most bytes a second to send to `child` on a live track: its measured downlink, if that is too slow for the track. More
-    /// would only be dropped on the way, and be sent again. The child must have lagged, so that a wrong figure alone costs nothing.
+    /// would only be dropped on the way, and be sent again. The child must have lagged, so that a wrong estimate alone costs
+    /// nothing.
     #[must_use]
     pub fn rate_max_for(&self, now: Instant, track: &TrackName, child: &PeerId) -> Option<u64> {
         let tree = self.trees.get(track).filter(|tree| tree.is_slow(now, child))?;
         let downlink = self.table().downlink(child);
-        // The speed of a station changes as it moves.
+        // The speed of a Wi-Fi station changes as it moves.
         if tree.load().exceeds(downlink) && !self.table().is_station(child) { downlink } else { None }
     }
 
-    /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
-    /// widen otherwise.
+    /// Makes every later tree begin with a small fan-out. Only for a driver that reports [traffic](crate::mesh::Input::Traffic):
+    /// no tree would widen otherwise.
     pub const fn begin_trees_narrow(&mut self) {
         self.uplink.widening.is_on = true;
     }
 
-    /// Whether a follower of `track` has no place, while this node admits no more children. The driver
+    /// Whether a subscriber of `track` has no place, while this node admits no more children. The driver
     /// must then report the track, also if it is idle.
     #[must_use]
     pub fn lacks_places(&self, track: &TrackName) -> bool {
@@ -119,8 +121,8 @@ impl Mesh {
         }
     }
 
-    /// Whether this node publishes `track` and takes it for light, or knows no rate yet. A peer that asks for such a track
-    /// is admitted by the track's weight, so the driver samples any new objects first.
+    /// Whether this node publishes `track`, and considers it light (low-rate) or knows no rate yet. Admission to such a track
+    /// depends on its rate, so the driver samples any new objects before it handles a join.
     #[must_use]
     pub fn weighs_before_join(&self, track: &TrackName) -> bool {
         self.trees.get(track).is_some_and(|tree| tree.state() == State::Origin && tree.load().is_light())
@@ -254,7 +256,8 @@ impl Mesh {
         let Some(tree) = self.trees.get(track).filter(|tree| tree.state() == State::Origin) else { return };
         let Some(source) = tree.source() else { return };
         let age = self.age_of(now, track, source).unwrap_or(Duration::MAX);
-        // Sparse rows do not show who waits. The news spreads in one such delay, and the joins take two more.
+        // Sparse rows do not show which subscribers wait. News of the publication spreads in one `crowd_delay`, and the joins
+        // take two more.
         let are_coming = age < YOUNG && (age < 3 * self.crowd_delay() || self.is_awaited(track, source.epoch));
         let members = Members { are_listed: self.is_roll_answered(now, track), are_coming };
         if let Some(load) = self.step_uplink(now, |uplink, cx| uplink.load_of(now, cx, cx.trees.get(track)?, members)) {

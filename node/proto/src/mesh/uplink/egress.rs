@@ -1,7 +1,7 @@
 //! Detects that the outgoing link of this node's site is the bottleneck of a track.
 //!
-//! Many links are narrower outwards than inwards. A chain that passes through such a site runs at the outward rate. So the relay
-//! at the site's exit names that rate in its row, as the *egress limit*, and trees put the site last.
+//! Many links are slower outbound than inbound. A chain that passes through such a site runs at the outward rate. So the relay
+//! at the site's exit publishes that rate in its row, as the *egress limit*, and trees put the site last.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ impl Egress {
     }
 
     /// Records a sample. `exit` is the flow of an unpaced track to a far child, if there is one.
-    /// Returns the rate to that child each time a backlog has stood for [`BACKLOG_FOR`].
+    /// Returns the rate to that child each time a backlog has lasted for [`BACKLOG_FOR`].
     fn measure(&mut self, now: Instant, exit: Option<&Flow>) -> Option<u64> {
         self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);
         self.backlog.note(now, exit.map(|flow| (flow.bytes, !flow.behind.is_zero())))
@@ -74,7 +74,8 @@ fn queues_to_third_sites(cx: &Context<'_>, child: &PeerId) -> bool {
     // Each site has one vote: a large site may have a queue in its own link.
     let mut votes: BTreeMap<Option<&str>, i32> = BTreeMap::new();
     for (peer, queues) in third.iter().filter_map(|peer| Some((peer, cx.paths.has_queue(peer)?))) {
-        // A lone host that has joined under load takes the queue for distance, and has no neighbour to correct that.
+        // A host that is alone in its site and has joined under load mistakes the queue for path delay, and has no neighbour to
+        // correct that.
         if !queues && is_alone(cx, peer) && cx.paths.is_found_far(peer) {
             continue;
         }

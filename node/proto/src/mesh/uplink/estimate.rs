@@ -1,10 +1,10 @@
-//! The speed of this node's link: a measurement for each direction, or lower bounds until there is a measurement.
+//! The bandwidth estimate of this node's link: a measurement for each direction, or lower bounds until there is one.
 //!
-//! Only an idle probe lowers a figure. Traffic that exceeds it proves it wrong, and raises it.
+//! Only a probe of the idle link lowers an estimate. Traffic that exceeds an estimate proves it wrong, and raises it.
 
 use super::probe::agree;
 
-/// Traffic refutes a figure only if it exceeds that by this factor. Socket buffers make traffic look faster than it is.
+/// Traffic refutes an estimate only if it exceeds that by this factor. Socket buffers make traffic look faster than it is.
 const REFUTING_FACTOR: f64 = 1.25;
 
 /// The network interface through which this node reaches its peers.
@@ -18,12 +18,12 @@ pub struct Card {
     pub speed: Option<u64>,
 }
 
-/// Where the figure for the uplink comes from.
+/// The source of the uplink estimate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     /// An idle probe.
     Measured,
-    /// Traffic that has exceeded the former figure.
+    /// Traffic that has exceeded the former estimate.
     Carried,
     /// A measurement in this network before a restart.
     Remembered,
@@ -37,10 +37,10 @@ pub(super) struct Capacity {
     pub(super) card: Card,
     uplink: Option<(u64, Source)>,
     downlink: Option<u64>,
-    /// The highest rates that traffic or trains have reached since the last measurement.
+    /// The highest rates that traffic or probes (packet trains) have reached since the last measurement.
     sent_max: u64,
     received_max: u64,
-    /// The lower bound of the uplink that the row shows while there is no figure.
+    /// The lower bound of the uplink that the row shows while there is no estimate.
     bound: Option<u64>,
 }
 
@@ -79,14 +79,14 @@ impl Capacity {
         self.uplink = Some((rate, Source::Configured));
     }
 
-    /// Forgets all measurements, and assumes the `remembered` uplink of the network that this node has come to.
+    /// Forgets all measurements, and assumes the `remembered` uplink of the network that this node has joined.
     pub(super) fn enter_network(&mut self, remembered: Option<u64>) {
         let uplink = if self.is_configured() { self.uplink } else { remembered.map(|rate| (rate, Source::Remembered)) };
         *self = Self { card: self.card, uplink, ..Self::default() };
     }
 
-    /// Records the result of an idle probe. Returns whether it is news. A result that agrees with the last keeps that figure,
-    /// because each change is gossiped to all nodes.
+    /// Records the result of an idle probe. Returns whether the estimate has changed. A result that agrees with the last one
+    /// keeps the estimate, because each change is gossiped to all nodes.
     pub(super) fn on_measured(&mut self, rate: u64) -> bool {
         let kept = self.rate().filter(|known| self.source() == Some(Source::Measured) && agree(*known, rate));
         self.uplink = Some((kept.unwrap_or(rate), Source::Measured));
@@ -108,7 +108,7 @@ impl Capacity {
         }
     }
 
-    /// The lower bound of the uplink for the row; `None` if there is a figure.
+    /// The lower bound of the uplink for the row; `None` if there is an estimate.
     pub(super) fn bound(&self) -> Option<u64> {
         self.bound.filter(|_| self.uplink.is_none())
     }

@@ -1,4 +1,4 @@
-//! The gauge: diagnoses why children lag, and reports the cause as a [`Verdict`].
+//! Congestion diagnosis: finds out why children lag, and reports the cause as a [`Verdict`].
 
 use std::{
     collections::BTreeMap,
@@ -65,7 +65,7 @@ pub(super) enum LagContext {
 struct NearChildren {
     all: usize,
     lagging: usize,
-    /// Those for whose connections objects wait.
+    /// The number of children for whose connections objects are queued.
     blocked: usize,
 }
 
@@ -203,8 +203,8 @@ impl Gauge {
         self.lags.iter().filter(|(_, lag)| lag.lag_context == LagContext::Near)
     }
 
-    /// What holds up the children. The uplink is `known` to carry so many bytes a second. `is_uplink` decides for a child whose
-    /// siblings give no clear picture.
+    /// The cause of the children's lag. `known` is the bytes a second that the uplink is known to carry. `is_uplink` decides for
+    /// a child whose siblings give no clear picture.
     pub(super) fn judge(&self, now: Instant, known: u64, is_uplink: impl Fn(Suspect<'_>) -> bool) -> Verdict {
         match self.judge_lags(now, is_uplink) {
             Verdict::Clear => self.overbooked_rate(now, known).map_or(Verdict::Clear, Verdict::Full),
@@ -217,7 +217,7 @@ impl Gauge {
         let is_alone = self.count_near().all == 1;
         let suspects = || self.near().map(|((track, child), lag)| Suspect { track, child, lag, is_alone });
         let are_starved = suspects().all(|it| it.lag.is_starved) && suspects().any(|it| !is_alone || is_uplink(it));
-        // The time for which the uplink has been full. It was so already while the children's lag grew to `LATE`.
+        // The time for which the uplink has been full. It was already full while the children's lag grew to `LATE`.
         let full_for = match self.full_since {
             _ if are_starved => STARVED_AFTER,
             Some(since) if now >= since + FULL_FOR => now.saturating_duration_since(since) + LATE,
@@ -234,7 +234,7 @@ impl Gauge {
 
     /// The rate of the uplink, if the children keep up but need more than [`SHARE_OF_TWO`] of it.
     ///
-    /// While all connections are blocked, as behind a key frame, they measure the uplink as the train of a probe would.
+    /// While all connections are blocked, as behind a key frame, they measure the uplink as a probe's packet train would.
     fn overbooked_rate(&self, now: Instant, known: u64) -> Option<u64> {
         let lasted = now.saturating_duration_since(self.blocked_since?);
         let rate = self.out.per_second(now, lasted);

@@ -1,4 +1,4 @@
-//! The lag of one child: whether it is behind, and does not catch up.
+//! Lag detection for one child: whether it is behind, and not catching up.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use crate::relay::allowance::Allowance;
 
 /// A child that is this far behind is late. A key frame or a retransmission causes less delay than this.
 pub(super) const LATE: Duration = Duration::from_millis(200);
-/// A process that shows no activity for this long stands still.
+/// A process that shows no activity for this long counts as frozen.
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
 /// A child is starved once its connection has been blocked for this long, at less than the track's rate. A key frame blocks a
 /// connection too, but then at more than that rate.
@@ -77,7 +77,8 @@ impl Lag {
             self.took_bytes_at = Some(now);
         }
         let took_bytes_at = *self.took_bytes_at.get_or_insert(now);
-        // A running child that gets nothing pings its parent. So this child's process stands still, and no link is the limit.
+        // A running child that gets nothing pings its parent. This one has not, so its process is frozen, and no link is the
+        // limit.
         if now > took_bytes_at.max(heard) + PAUSED_AFTER {
             self.behind = Recent::default();
             self.restart();
@@ -120,7 +121,7 @@ impl Lag {
         if *bytes as f64 >= need as f64 * lasted.as_secs_f64() {
             self.blocked = Some((now, 0));
         } else {
-            // A connection that takes nothing at all may end at a process that stands still.
+            // A connection that takes no bytes at all may lead to a frozen process.
             self.is_starved = *bytes > 0 && lasted >= STARVED_AFTER;
         }
     }

@@ -1,7 +1,8 @@
 //! The load that the origin announces for a track: its rate, and the shape of its tree.
 //!
-//! A chain must hold all followers. Where it would hold the whole mesh, nobody need count them. That spares a roll call, after
-//! which every move changes a row: on slow links those rows would take more than the track.
+//! A chain must fit all subscribers within the depth limit. If the whole mesh would fit, they need not be counted. That avoids a
+//! roll call (all members list the track in their rows), after which every move changes a row. On slow links those rows would
+//! take more bandwidth than the track.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ impl Uplink {
                 self.actions.push(Action::CallRoll(tree.track().clone()));
                 return None;
             }
-            // A chain takes in one follower after the other, a tree all at once. So let the tree fill first.
+            // Subscribers join a chain one by one, but a tree all at once. So let the tree fill first.
             if members.are_coming && !before.is_unpaced_chain() {
                 children = children.max(2);
             }

@@ -1,4 +1,4 @@
-//! The model of bandwidth: what this node's uplink carries, and how many children of each track fit.
+//! Bandwidth estimation and allocation: what this node's uplink carries, and how many children of each track fit.
 //!
 //! ```text
 //! idle probe ─▶ speed of the link ─┐
@@ -12,6 +12,8 @@
 //! move below them ([`banyan_tree::Input::Fit`]). See `docs/decisions/0013-trees-fit-uplinks.md`.
 //!
 //! Each step of the model reads the node through a context, and returns actions. `driving.rs` connects the steps to the mesh.
+//! Terms: a track is *light* if its rate is too low to load a link, and otherwise *heavy*. It is *unpaced* if it is published at
+//! full speed, and otherwise *paced*. A *station* is a node on Wi-Fi.
 
 mod backlog;
 mod bottleneck;
@@ -105,14 +107,14 @@ pub(super) struct Uplink {
     prober: Prober,
     congestion: Congestion,
     /// Whether a parent has found this node too slow for a track that its measured downlink carries. The row then omits that
-    /// figure, so that the next parent does not suspect its own uplink.
+    /// measurement, so that the next parent does not suspect its own uplink.
     is_downlink_doubtful: bool,
     /// Whether the next division of the uplink sheds the children that do not fit.
     must_cut: bool,
     warnings: Warnings,
     egress: Egress,
     bottleneck: Bottleneck,
-    /// The child limit and the figure for the uplink last given to each tree.
+    /// The child limit and the uplink estimate last given to each tree.
     last_fits: BTreeMap<TrackName, (u16, Option<u64>)>,
     /// The actions of the current step.
     actions: Vec<Action>,
@@ -146,7 +148,7 @@ impl Uplink {
         self.egress = Egress::default();
     }
 
-    /// The figure for the uplink that this node publishes: its speed, or else what it has carried when it was full.
+    /// The uplink estimate that this node publishes: its speed, or else what it has carried when it was full.
     const fn rate(&self) -> Option<u64> {
         match self.capacity.rate() {
             None => self.congestion.rate(),
@@ -225,7 +227,7 @@ impl Uplink {
         let held_up = self.gauge.held_up();
         self.congestion.on_full(now, rate, self.capacity.known(), held_up.iter().map(|(_, child)| *child).collect());
         if !self.gauge.has_several_near_children() {
-            // The child's link may be the cause after all. The ban makes the child withdraw its figure for that link.
+            // The child's link may be the cause after all. The ban makes the child withdraw its estimate for that link.
             self.actions
                 .extend(held_up.into_iter().map(|(track, peer)| Action::Tree(track, Input::SlowChild { peer })));
         }
@@ -274,8 +276,8 @@ impl Uplink {
             let children_max = if may_be_limited && (is_slow || cannot_receive || self.congestion.keeps_leaf(tree)) {
                 0
             } else if tree.state() == State::Origin && has_only_stations(cx, tree) {
-                // A station that relays takes airtime twice, so it is no way to gain headroom. If this node is a station too, each
-                // copy takes the same airtime whoever sends it.
+                // A Wi-Fi station that relays uses airtime twice, so moving children below it gains no headroom. If this node is
+                // a station too, each copy takes the same airtime whoever sends it.
                 let wire = self.usable_rate().filter(|_| !cx.table.is_station(&cx.me));
                 fitting.max(wire.map_or(u16::MAX, |rate| Load::fitting(of.rate, SHARE_ALONE * rate as f64, 0.0)))
             } else if may_be_limited && self.bottleneck.is_confirmed() {
@@ -342,7 +344,7 @@ fn bytes_on_link(cx: &Context<'_>, traffic: &Traffic) -> u64 {
     bytes
 }
 
-/// Whether an unpaced track has a backlog here. That backlog stands at the relay before the track's narrowest link,
+/// Whether an unpaced track has a backlog here. That backlog builds up at the relay before the track's narrowest link,
 /// which may be far from the origin.
 fn has_unpaced_backlog(cx: &Context<'_>, carried: &Carried) -> bool {
     let Some(tree) = cx.trees.get(&carried.track) else { return false };

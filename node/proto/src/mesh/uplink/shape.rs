@@ -1,28 +1,28 @@
-//! The shape that the origin gives the tree of a track that fills uplinks: a chain, or several children each.
+//! The fan-out that the origin chooses for a track that fills uplinks: a chain, or several children per node.
 
 use banyan_gossip::{Role, TrackName, table::PeerTable};
 
 use super::Context;
 use crate::mesh::quartile;
 
-/// The upper quartile of the uplinks in `table`. Most errors make an uplink look narrower than it is.
+/// The upper quartile of the uplinks in `table`. Most errors make an uplink look slower than it is.
 pub(super) fn usual_uplink(table: &PeerTable) -> Option<u64> {
     quartile(3, table.iter_live().filter_map(|row| table.known_uplink(&row.peer)))
 }
 
-/// The followers of a track, as far as its tree's shape depends on them.
+/// The subscribers of a track, as far as its tree's shape depends on them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Followers {
-    /// The number of followers that have slots.
+    /// The number of subscribers that have slots.
     feeders: usize,
-    /// The number of followers without a slot.
+    /// The number of subscribers without a slot.
     leaves: usize,
     /// The depth limit of the tree.
     max_depth: usize,
 }
 
 impl Followers {
-    /// The followers of `track` if they `are_listed` in the rows. Otherwise every other node may be one.
+    /// The subscribers of `track` if they `are_listed` in the rows. Otherwise every other node may be one.
     pub(super) fn of(cx: &Context<'_>, track: &TrackName, are_listed: bool) -> Self {
         let mut followers = Self { max_depth: cx.max_depth.into(), ..Self::default() };
         for row in cx.table.iter_live().filter(|row| row.peer != cx.me) {
@@ -38,7 +38,7 @@ impl Followers {
         followers
     }
 
-    /// Whether a chain of all followers stays within the depth limit.
+    /// Whether a chain of all subscribers stays within the depth limit.
     pub(super) const fn are_within_depth(&self) -> bool {
         self.all() <= self.max_depth
     }
@@ -47,7 +47,7 @@ impl Followers {
         self.feeders + self.leaves
     }
 
-    /// The number of children that each node feeds on an unpaced track: the fewest with which everybody has a place.
+    /// The number of children that each node feeds on an unpaced track: the fewest with which every subscriber has a parent.
     pub(super) fn unpaced_children(&self) -> u16 {
         if self.are_within_depth() && self.leaves <= 1 {
             return 1;

@@ -1,4 +1,4 @@
-//! How many children of each track share an uplink.
+//! Fair-share allocation of an uplink among tracks: how many children each track may have.
 //!
 //! A track may use the bandwidth that the others leave, or an equal share as far as that fits beside their first children. Live
 //! tracks divide the uplink as if there were no reliable ones. If the sum exceeds the uplink, the track that is over its share
@@ -143,7 +143,7 @@ pub(super) fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<
         let fitting = Load::fitting(of.rate, part.max(room - others), left);
         // An ancestor's uplink that carries no child says nothing about this one.
         let least = of.least.max(u16::from(estimate.is_none()));
-        // A subscriber without any place may have the headroom, and a slow parent is better than none.
+        // A subscriber without any parent may use the headroom: a slow parent is better than none.
         let spare = if of.is_needed { Load::fitting(of.rate, SHARE_OF_TWO * carries - others, left).max(1) } else { 0 };
         children_max.push(fitting.max(spare.min(of.staying.saturating_add(1))).max(of.staying).max(least));
     }

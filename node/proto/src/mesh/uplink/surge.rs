@@ -1,8 +1,8 @@
-//! A light track that turns heavy, as a feed that bursts, or a slide with one picture a second that is followed by a film.
+//! Detects a sudden rise of a light (low-rate) track, such as a feed that bursts, or a slide show that turns into a film.
 //!
-//! A light track's tree may be as wide as the slots allow. The ordinary cure for a full
-//! uplink comes too late for such a star: it waits for an estimate, and the track's measured rate needs seconds to rise. So
-//! as soon as most children lag, the node keeps as many as it would have admitted to a track of unknown weight.
+//! A light track's tree may be as wide as the slots allow. The normal response to a full uplink comes too late for such a star:
+//! it waits for an estimate, and the track's measured rate needs seconds to rise. So as soon as most children lag, the node keeps
+//! only as many as it would have admitted to a track of unknown rate.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! The rate of a track, and whether it is *unpaced*: published as fast as the network allows.
+//! A sliding-window rate meter for a track. It also detects whether the track is *unpaced*: published as fast as the network
+//! allows.
 
 use std::time::{Duration, Instant};
 
@@ -74,8 +75,8 @@ impl TrackMeter {
         self.arrived.per_second(now, Duration::from_secs(1))
     }
 
-    /// The mean over the window, or a higher rate that has lasted. A source that catches up after a pause has no higher rate:
-    /// the last three seconds include the pause, or the last second excludes the burst.
+    /// The mean rate over the window, or a higher rate that has lasted. A source that catches up after a pause does not count as
+    /// faster: either the last three seconds include the pause, or the last second excludes the burst.
     fn measure(&self, now: Instant) -> Option<u64> {
         let Some((first, _)) = self.arrived.iter().next() else { return Some(0) };
         let age = now.saturating_duration_since(first);

@@ -1,4 +1,5 @@
-//! Warnings to a publisher whose track does not reach everybody: the uplinks are too few, or a link between sites is too narrow.
+//! Overload warnings to a publisher whose track does not reach all subscribers: the uplinks, or a link between sites, are too
+//! slow.
 
 use std::{
     collections::BTreeMap,
@@ -56,7 +57,7 @@ impl Uplink {
         }
     }
 
-    /// Warns about each track that this node publishes and that the mesh's uplinks cannot deliver to all followers.
+    /// Warns about each track that this node publishes and that the mesh's uplinks cannot deliver to all subscribers.
     pub(super) fn warn_of_overload(&mut self, now: Instant, cx: &Context<'_>) {
         if self.warnings.next_scan.is_some_and(|at| now < at) {
             return;
@@ -67,7 +68,7 @@ impl Uplink {
             if !is_short_of_bandwidth(cx, tree, own) {
                 continue;
             }
-            // The rate that would fit depends on all followers. A shortage that one scan shows may be a repair.
+            // The rate that would fit depends on all subscribers. A shortage that one scan shows may be a repair.
             if self.warnings.overloaded.contains_key(track) {
                 self.actions.push(Action::CallRoll(track.clone()));
             }
@@ -89,7 +90,7 @@ fn followers<'a>(cx: &Context<'a>, tree: &Tree) -> Vec<(&'a Row, &'a TrackEntry)
     others.filter_map(|row| Some((row, row.tracks.get(tree.track())?))).collect()
 }
 
-/// Whether the track is paced and heavy, and a follower or this node lacks bandwidth. `own` is this node's uplink.
+/// Whether the track is paced and heavy, and a subscriber or this node lacks bandwidth. `own` is this node's uplink.
 fn is_short_of_bandwidth(cx: &Context<'_>, tree: &Tree, own: u64) -> bool {
     let load = tree.load();
     !load.is_light()
@@ -98,7 +99,7 @@ fn is_short_of_bandwidth(cx: &Context<'_>, tree: &Tree, own: u64) -> bool {
             || followers(cx, tree).iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry)))
 }
 
-/// The bytes a second that could reach all followers of `tree`.
+/// The bytes a second that could reach all subscribers of `tree`.
 fn deliverable_rate(cx: &Context<'_>, tree: &Tree, own: u64) -> u64 {
     let followers = followers(cx, tree);
     // Assume this node's estimate for nodes that have none.
@@ -107,7 +108,7 @@ fn deliverable_rate(cx: &Context<'_>, tree: &Tree, own: u64) -> u64 {
     (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64
 }
 
-/// Whether a follower has no parent, or more children than its uplink carries.
+/// Whether a subscriber has no parent, or more children than its uplink carries.
 fn lacks_bandwidth(load: &Load, row: &Row, entry: &TrackEntry) -> bool {
     if entry.role == Role::Member && entry.depth.is_none() {
         return true;

@@ -1,4 +1,4 @@
-//! The number of children that a node admits before arithmetic can tell: the track's rate or the uplink is unknown.
+//! The fan-out limit while it cannot be computed, because the track's rate or the uplink is unknown.
 //!
 //! Such a node admits [`UNPROVEN_CHILDREN`], and none if its link is much slower than the others'. While a subscriber finds no
 //! place at all, each full node offers one more.
@@ -33,7 +33,7 @@ const SLOW_FACTOR: u64 = 3;
 /// Least interval between two comparisons of all links, each of which reads the whole table.
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
 
-/// The state of the limits that do not follow from arithmetic.
+/// The state of the fan-out limits that apply without estimates.
 #[derive(Debug, Default)]
 pub(super) struct Widening {
     /// See [`Mesh::begin_trees_narrow`](crate::mesh::Mesh::begin_trees_narrow).
@@ -80,8 +80,8 @@ fn is_full(tree: &Tree, proven: u16) -> bool {
 }
 
 impl Uplink {
-    /// The number of children that this node may admit to a track of this `demand`, apart from the limit that a figure for the
-    /// uplink sets.
+    /// The number of children that this node may admit to a track of this `demand`, apart from the limit that an uplink estimate
+    /// sets.
     pub(super) fn proven_children(&self, demand: Use) -> u16 {
         if demand.rate == 0 {
             return UNPROVEN_CHILDREN;

@@ -1,5 +1,5 @@
-//! The epochs of a track at one node: which epoch is stored, where its pull starts, and which epochs local subscribers have yet
-//! to read.
+//! The epochs (publications) of a track at one node: which is stored, where its *pull* (the stream from the parent) starts, and
+//! which epochs local subscribers have yet to read.
 //!
 //! A subscriber that joined before a publication began gets the whole publication, with a gap if the beginning was evicted.
 //! A later subscriber chooses its start. If the publication has already ended, that subscriber waits for the next one,
@@ -31,11 +31,11 @@ const LINES_MAX: usize = 4;
 /// A publication younger than this is pulled from its beginning, and its objects are kept for members that are still
 /// joining. So a node that finds its parent late still gets the first object.
 pub const YOUNG: Duration = Duration::from_secs(5);
-/// Maximum time that the origin of a reliable track waits for a follower without a parent: an orphan, or a subscriber that
+/// Maximum time that the origin of a reliable track waits for a member without a parent: an orphan, or a subscriber that
 /// has not joined yet.
 pub(crate) const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The shared state of one epoch of a track.
+/// A *line*: a shared handle to the state (the [`Track`]) of one epoch of a track.
 pub trait Line: Clone {
     /// The epoch.
     fn epoch(&self) -> u64;
@@ -84,8 +84,8 @@ struct LocalSubscriber<L> {
     lines: VecDeque<(L, ReaderId)>,
     /// The number of epochs that the subscriber did not read to their end.
     cut_short: u64,
-    /// Whether the subscriber is a follower with a position. It opens its own readers. `lines` then only holds the beginnings
-    /// of new publications for it.
+    /// Whether the subscriber is a durable subscriber with a position. It opens its own readers. `lines` then only holds the
+    /// beginnings of new publications for it.
     has_position: bool,
     /// Whether its readers are [passive](Track::set_passive).
     is_passive: bool,
@@ -101,7 +101,7 @@ impl<L: Line> LocalSubscriber<L> {
     }
 }
 
-/// A local follower that has a name.
+/// A named local subscriber.
 #[derive(Debug)]
 struct Named {
     name: Label,
@@ -120,7 +120,7 @@ pub struct Epochs<L> {
     following: Option<(Publication, Instant)>,
     /// Whether a young publication is pulled from its beginning only for local subscribers, and not for future children.
     skips_beginning: bool,
-    /// Whether followers can fetch from members what the next pull does not bring.
+    /// Whether durable subscribers can fetch from other members the objects that the next pull does not deliver.
     may_fetch: bool,
     pub(crate) archive: Archive<L>,
     /// The memory for the track's rings: the ordinary share, and the extra for kept publications.
@@ -293,7 +293,8 @@ impl<L: Line> Epochs<L> {
 
     // --- History -----------------------------------------------------------------------------
 
-    /// Sets whether members will serve the objects that followers lack. If not, the next pull asks for all that the parent has.
+    /// Sets whether members will serve the objects that durable subscribers lack. If not, the next pull asks for all that the
+    /// parent has.
     pub const fn set_may_fetch(&mut self, may_fetch: bool) {
         self.may_fetch = may_fetch;
     }
@@ -310,7 +311,8 @@ impl<L: Line> Epochs<L> {
     /// The position in an earlier publication from which the publication `epoch` repeats it, if it does.
     #[must_use]
     pub fn repeats(&self, epoch: u64) -> Option<Position> {
-        // A ring learns what is kept only after its first objects, but a follower has asked the members before it enters.
+        // A ring learns its retention only after its first objects, but a durable subscriber has asked the members before it
+        // starts on that ring.
         self.archive.repeats(epoch).or_else(|| self.stored(epoch)?.with(|track| track.keep())?.repeats())
     }
 
@@ -320,13 +322,13 @@ impl<L: Line> Epochs<L> {
         self.line.as_ref().is_some_and(|line| self.archive.after(line.epoch()).any(|later| later > line.epoch()))
     }
 
-    /// Whether a follower waits within a publication, even if this node has nothing of it.
+    /// Whether a durable subscriber waits within a publication, even if this node has nothing of it.
     #[must_use]
     pub fn is_object_awaited(&self) -> bool {
         self.archive.is_object_awaited()
     }
 
-    /// Whether a follower waits for objects that only a member out of reach may have.
+    /// Whether a durable subscriber waits for objects that only a member out of reach may have.
     #[must_use]
     pub const fn awaits_holder(&self) -> bool {
         self.archive.awaits_holder
@@ -347,8 +349,8 @@ impl<L: Line> Epochs<L> {
         (memory + self.archive.memory(), is_kept || self.archive.keeps_any())
     }
 
-    /// Limits all rings of the track together to `share` bytes, and to `extra` more for kept publications. Earlier
-    /// publications give way first.
+    /// Limits all rings of the track together to `share` bytes, and to `extra` more for kept publications. Earlier publications
+    /// are evicted first.
     pub fn set_room(&mut self, now: Instant, share: usize, extra: usize) {
         self.room = (share, extra);
         if let Some(line) = &self.line {
@@ -357,7 +359,7 @@ impl<L: Line> Epochs<L> {
         self.archive.trim(now, self.line.as_ref(), share, extra);
     }
 
-    /// Protects the objects from `position` on in their ring, for a follower that is about to read them.
+    /// Protects the objects from `position` on in their ring, for a durable subscriber that is about to read them.
     pub(crate) fn set_wanted(&mut self, position: Option<Position>) {
         let before = std::mem::replace(&mut self.archive.wanted, position);
         for (position, id) in [(before, None), (position, position.and_then(|position| position.id()))] {
@@ -369,8 +371,8 @@ impl<L: Line> Epochs<L> {
 
     // --- Local subscribers -------------------------------------------------------------------
 
-    /// Adds a local subscriber. It passes over an ended publication before the `latest` epoch that this node has heard of: it
-    /// would end with that publication, and take outdated objects for the track's newest.
+    /// Adds a local subscriber. It skips an ended publication that is older than `latest`, the newest epoch known to this node.
+    /// Otherwise it would end with that publication, and mistake outdated objects for the track's newest.
     pub fn join(&mut self, now: Instant, wants: Start, latest: Option<u64>) -> PlaceId {
         let late = |line: &L| {
             let (mode, ended) = line.with(|track| (track.mode(), track.end().is_some()));
@@ -387,7 +389,7 @@ impl<L: Line> Epochs<L> {
         place
     }
 
-    /// Adds a follower that has a position.
+    /// Adds a durable subscriber that has a position.
     pub(crate) fn join_at_position(&mut self, now: Instant) -> PlaceId {
         let place = self.add_place(now, Start::Latest, VecDeque::new());
         self.set_has_position(place);
@@ -411,7 +413,7 @@ impl<L: Line> Epochs<L> {
         }
     }
 
-    /// Opens a reader for a follower.
+    /// Opens a reader for a durable subscriber.
     pub(crate) fn open_for(&self, now: Instant, id: PlaceId, line: &L, start: Start) -> ReaderId {
         match self.places.get(&id) {
             Some(place) => place.open(now, line, start),
@@ -419,19 +421,20 @@ impl<L: Line> Epochs<L> {
         }
     }
 
-    /// Records that a follower has found its first position.
+    /// Records that a durable subscriber has found its first position.
     pub(crate) fn set_has_position(&mut self, id: PlaceId) {
         if let Some(place) = self.places.get_mut(&id) {
             place.has_position = true;
         }
     }
 
-    /// Gives a follower a name, under which the origin remembers it.
+    /// Gives a durable subscriber a name, under which the origin remembers it.
     pub fn set_name(&mut self, id: PlaceId, name: Label) {
         self.names.insert(id, Named { name, written: None, digest: None });
     }
 
-    /// Sets how far a named subscriber has written. That is reported to the origin, in place of what it was given.
+    /// Sets the position up to which a named subscriber has written its output. That is reported to the origin instead of its
+    /// read position.
     pub fn set_written(&mut self, id: PlaceId, position: Position) {
         if let Some(named) = self.names.get_mut(&id) {
             named.written = Some(position);
@@ -458,17 +461,17 @@ impl<L: Line> Epochs<L> {
         reports
     }
 
-    /// Hands a follower's first reader over to the follower.
+    /// Transfers ownership of a durable subscriber's first reader to the caller.
     pub(crate) fn take_reader(&mut self, id: PlaceId) -> Option<(L, ReaderId)> {
         self.places.get_mut(&id)?.lines.pop_front()
     }
 
-    /// Whether a reader waits for a follower at the beginning of `epoch`.
+    /// Whether a reader waits for a durable subscriber at the beginning of `epoch`.
     pub(crate) fn has_reader(&self, id: PlaceId, epoch: u64) -> bool {
         self.places.get(&id).is_some_and(|place| place.lines.iter().any(|(line, _)| line.epoch() == epoch))
     }
 
-    /// Closes the readers that wait for a follower, up to that of `epoch`.
+    /// Closes the readers that wait for a durable subscriber, up to that of `epoch`.
     pub(crate) fn close_readers_up_to(&mut self, now: Instant, id: PlaceId, epoch: u64) {
         while self.has_reader(id, epoch)
             && let Some((line, reader)) = self.take_reader(id)

@@ -1,9 +1,9 @@
-//! What a node remembers of a track besides its current ring: the order of its publications, the rings of earlier ones, and
-//! where its durable subscribers wait.
+//! The archive of a track at one node: the order of its publications, the rings of earlier ones, and the positions at which its
+//! durable subscribers wait.
 //!
-//! Epochs order publications only as well as the clocks agree: an origin that has not heard of the previous publication goes
-//! by its own clock. So each node keeps the publications in the order in which it saw them begin, and takes
-//! the order of the others from the members that tell of them.
+//! Epochs order publications only as well as the clocks agree: an origin that has not heard of the previous publication relies on
+//! its own clock. So each node keeps the publications in the order in which it saw them begin, and takes the order of the others
+//! from the members that report them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,7 @@ const LINE_BYTES: usize = 2 * 1024;
 /// The reason why a durable subscriber waits, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
-    /// The durable subscriber has read everything that this node knows of.
+    /// The subscriber has read everything that this node knows of.
     Newer,
     /// A later publication is known. Other members may know of publications before it.
     Successor,
@@ -39,14 +39,14 @@ pub(crate) enum Need {
 /// A durable subscriber's position and wait, and the answers to its earlier waits.
 #[derive(Debug, Default)]
 struct Waiter {
-    /// The durable subscriber's position after its last step.
+    /// The subscriber's position after its last step.
     position: Option<Position>,
     wait: Option<(Need, Position)>,
-    /// Whether the durable subscriber wants only what members hold, and nothing from the publisher's store.
+    /// Whether the subscriber wants only what members hold, and nothing from the publisher's store.
     skips_store: bool,
-    /// In this publication, no member in reach holds an object below this id that this node lacks.
+    /// In this publication, no reachable member holds an object below this id that this node lacks.
     searched: Option<Position>,
-    /// The position at which the durable subscriber waited when the last search ended.
+    /// The position at which the subscriber waited when the last search ended.
     answered: Option<Position>,
     /// When that search asked the origin of the position's publication, and the origin's next id then.
     origin_next: Option<(Instant, u64)>,
@@ -60,13 +60,14 @@ struct Known<L> {
     serial: u64,
     /// The latest time at which the publication may have begun; `None` if that is longer ago than an `Instant` reaches.
     began: Option<Instant>,
-    /// How much earlier it may have begun: a member's answer has aged on its way, for seconds if either node was frozen.
+    /// The uncertainty of `began`: how much earlier it may have been. A member's answer ages in transit, by seconds if either
+    /// node was frozen.
     doubt: Duration,
     /// Whether a member has said that it holds objects of the publication.
     is_offered: bool,
-    /// See [`Keep::repeats`](super::Keep::repeats), as far as a member has told it.
+    /// See [`Keep::repeats`](super::Keep::repeats), if a member has reported it.
     repeats: Option<Position>,
-    /// For the current publication, only what other members have told.
+    /// The known length. For the current publication, only what other members have reported.
     extent: Extent,
     /// The ring of an earlier publication, as long as the node keeps any of its objects.
     line: Option<L>,
@@ -152,7 +153,7 @@ impl<L: Line> Archive<L> {
         self.publications.drain(..surplus);
     }
 
-    /// Records the publication that becomes the current one. Its tree knows more than the members that told of it.
+    /// Records the publication that becomes the current one. Data from its tree overrides what members have reported.
     pub(crate) fn set_current(&mut self, epoch: u64, began: Option<Instant>, has_ended: bool) {
         if let Some(index) = self.index_of(epoch) {
             self.publications[index].extent = Extent::default();
@@ -164,8 +165,8 @@ impl<L: Line> Archive<L> {
         self.forget_surplus();
     }
 
-    /// Adds the publications that a member knows of, in that member's order. The member was `asked` at that time. The length
-    /// of `running` comes through the tree.
+    /// Adds the publications that a member knows of, in that member's order. `asked` is the time of the request. The length of
+    /// the publication `running` is not taken from the member, since it arrives through the tree.
     pub(crate) fn learn(&mut self, now: Instant, asked: Instant, holdings: &Holdings, running: Option<u64>) {
         let doubt = now.saturating_duration_since(asked);
         let mut first = 0;
@@ -205,12 +206,12 @@ impl<L: Line> Archive<L> {
         self.publications[self.index_of(epoch)?].line.as_ref()
     }
 
-    /// What members have told that the publication `epoch` repeats.
+    /// The position from which the publication `epoch` repeats an earlier one, as members have reported it.
     pub(crate) fn repeats(&self, epoch: u64) -> Option<Position> {
         self.publications[self.index_of(epoch)?].repeats
     }
 
-    /// The extent of a publication, by this node's ring of it and by what other members have told.
+    /// The extent of a publication, by this node's ring of it and by what other members have reported.
     pub(crate) fn extent(&self, epoch: u64, line: Option<&L>) -> Extent {
         let own = line.map(|line| line.with(|track| track.extent())).unwrap_or_default();
         match self.index_of(epoch) {
@@ -236,12 +237,12 @@ impl<L: Line> Archive<L> {
         news.filter(|known| known.extent.next > 0 || known.extent.ending.is_none()).map(|known| known.epoch)
     }
 
-    /// Whether rows name an epoch between `earlier` and `later`, of which no member in reach has told.
+    /// Whether rows name an epoch between `earlier` and `later`, that no reachable member has reported.
     pub(super) fn has_stranger_between(&self, earlier: u64, later: u64) -> bool {
         self.in_rows.iter().any(|epoch| self.is_stranger_between(*epoch, earlier, later))
     }
 
-    /// Whether `epoch` lies between `earlier` and `later`, and no member in reach has told of it.
+    /// Whether `epoch` lies between `earlier` and `later`, and no reachable member has reported it.
     pub(crate) fn is_stranger_between(&self, epoch: u64, earlier: u64, later: u64) -> bool {
         earlier < epoch && epoch < later && self.index_of(epoch).is_none()
     }
@@ -258,8 +259,8 @@ impl<L: Line> Archive<L> {
 
     /// The publications after `epoch`, the oldest first.
     ///
-    /// If nobody remembers `epoch`, only the numbers are left to go by. Then the newest publications count as far back as
-    /// their epochs descend towards it.
+    /// If no node remembers `epoch`, only the epoch numbers can decide. The result is then the newest publications, going back
+    /// for as long as their epochs descend towards `epoch`.
     pub(crate) fn after(&self, epoch: u64) -> impl Iterator<Item = u64> {
         let first = match self.index_of(epoch) {
             _ if epoch == Position::FIRST.epoch() => 0,
@@ -350,7 +351,7 @@ impl<L: Line> Archive<L> {
         Holdings(all)
     }
 
-    // --- Durable subscribers ---------------------------------------------------------------------------
+    // --- Durable subscribers -----------------------------------------------------------------
 
     /// Records what a durable subscriber waits for. Returns whether other members must now be asked.
     pub(super) fn set_wait(&mut self, place: PlaceId, wait: Option<(Need, Position)>) -> bool {
@@ -367,14 +368,14 @@ impl<L: Line> Archive<L> {
         (waiter.position, waiter.skips_store) = (Some(position), skips_store);
     }
 
-    /// The holes at which durable subscribers wait that would take objects from the publisher's store.
+    /// The holes at which subscribers wait that accept objects from the publisher's store.
     pub(crate) fn holes_for_store(&self) -> impl Iterator<Item = Position> {
         let waits = self.waiters.values().filter(|waiter| !waiter.skips_store).filter_map(|waiter| waiter.wait);
         waits.filter(|(need, _)| *need == Need::Hole).map(|(_, at)| at)
     }
 
-    /// For each durable subscriber that has no reader in the publication `current`, because it is in an earlier one or at a hole: the
-    /// objects that it has yet to read before `current`, and its next id in `current`.
+    /// For each durable subscriber that has no reader in the publication `current`, because it is in an earlier one or at a hole:
+    /// the objects that it has yet to read before `current`, and its next id in `current`.
     pub(crate) fn backlogs(&self, current: u64) -> Vec<(u64, u64)> {
         let Some(end) = self.index_of(current) else { return Vec::new() };
         let mut backlogs = Vec::new();
@@ -397,13 +398,13 @@ impl<L: Line> Archive<L> {
         backlogs
     }
 
-    /// Whether other members were searched, for this durable subscriber, for the objects of a publication up to `position`.
+    /// Whether other members were searched, for this subscriber, for the objects of a publication up to `position`.
     pub(super) fn is_searched(&self, place: PlaceId, position: Position) -> bool {
         let searched = self.waiters.get(&place).and_then(|waiter| waiter.searched);
         searched.is_some_and(|searched| searched.epoch == position.epoch && searched.id >= position.id)
     }
 
-    /// Whether other members were asked what follows at `position`, while this durable subscriber waited there.
+    /// Whether other members were asked what follows at `position`, while this subscriber waited there.
     pub(super) fn is_answered(&self, place: PlaceId, position: Position) -> bool {
         self.waiters.get(&place).is_some_and(|waiter| waiter.answered == Some(position))
     }
@@ -433,7 +434,8 @@ impl<L: Line> Archive<L> {
         waits
     }
 
-    /// Ends the `wait` of every durable subscriber that has it. The search has covered that publication's objects below `searched_to`.
+    /// Ends the `wait` of every durable subscriber that has it. The search has covered that publication's objects below
+    /// `searched_to`.
     pub(crate) fn answer(&mut self, wait: (Need, Position), searched_to: u64, origin_next: Option<(Instant, u64)>) {
         let (need, at) = wait;
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.wait == Some(wait)) {

@@ -1,7 +1,7 @@
 //! A running hash of the objects that a durable subscriber has received, by which the origin detects a fork.
 //!
 //! A publisher that is restored from a snapshot gives used ids to new objects, and rings drop those as duplicates. A hash of only
-//! the last object would match again once the durable subscriber is past the reused ids, so the digest covers everything since its start.
+//! the last object would match again once the subscriber is past the reused ids, so the digest covers everything since its start.
 
 use std::{fmt, str::FromStr};
 
@@ -47,7 +47,7 @@ impl Digest {
 
     /// Adds a received object. The digest starts again after a gap, and in the next publication.
     ///
-    /// It stays as it is if the durable subscriber is moved back to a smaller id or into the middle of an earlier publication. That is
+    /// It stays as it is if the subscriber is moved back to a smaller id or into the middle of an earlier publication. That is
     /// what a fork does to a durable subscriber, and the origin must still get the evidence.
     pub fn add(&mut self, epoch: u64, id: u64, payload: &[u8]) {
         self.add_pieces(epoch, id, [payload]);
@@ -82,14 +82,14 @@ impl Digest {
         self.next = self.next.saturating_add(1);
     }
 
-    /// Whether `ring` has other objects than this digest covers. Only the objects between this digest and the `verified` one are
-    /// hashed, if both have the same start. Objects that the ring no longer holds contradict nothing.
+    /// Whether the objects in `ring` differ from those that this digest covers. Only the objects between this digest and the
+    /// `verified` one are hashed, if both have the same start. Objects that the ring no longer holds contradict nothing.
     pub(super) fn contradicts(self, verified: Option<Self>, ring: &mut Track) -> bool {
         let base = match verified {
             Some(verified) if (verified.epoch, verified.first) == (self.epoch, self.first) => verified,
             _ => Self::empty(self.epoch, self.first),
         };
-        // A durable subscriber goes back after a power cut.
+        // After a power cut, a subscriber's position may be earlier than the verified one.
         let (mut shorter, longer) = if base.next <= self.next { (base, self) } else { (self, base) };
         let mut assembler = Assembler::default();
         while shorter.next < longer.next {
@@ -120,7 +120,7 @@ impl fmt::Display for Digest {
     }
 }
 
-/// The error for a text that is no [`Digest`].
+/// The error for a text that is not a valid [`Digest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a digest is EPOCH:FIRST:NEXT:HASH")]
 pub struct DigestError;

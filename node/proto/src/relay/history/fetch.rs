@@ -1,8 +1,8 @@
-//! The two ends of a fetch: a data stream on which a member gets kept objects from another member.
+//! Range fetch: the two ends of a data stream on which a member gets retained objects from another member.
 //!
 //! The stream begins with an [`Opening`], as a child's does. The holder sends the whole objects that it has from the wanted id
 //! on, up to [`SLICE_BYTES`], and then [`Frame::End`] with the id at which it has stopped. The holder keeps nothing for the
-//! asker, so a fetch holds up no publisher.
+//! asker, so a fetch blocks no publisher.
 
 use banyan_gossip::{PeerId, TrackName};
 

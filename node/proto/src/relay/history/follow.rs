@@ -1,6 +1,6 @@
-//! A durable subscriber: a subscriber that has a [`Position`], and reads on from there through all publications of a track.
+//! A durable subscriber: it has an offset (a [`Position`]), and reads on from there through all publications of a track.
 //!
-//! While the durable subscriber reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
+//! While the subscriber reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
 //! anew. It reports objects as missing, and passes to the next publication, only after other members were searched.
 
 use std::{
@@ -22,7 +22,7 @@ const LEFT_MAX: usize = 16;
 /// What a durable subscriber gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Followed {
-    /// The durable subscriber is in this publication from now on.
+    /// The subscriber is in this publication from now on.
     Publication(u64),
     /// An object, with its id.
     Object(u64, Rope),
@@ -33,12 +33,12 @@ pub enum Followed {
     /// The publisher was interrupted, or its node vanished and the track was published anew. An unknown number of objects
     /// may be missing.
     BrokenOff,
-    /// No member knows the durable subscriber's position: its publication is forgotten, or has never come that far. Objects or whole
-    /// publications may be missing.
+    /// No member knows the subscriber's position: its publication is forgotten, or never reached that position. Objects
+    /// or whole publications may be missing.
     Forgotten,
-    /// The durable subscriber has passed over a publication, or a part of one, whose members were out of reach.
+    /// The subscriber has skipped a publication, or a part of one, whose members were unreachable.
     PassedOver,
-    /// The durable subscriber begins after a publication that had ended before it came. Only its position has changed.
+    /// The subscriber begins after a publication that had ended before it came. Only its position has changed.
     Placed,
 }
 
@@ -49,12 +49,12 @@ enum Step {
     Wait(Option<Need>),
 }
 
-/// Which publication is a durable subscriber's first. Every one that has begun since the durable subscriber came is owed to it in any case.
+/// Which publication a subscriber reads first. It gets every publication that has begun since it subscribed in any case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum First {
     /// The one in which a subscriber with this start would begin.
     AsSubscriber(Start),
-    /// No earlier one.
+    /// No publication from before it subscribed.
     New,
     /// The oldest of which a member has objects.
     Held,
@@ -65,35 +65,37 @@ enum First {
 pub struct Follow<L> {
     place: PlaceId,
     joined: Instant,
-    /// When the durable subscriber first came, maybe to an earlier node; `None` if that is longer ago than an `Instant` reaches.
+    /// When the subscriber first subscribed, possibly at an earlier run of the node; `None` if an `Instant` cannot reach that far
+    /// back.
     came: Option<Instant>,
     first: First,
-    /// The next object to give.
+    /// The next object to deliver.
     next: Position,
     /// The publication that was last announced by [`Followed::Publication`].
     announced: Option<u64>,
-    /// Whether the durable subscriber wants the oldest object that is kept. Earlier objects are then no gap.
+    /// Whether the subscriber wants the oldest object that is kept. Earlier objects are then no gap.
     wants_oldest: bool,
     /// Whether the oldest object is the oldest one in the publisher's store, rather than the oldest that members hold.
     begins_in_store: bool,
-    /// Where the durable subscriber left recent publications. The tree returns to one if the origin of a greater epoch dies.
+    /// Where the subscriber left recent publications. The tree returns to one if the origin of a greater epoch dies.
     left: VecDeque<Position>,
-    /// The publication from which on the durable subscriber was given everything that this node then knew of.
+    /// The publication from which on the subscriber has received everything that this node then knew of.
     anchor: u64,
-    /// The number of publications that this node had heard of when the durable subscriber last looked for one that it has passed over.
+    /// The number of publications that this node had heard of at the last check for skipped ones.
     heard: u64,
     reading: Option<(L, ReaderId)>,
     /// The generation of the current ring when `reading` was looked up. After a change, the tree may fill another ring.
     generation: Option<u64>,
     assembler: Assembler,
-    /// Objects that were taken from the ring, and not given yet.
+    /// Objects that were taken from the ring, and not delivered yet.
     ahead: VecDeque<(u64, Rope)>,
-    /// Whether the durable subscriber has begun a wait that needs other members.
+    /// Whether the subscriber has begun a wait that needs other members.
     needs_search: bool,
 }
 
 impl<L: Line> Follow<L> {
-    /// Adds a durable subscriber that begins at `position`, or else as a subscriber with `start` does. `wall_ms` is the Unix time.
+    /// Adds a durable subscriber that begins at `position`, or else as a subscriber with `start` does. `wall_ms` is the Unix
+    /// time.
     pub fn join(now: Instant, wall_ms: u64, epochs: &mut Epochs<L>, position: Option<Position>, start: Start) -> Self {
         let wants_oldest = position.is_none() && start == Start::Oldest;
         let first = if position.is_some() || wants_oldest { First::Held } else { First::AsSubscriber(start) };
@@ -132,35 +134,35 @@ impl<L: Line> Follow<L> {
         self.wants_oldest && !self.begins_in_store
     }
 
-    /// The first object from `id` on that this node can give to the durable subscriber.
+    /// The first object from `id` on that this node can deliver to the subscriber.
     fn first_readable(&self, line: &L, id: u64) -> Option<u64> {
         line.with(|track| if self.skips_store() { track.first_held(id) } else { track.first_readable(id) })
     }
 
-    /// The durable subscriber's id among the local subscribers.
+    /// The subscriber's id among the local subscribers.
     #[must_use]
     pub const fn place(&self) -> PlaceId {
         self.place
     }
 
-    /// The position after everything that was given.
+    /// The position after everything that was delivered.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.next
     }
 
-    /// The ring that the durable subscriber reads, and whose new objects it waits for.
+    /// The ring that the subscriber reads, and whose new objects it waits for.
     #[must_use]
     pub fn line(&self) -> Option<&L> {
         self.reading.as_ref().map(|(line, _)| line)
     }
 
-    /// Returns and clears whether the [`Replica`](crate::mesh::Replica) has new work for this durable subscriber.
+    /// Returns and clears whether the [`Replica`](crate::mesh::Replica) has new work for this subscriber.
     pub fn take_needs_search(&mut self) -> bool {
         std::mem::take(&mut self.needs_search)
     }
 
-    /// Removes the durable subscriber.
+    /// Removes the subscriber.
     pub fn part(&mut self, now: Instant, epochs: &mut Epochs<L>) {
         self.close_reader(now);
         epochs.part(now, self.place);
@@ -174,7 +176,7 @@ impl<L: Line> Follow<L> {
         Some(Followed::Object(id, payload))
     }
 
-    /// The next item; `None` if the durable subscriber must wait. Everything that was given before counts as consumed.
+    /// The next item; `None` if the subscriber must wait. Everything that was delivered before counts as consumed.
     pub fn next(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Option<Followed> {
         loop {
             let step = match self.next_ahead() {
@@ -216,8 +218,8 @@ impl<L: Line> Follow<L> {
         }
     }
 
-    /// Whether this node has just heard of a publication that belongs before the durable subscriber's present one. The durable subscriber does not
-    /// go back for it, since a position could not say which publications it has had.
+    /// Whether this node has just heard of a publication that belongs before the subscriber's present one. The subscriber does
+    /// not go back for it, since a position could not say which publications it has read.
     fn has_passed_over(&mut self, epochs: &Epochs<L>) -> bool {
         let archive = &epochs.archive;
         if self.heard == archive.heard && self.announced == Some(self.next.epoch) {
@@ -235,7 +237,8 @@ impl<L: Line> Follow<L> {
     /// Finds the first position of a durable subscriber that started without one.
     fn begin(&mut self, epochs: &mut Epochs<L>, start: Start) -> Step {
         let step = if !matches!(start, Start::Id(_)) && self.is_at_new_beginning(epochs) {
-            // This node may have missed publications before that one, so the durable subscriber passes to it as from any other.
+            // This node may have missed publications before that one, so the subscriber advances to it as it would from any other
+            // publication.
             Step::Again
         } else if let Some((line, reader)) = epochs.take_reader(self.place) {
             self.next = Position::new(line.epoch(), line.with(|track| track.reader_id(reader)));
@@ -253,7 +256,7 @@ impl<L: Line> Follow<L> {
         step
     }
 
-    /// Whether the durable subscriber's first reader waits at the beginning of a publication that has begun since the durable subscriber came.
+    /// Whether the subscriber's first reader waits at the beginning of a publication that has begun since the subscriber came.
     fn is_at_new_beginning(&self, epochs: &Epochs<L>) -> bool {
         let Some((line, reader)) = epochs.current(self.place) else { return false };
         epochs.archive.has_begun_since(line.epoch(), self.came) && line.with(|track| track.reader_id(*reader)) == 0
@@ -341,7 +344,7 @@ impl<L: Line> Follow<L> {
             Some(Ending::Complete) => Followed::Complete,
             Some(Ending::Interrupted) => Followed::BrokenOff,
             None if self.successor(epochs, at.epoch).is_none() => {
-                // Earlier answers say nothing about what the publication will have become when a successor turns up.
+                // Discard earlier answers: they will be out of date by the time that a later publication appears.
                 epochs.archive.remove_waiter(self.place);
                 return Step::Wait(Some(Need::Newer));
             }
@@ -387,7 +390,7 @@ impl<L: Line> Follow<L> {
             return Step::Wait(Some(Need::Successor));
         }
         epochs.archive.remove_waiter(self.place);
-        // A publication that began after the durable subscriber had come is owed whole.
+        // A publication that began after the subscription is delivered from its beginning.
         if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.came) {
             self.wants_oldest = false;
         }
@@ -403,7 +406,7 @@ impl<L: Line> Follow<L> {
         Step::Again
     }
 
-    /// Where the durable subscriber continues after the publication `epoch`, as far as this node knows.
+    /// Where the subscriber continues after the publication `epoch`, as far as this node knows.
     fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Option<Position> {
         let has_begun = !self.next.is_before_all() && !self.wants_oldest;
         for later in epochs.archive.after(epoch) {
@@ -411,7 +414,7 @@ impl<L: Line> Follow<L> {
                 return Some(Position::new(later, 0));
             }
         }
-        // Whatever its place in the order, a publication comes next if it is running, or began while this durable subscriber was there.
+        // Whatever its place in the order, a publication comes next if it is running, or began while this subscriber was there.
         let line = epochs.line().filter(|line| line.epoch() != epoch)?;
         let current = line.epoch();
         let is_new = epochs.has_reader(self.place, current);
@@ -420,7 +423,7 @@ impl<L: Line> Follow<L> {
         }
         let entry = match self.left_at(current) {
             Some(left) => left,
-            // The durable subscriber may have had any part of that publication before its restart.
+            // The subscriber may have read any part of that publication before its restart.
             None if !is_new && epochs.archive.precedes(current, epoch) => {
                 Position::new(current, line.with(|track| track.ring().newest()))
             }
@@ -434,12 +437,12 @@ impl<L: Line> Follow<L> {
         epochs.archive.has_begun_since(epoch, self.came) || self.first == First::Held && is_held
     }
 
-    /// The position at which this durable subscriber has left the publication `epoch`.
+    /// The position at which this subscriber has left the publication `epoch`.
     fn left_at(&self, epoch: u64) -> Option<Position> {
         self.left.iter().find(|left| left.epoch == epoch).copied()
     }
 
-    /// Leaves a publication. If the durable subscriber had gone back to it, the position returns to the furthest one.
+    /// Leaves a publication. If the subscriber had gone back to it, the position returns to the furthest one.
     fn leave(&mut self, epochs: &Epochs<L>, at: Position) {
         let mut furthest = at.epoch;
         for left in &self.left {
@@ -452,7 +455,7 @@ impl<L: Line> Follow<L> {
         self.next = Position::after(furthest);
     }
 
-    /// Moves the position to `id`, but never back: the header of a video has smaller ids than its first picture.
+    /// Moves the position to `id`, but never back: the header of a video has smaller ids than its first frame.
     fn advance(&mut self, id: u64) {
         self.next.id = self.next.id.max(id);
     }

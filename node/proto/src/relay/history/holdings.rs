@@ -1,4 +1,4 @@
-//! The messages in which members tell each other what they keep of a track.
+//! The messages in which members tell each other which objects of a track they hold (their *holdings*).
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(super) const PAIRS_MAX: usize = 4096;
 /// A message about the history of one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryMessage {
-    /// Parent to child: the members keep this much of the publication with this epoch.
+    /// Parent to child: the retention of the publication with this epoch.
     #[serde(rename = "k")]
     Keep(u64, Keep),
     /// Asks for the receiver's holdings.
@@ -31,25 +31,25 @@ pub enum HistoryMessage {
     /// The answer to [`HistoryMessage::Take`].
     #[serde(rename = "g")]
     Taking(Taking),
-    /// Child to parent, and on to the origin: how far a named subscriber of a kept publication has come.
+    /// Child to parent, and on to the origin: the progress of a named subscriber of a publication with a retention.
     #[serde(rename = "p")]
     Reached {
-        /// The durable subscriber.
+        /// The subscriber.
         #[serde(rename = "n")]
         name: Label,
-        /// The epoch and the id of the durable subscriber's next object.
+        /// The epoch and the id of the subscriber's next object.
         #[serde(rename = "p")]
         position: (u64, u64),
-        /// The digest of the objects that the durable subscriber was given, if it keeps one.
+        /// The digest of the objects that the subscriber was given, if it keeps one.
         #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
         digest: Option<Digest>,
     },
 }
 
-/// How far a node has come with the objects that it was asked to take.
+/// A node's progress with the objects that it was asked to take over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Taking {
-    /// The node is at work.
+    /// The node is still copying.
     #[serde(rename = "c")]
     Copying,
     /// The node has the objects, and keeps them until they expire.
@@ -147,7 +147,7 @@ impl Extent {
 /// How a publication ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ending {
-    /// The publisher came to its end, or paused.
+    /// The publisher finished, or paused.
     #[serde(rename = "c")]
     Complete,
     /// The publisher was interrupted.

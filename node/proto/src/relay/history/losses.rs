@@ -27,7 +27,7 @@ impl Losses {
         self.total
     }
 
-    /// Records that the objects `from..to` of `epoch` are missing. Returns whether any of them is news.
+    /// Records that the objects `from..to` of `epoch` are missing. Returns whether any of them is newly missing.
     pub fn add(&mut self, epoch: u64, from: u64, to: u64) -> bool {
         let known = self.counted.iter().filter(|(of, ..)| *of == epoch).map(|(_, from, to)| (*from, *to));
         let new = without((from, to), known);

@@ -1,7 +1,7 @@
-//! The history of a track: the objects that its members keep for subscribers that come back.
+//! The history of a track: a replicated log of the objects that its members retain for subscribers that come back.
 //!
-//! Every member of a tree stores the track in a ring, so every member is a replica. A publication with a [`Keep`] only makes
-//! those rings longer. Six parts build on that:
+//! Every member of a tree stores the track in a ring, so every member is a replica. A *kept* publication, one with a retention
+//! ([`Keep`]), only makes those rings longer. Six parts build on that:
 //!
 //! | part | job |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
 //! | [`Resume`] | decides what such a publisher does when a request fails |
 //! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
-//! | [`NamedSubscribers`] | lets an origin know how far its durable subscribers have come, also while they are away, and detect a fork by their [`Digest`]s |
+//! | [`NamedSubscribers`] | lets an origin know the progress of its durable subscribers, also while they are away, and detect a fork by their [`Digest`]s |
 
 mod archive;
 mod digest;
@@ -46,8 +46,8 @@ pub use self::{
 };
 pub use super::memory::history_share;
 
-/// How much of a publication its members keep at least: they never hold less than without it. The node's memory budget for
-/// rings is a limit.
+/// The retention of a publication: how much of it the members keep at least, within the node's memory budget for rings. They
+/// never hold less than they would without a retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keep {
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +62,7 @@ pub struct Keep {
     repeats: Option<(u64, u64)>,
 }
 
-/// The least that a publisher with a store gives to a restarted node, in bytes. Half of it is twice a reliable track's window.
+/// The minimum that a publisher with a store replays to a restarted node, in bytes: four times a reliable track's window.
 const REPLAY_BYTES_MIN: u64 = 32 * 1024 * 1024;
 
 impl Keep {
@@ -84,22 +84,22 @@ impl Keep {
         Self { time_ms: None, bytes: Some(bytes), is_stored: false, is_served: false, repeats: None }
     }
 
-    /// What a publisher with a store keeps unless it is told otherwise.
+    /// The default retention of a publisher with a *store*: its own copy of the objects on disk, such as a log file.
     pub const OF_STORE: Self = Self::for_bytes(REPLAY_BYTES_MIN);
 
-    /// The same, of a publisher that [has a store](Keep::is_stored).
+    /// This retention, for a publisher that [has a store](Keep::is_stored).
     #[must_use]
     pub const fn stored(self) -> Self {
         Self { is_stored: true, ..self }
     }
 
-    /// Whether the publisher has the objects on its disk, and brings the history back. No member need then preserve it.
+    /// Whether the publisher has the objects on its disk, and can restore the history. No member need then preserve it.
     #[must_use]
     pub const fn is_stored(&self) -> bool {
         self.is_stored
     }
 
-    /// The same, of a publisher whose store [serves](Keep::is_served) the publication.
+    /// This retention, for a publisher whose store [serves](Keep::is_served) the publication.
     #[must_use]
     pub const fn served(self) -> Self {
         Self { is_stored: true, is_served: true, ..self }
@@ -111,7 +111,7 @@ impl Keep {
         self.is_served
     }
 
-    /// The same, of a publication that [repeats](Keep::repeats) an earlier one from `position` on.
+    /// This retention, for a publication that [repeats](Keep::repeats) an earlier one from `position` on.
     #[must_use]
     pub const fn repeating(self, position: Position) -> Self {
         Self { repeats: Some(position.parts()), ..self }
@@ -123,7 +123,7 @@ impl Keep {
         self.repeats.map(|(epoch, id)| Position::new(epoch, id))
     }
 
-    /// How many bytes a publisher with a store gives to a restarted node.
+    /// How many bytes a publisher with a store replays to a restarted node.
     #[must_use]
     pub fn replay_bytes(&self) -> u64 {
         self.bytes.unwrap_or(0).clamp(REPLAY_BYTES_MIN, super::memory::RINGS_BYTES_MAX as u64)
@@ -141,15 +141,15 @@ impl Keep {
         self.bytes
     }
 
-    /// Whether an object of this `age` may go, if the objects after it have `newer_bytes` of payload.
+    /// Whether an object of this `age` may be evicted, if the objects after it have `newer_bytes` of payload.
     pub(crate) fn has_expired(&self, age: Duration, newer_bytes: usize) -> bool {
         self.time().is_some_and(|time| age > time) || self.bytes.is_some_and(|bytes| newer_bytes as u64 >= bytes)
     }
 }
 
-/// A place in a track: a publication, and the next object to read in it. Its text is `EPOCH:ID`, or `EPOCH:end` after the
-/// publication's last object. A durable subscriber that has not been in any publication is at `0:MS`, with the Unix time since which it
-/// has waited.
+/// An offset in a track: a publication, and the next object to read in it. Its text is `EPOCH:ID`, or `EPOCH:end` after the
+/// publication's last object. A durable subscriber that has not been in any publication is at `0:MS`, with the Unix time since
+/// which it has waited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     epoch: u64,
@@ -203,7 +203,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// The error for a text that is no [`Position`].
+/// The error for a text that is not a valid [`Position`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a position is EPOCH:ID or EPOCH:end")]
 #[non_exhaustive]

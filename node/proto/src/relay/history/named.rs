@@ -1,10 +1,10 @@
-//! The durable subscribers that have a name, as the origin of their tracks remembers them.
+//! Offset tracking at the origin for *named subscribers*: durable subscribers that have a name.
 //!
-//! A named subscriber's node reports its position up the tree. The origin keeps the last report while the durable subscriber is away, so
+//! A named subscriber's node reports its position up the tree. The origin keeps the last report while the subscriber is away, so
 //! it can say who is about to lose objects, and can make a publisher with a [store](super::Keep::is_stored) wait instead.
 //!
 //! The reports also reveal a *fork*: a store that has gone back to an earlier state, and reuses ids. A report that contradicts
-//! the publication is never entered, so the entries tell from where the next publication must repeat the store.
+//! the publication is never recorded, so the entries tell from where the next publication must repeat the store.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use crate::relay::Track;
 /// Maximum number of names that a node remembers: of one track, and in all. Further durable subscribers count as nameless.
 const OF_TRACK_MAX: usize = 64;
 const NAMES_MAX: usize = 8192;
-/// How long a durable subscriber without progress holds up those that have some. A reliable track waits as long for any reader.
+/// How long a subscriber without progress may block those that make progress. A reliable track waits as long for any reader.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The named subscribers of a node's publications. The text has a line `TRACK NAME POSITION [DIGEST]` for each.
@@ -36,12 +36,12 @@ struct Entry {
     position: Position,
     /// The last digest that the publication did not contradict.
     digest: Option<Digest>,
-    /// When the durable subscriber last advanced, or reported that it has everything.
+    /// When the subscriber last advanced, or reported that it has everything.
     progress_at: Instant,
 }
 
 impl Entry {
-    /// The first object of the publication `epoch` that the durable subscriber has not written.
+    /// The first object of the publication `epoch` that the subscriber has not written.
     const fn next_in(&self, epoch: u64) -> u64 {
         if self.position.epoch == epoch { self.position.id } else { 0 }
     }
@@ -50,26 +50,26 @@ impl Entry {
 /// What a named subscriber's node tells the origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriberReport {
-    /// The durable subscriber's name.
+    /// The subscriber's name.
     pub name: Label,
     /// How far it has written.
     pub position: Position,
-    /// The digest of what it was given; `None` if its node, or one on the way, knows no digests.
+    /// The digest of the objects that it has received; `None` if it keeps no digest.
     pub digest: Option<Digest>,
 }
 
-/// How far a named subscriber has come in one publication.
+/// A named subscriber's progress in one publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reached {
-    /// The durable subscriber's name.
+    /// The subscriber's name.
     pub name: Label,
-    /// The first object that the durable subscriber lacks.
+    /// The first object that the subscriber lacks.
     pub next: u64,
     /// The time since it last advanced, or reported that it has everything.
     pub idle: Duration,
 }
 
-/// The durable subscribers that are away from all tracks of a machine, such as `logs/web/…`, each with the time for which it has been.
+/// The subscribers that are absent from all tracks of a machine, such as `logs/web/…`, each with the duration of its absence.
 ///
 /// A collector follows a prefix, which the origin is not told. So it counts for the machine's other tracks too while it cannot
 /// report on them: a log may have begun in its absence.
@@ -77,7 +77,7 @@ pub struct Reached {
 pub struct AbsentSubscribers(BTreeMap<String, BTreeMap<Label, Duration>>);
 
 impl AbsentSubscribers {
-    /// Adds those that are not among the durable subscribers that have `reached` some point of `track`.
+    /// Adds the absent subscribers of the machine of `track` to `reached`, unless they are listed there.
     pub fn add_to(&self, track: &TrackName, reached: &mut Vec<Reached>) {
         for (name, idle) in machine_of(track).and_then(|machine| self.0.get(machine)).into_iter().flatten() {
             if reached.iter().all(|known| known.name != *name) {
@@ -116,7 +116,7 @@ impl NamedSubscribers {
         absent
     }
 
-    /// Reads the text; `None` if a line is malformed. Every durable subscriber has its full time to report again.
+    /// Parses the text; `None` if a line is malformed. Every subscriber's timeout starts anew.
     #[must_use]
     pub fn parse(now: Instant, text: &str) -> Option<Self> {
         let mut followers = Self::default();
@@ -134,7 +134,7 @@ impl NamedSubscribers {
         Some(followers)
     }
 
-    /// Whether `report` shows that the stored publication `epoch`, which is in `ring`, has forked. Do not enter such a report.
+    /// Whether `report` shows that the stored publication `epoch`, which is in `ring`, has forked. Do not record such a report.
     pub fn detect_fork(
         &mut self,
         now: Instant,
@@ -151,14 +151,14 @@ impl NamedSubscribers {
                 || digest.epoch == epoch && digest.contradicts(verified, ring);
         }
         if has_forked && entry.is_none() {
-            // The durable subscriber has come after the snapshot, so nothing that it has is verified.
+            // The subscriber is newer than the restored snapshot, so nothing that it has is verified.
             let nothing = SubscriberReport { name: report.name.clone(), position: Position::FIRST, digest: None };
             self.note(now, track, nothing, newest);
         }
         has_forked
     }
 
-    /// Whether a durable subscriber has had objects of a publication from `end` on. A store that ends there has gone back.
+    /// Whether a subscriber has received objects of a publication from `end` on. If so, a store that ends there was rolled back.
     #[must_use]
     pub fn is_any_beyond(&self, track: &TrackName, end: Position) -> bool {
         self.entries(track).any(|entry| {
@@ -166,7 +166,8 @@ impl NamedSubscribers {
         })
     }
 
-    /// The id below which every durable subscriber is known to have the objects of the publication `epoch`; `None` without durable subscribers.
+    /// The id below which every durable subscriber is known to have the objects of the publication `epoch`; `None` without
+    /// durable subscribers.
     #[must_use]
     pub fn confirmed(&self, track: &TrackName, epoch: u64) -> Option<u64> {
         let confirmed = |entry: &Entry| match entry.digest {
@@ -181,8 +182,8 @@ impl NamedSubscribers {
         self.tracks.get(track).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Enters a durable subscriber's report. `newest` is the position after the track's newest object. Returns whether the durable subscriber is
-    /// new, or new in its publication.
+    /// Records a durable subscriber's report. `newest` is the position after the track's newest object. Returns whether the
+    /// durable subscriber is new, or new in its publication.
     pub fn note(&mut self, now: Instant, track: &TrackName, report: SubscriberReport, newest: Position) -> bool {
         let SubscriberReport { name, position, digest } = report;
         if let Some(entry) = self.tracks.get_mut(track).and_then(|names| names.get_mut(&name)) {
@@ -217,7 +218,7 @@ impl NamedSubscribers {
         });
     }
 
-    /// How far each durable subscriber of `track` has come in the publication `epoch`. One that is in another publication lacks all of it.
+    /// The progress of each subscriber of `track` in the publication `epoch`. One that is in another publication lacks all of it.
     #[must_use]
     pub fn reached(&self, now: Instant, track: &TrackName, epoch: u64) -> Vec<Reached> {
         let mut all = Vec::new();
@@ -228,14 +229,15 @@ impl NamedSubscribers {
         all
     }
 
-    /// The first object that the foremost durable subscriber lacks. A store that serves the others need wait only for this one.
+    /// The first object that the most advanced subscriber lacks. If the store serves the others, the publisher waits only for
+    /// this one.
     #[must_use]
     pub fn foremost(&self, track: &TrackName, epoch: u64) -> Option<u64> {
         self.entries(track).map(|entry| entry.next_in(epoch)).max()
     }
 
-    /// The first object that a publisher with a store must not let expire: that of the last durable subscriber that makes progress, or
-    /// else that of the foremost one. So a dead durable subscriber stops the publisher only if there is no other.
+    /// The first object that a publisher with a store must not let expire: that of the slowest subscriber that makes progress, or
+    /// else that of the most advanced one. So a dead subscriber stops the publisher only if there is no other.
     #[must_use]
     pub fn needed(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<u64> {
         let all = self.reached(now, track, epoch);
@@ -251,8 +253,8 @@ fn is_beyond(position: Position, end: Position) -> bool {
     position.epoch == end.epoch && position.id().is_some_and(|id| id > end.id)
 }
 
-/// Whether a durable subscriber that has moved from `former` to `position` has objects that its origin, which is at `newest`, cannot have
-/// sent. It has left for a later publication if the same snapshot was restored before.
+/// Whether a subscriber that has moved from `former` to `position` has objects that its origin, which is at `newest`, cannot have
+/// sent. A move on to a later publication counts too: it means that the same snapshot was restored before.
 fn has_overtaken(former: Option<Position>, position: Position, newest: Position) -> bool {
     let has_left = position.epoch > newest.epoch && former.is_some_and(|former| former.epoch == newest.epoch);
     has_left || is_beyond(position, newest)

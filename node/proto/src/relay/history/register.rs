@@ -1,7 +1,8 @@
-//! The register: a node's list of its own recent publications, which outlasts the node's restart.
+//! The register: an append-only log of a node's own recent publications, which survives the node's restart.
 //!
-//! Rings are in memory, so a publication can vanish with all its members while a durable subscriber is away. Nothing would then show
-//! that the publication has existed. Its origin names it beside the next publication, and the durable subscriber is told of the gap.
+//! Rings are in memory, so a publication can vanish with all its members while a durable subscriber is away. Nothing would then
+//! show that the publication has existed. Its origin reports it along with the next publication, and the subscriber is
+//! told of the gap.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,7 +15,7 @@ use banyan_gossip::TrackName;
 use super::{Ending, Extent, Held, Holdings};
 use crate::relay::{Epochs, Mode, Track, epochs::Line};
 
-/// Maximum number of publications in a register: of all tracks, and of one track. The oldest give way.
+/// Maximum number of publications in a register: of all tracks, and of one track. The oldest are evicted.
 pub const REGISTERED_MAX: usize = 4096;
 const OF_TRACK_MAX: usize = 64;
 
@@ -24,7 +25,7 @@ const OF_TRACK_MAX: usize = 64;
 /// later line about a publication replaces the earlier one, so changes can be appended.
 #[derive(Debug, Default)]
 pub struct Register {
-    /// The keys count up in the order of entering.
+    /// The keys count up in insertion order.
     entries: BTreeMap<u64, Entry>,
     keys_of_track: BTreeMap<TrackName, VecDeque<u64>>,
 }
@@ -50,7 +51,7 @@ impl Register {
         register
     }
 
-    /// Enters a publication that begins or is resumed. Returns the line to append to the text.
+    /// Records a publication that begins or is resumed. Returns the line to append to the text.
     pub fn note_beginning(&mut self, track: &TrackName, epoch: u64, began_ms: u64) -> String {
         let entry = Entry { track: track.clone(), epoch, began_ms, extent: Extent::default() };
         let line = entry.to_string();
@@ -58,7 +59,7 @@ impl Register {
         line
     }
 
-    /// Enters the end of a publication, if its `ring` has one. Returns the line to append; `None` if nothing has changed.
+    /// Records the end of a publication, if its `ring` has one. Returns the line to append; `None` if nothing has changed.
     pub fn note_end(&mut self, track: &TrackName, epoch: u64, ring: &Track) -> Option<String> {
         let extent = ring.extent();
         let entry = self.find(track, epoch)?;

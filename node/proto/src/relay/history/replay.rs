@@ -1,4 +1,4 @@
-//! A publisher's own copy of its recent objects, from which a restarted node continues the publication.
+//! A publisher's replay buffer: its own copy of its recent objects, from which a restarted node continues the publication.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -9,7 +9,7 @@ use crate::relay::{Mark, marks::HEADER_BYTES_MAX, memory::RINGS_BYTES_MAX};
 
 /// The memory that an object takes besides its payload.
 const OBJECT_OVERHEAD_BYTES: usize = 64;
-/// Sent objects are kept up to this much memory, whatever the publication keeps. That covers the objects that no other node
+/// Sent objects are kept up to this much memory, whatever the retention. That covers the objects that no other node
 /// may have yet: the usual window of a reliable track, and the buffers on the way to the node.
 const SENT_BYTES_MIN: usize = 20 * 1024 * 1024;
 /// The same for large objects: one may be in the window, one in the node, and one on its way there.
@@ -39,7 +39,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// An empty publication whose members keep `keep`.
+    /// An empty publication with the retention `keep`.
     #[must_use]
     pub const fn new(keep: Option<Keep>) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! The recent objects of a track, in order. They are stored as chunks, which all readers share.
+//! A ring buffer of a track's recent objects, in order. They are stored as chunks, which all readers share.
 //!
 //! The ring of a signed track also records how far the origin's seals reach (see [`super::seal`]). The unsealed rest, the
 //! *tail*, is forwarded to children but not delivered to subscribers, and may be retracted. Groups are evicted whole, so that a
@@ -69,9 +69,9 @@ impl RingConfig {
 
     /// The largest window of a reliable track with which such a ring loses nothing in a repair.
     ///
-    /// An orphan's new parent may have acknowledged a whole window that the orphan's subtree has not consumed, and the origin then
-    /// publishes another. So the hard limit must hold two windows, or a window and the largest object. The margin covers a run,
-    /// which is evicted whole, and frame headers. Members do not report their limits, so a larger ring needs a new protocol.
+    /// An orphan's new parent may have acknowledged a whole window that the orphan's subtree has not consumed, and the origin
+    /// then publishes another. So the hard limit must hold two windows, or a window and the largest object. The margin covers a
+    /// run, which is evicted whole, and frame headers. Members do not report their limits, so a larger ring needs a new protocol.
     pub(super) fn window_bytes_max(&self) -> usize {
         let hard_max = self.bytes_hard_max();
         (hard_max / 2).min(hard_max - OBJECT_BYTES_MAX) - 2 * (self.bytes_max / RUN_DIVISOR)

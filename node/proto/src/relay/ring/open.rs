@@ -1,4 +1,4 @@
-//! The origin's open run: small objects are gathered in one entry until a reader takes them.
+//! Batching at the origin: small objects are gathered in one entry (the *open run*) until a reader takes them.
 
 use std::time::Instant;
 
@@ -33,7 +33,8 @@ impl Ring {
         self.publish_in_chunks(now, payload, CHUNK_BYTES_MAX);
     }
 
-    /// As [`Ring::publish`]. An object that is too large for a run is cut into chunks of `chunk_bytes`, and no run grows beyond that size.
+    /// As [`Ring::publish`]. An object that is too large for a run is cut into chunks of `chunk_bytes`, and no run grows beyond
+    /// that size.
     pub(in crate::relay) fn publish_in_chunks(&mut self, now: Instant, payload: &[u8], chunk_bytes: usize) {
         let id = self.next.id;
         let bytes = HEADER_BYTES + payload.len();

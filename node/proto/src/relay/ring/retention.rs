@@ -1,4 +1,4 @@
-//! The rule for how long a ring holds objects that no reader needs.
+//! The retention policy: how long a ring holds objects that no reader needs.
 
 use std::time::Instant;
 
@@ -46,7 +46,7 @@ impl Ring {
         self.entries.back().map(|entry| entry.at)
     }
 
-    /// Whether the oldest entry, `front`, is beyond what the ring holds without need.
+    /// Whether the oldest entry, `front`, is beyond the retention.
     pub(super) fn is_surplus(&self, now: Instant, front: &Entry) -> bool {
         let (bytes, objects) = front.content.size();
         let others = self.objects.saturating_sub(objects.max(1));

@@ -1,4 +1,4 @@
-//! The sealed part of a signed track's ring, and the reading of whole groups.
+//! The sealed (signature-verified) part of a signed track's ring, and the reading of whole groups.
 
 use std::{collections::VecDeque, time::Instant};
 

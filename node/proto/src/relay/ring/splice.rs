@@ -104,7 +104,7 @@ impl Ring {
             if position >= (Position { id: from, chunk: begun }) {
                 inserted.push((at, position.chunk, Content::Chunk(chunk)));
             } else if chunk.last {
-                // The holder has cut the object otherwise than its origin.
+                // The holder has split the object into other chunks than its origin did.
                 return None;
             }
             position = next;

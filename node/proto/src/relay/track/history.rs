@@ -1,4 +1,4 @@
-//! The side of a track that its [history](crate::relay::history) uses: what is kept, and the filling of holes.
+//! The methods of a track that its [history](crate::relay::history) uses: retention, and the filling of holes.
 
 use std::time::Instant;
 
@@ -33,7 +33,7 @@ impl Track {
         self.follow_acks();
     }
 
-    /// How much of the publication its members keep; `None` if only recent objects are held.
+    /// The publication's retention; `None` if only recent objects are held.
     #[must_use]
     pub const fn keep(&self) -> Option<Keep> {
         match self.ring.retention() {
@@ -42,7 +42,7 @@ impl Track {
         }
     }
 
-    /// Sets how much of the publication is kept.
+    /// Sets the publication's retention.
     pub fn set_keep(&mut self, keep: Option<Keep>) {
         if self.origin {
             self.store = keep.filter(Keep::is_served).map(|_| Store::default());
@@ -60,7 +60,7 @@ impl Track {
         }
     }
 
-    /// Protects the objects from `id` on, for a follower that is about to read them.
+    /// Protects the objects from `id` on, for a durable subscriber that is about to read them.
     pub(crate) fn set_wanted(&mut self, id: Option<u64>) {
         if std::mem::replace(&mut self.wanted, id) != id {
             self.update_retention(self.acked());
@@ -90,7 +90,7 @@ impl Track {
         if self.ring.newest_arrival().is_none() {
             return false;
         }
-        // Pictures of a former source are of no use to any viewer.
+        // Video from a former publication is of no use to any viewer.
         let is_over = !self.is_still_kept(now, newer_bytes) && !self.marks.is_empty();
         if self.wanted.is_none() && (is_over || room == 0) {
             return false;

@@ -1,11 +1,12 @@
 //! One epoch of a track at one node: the ring, its readers, and the objects that they still need.
 //!
-//! How a reliable track avoids loss: each node acknowledges to its parent the id below which it and its subtree have consumed
-//! everything (the minimum over its readers). The origin's minimum is the *stable* mark, which it sends down the tree. Every
-//! ring keeps the objects that are not stable, and the origin publishes at most one [`Window`] beyond the mark.
-//! So any parent that an orphan finds has the objects that it needs. A child that disconnects or falls silent keeps its claim
-//! for [`TrackConfig::hold`], so that it can reattach elsewhere. The origin waits longer for a child whose row says that it is
-//! still seeking a parent, and while none of its readers answers ([`Track::set_orphans`]).
+//! A reliable track avoids loss by aggregated cumulative acknowledgements: each node acknowledges to its parent the id below
+//! which it and its subtree have consumed everything (the minimum over its readers). The origin's minimum is the *stable* mark,
+//! which it sends down the tree. Every ring keeps the objects that are not stable, and the origin publishes at most one
+//! [`Window`] beyond the mark. So any parent that an orphan finds has the objects that it needs. A child that disconnects or
+//! falls silent keeps its *claim* (its unacknowledged objects) for [`TrackConfig::hold`], so that it can reattach elsewhere. The
+//! origin waits longer for a child whose row says that it is still seeking a parent, and while none of its readers answers
+//! ([`Track::set_orphans`]).
 //!
 //! A live track waits for no reader. Rings keep only recent objects, and a reader gets a gap for objects that were evicted.
 //! A child whose link is slower than the track also gets gaps.
@@ -111,7 +112,8 @@ pub struct Track {
     end: Option<u64>,
     /// The id after the last gap.
     gap_end: Option<u64>,
-    /// Whether the track's end is only a pause, so that the publisher may resume. Without an end, the publication rests.
+    /// Whether the track's end is only a pause, so that the publisher may resume. If there is no end, it means that the
+    /// publication is suspended (*rests*).
     paused: bool,
     /// Whether a node that subscribed before the publication began has no parent yet.
     awaited: bool,
@@ -125,7 +127,7 @@ pub struct Track {
     next_reader: u64,
     /// Claims of lost readers.
     lost_claims: Vec<LostClaim>,
-    /// The object at which a follower waits for a fetch.
+    /// The object at which a durable subscriber waits for a fetch.
     wanted: Option<u64>,
     /// The first object that a named subscriber needs, and the bytes that were appended before it.
     needed: Option<(u64, u64)>,

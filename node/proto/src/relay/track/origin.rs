@@ -105,8 +105,8 @@ impl Track {
         self.hurried
     }
 
-    /// The bytes so far, for the track's rate. A header that still waits for its first picture counts as nothing: it would make a
-    /// video look light.
+    /// The bytes published so far, for estimating the track's rate. A header is not counted before its first video frame: it
+    /// would make the video look like a low-rate track.
     #[must_use]
     pub fn weighed_bytes(&self) -> u64 {
         if self.marks.awaits_first_start() { 0 } else { self.counters.bytes }

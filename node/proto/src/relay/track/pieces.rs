@@ -1,8 +1,8 @@
-//! The size of the pieces in which a track travels.
+//! Rate-adaptive chunk sizes, which limit the store-and-forward delay at each level of a tree.
 //!
 //! A relay cannot pass on a chunk before it has all of it, nor read a TLS record before that is whole. So each level of a
-//! tree adds the time that one piece takes on a link. A link carries at least the track's rate, so a piece that is a few
-//! milliseconds of the track costs no more than that. A slow track travels in single packets, and a fast one in full chunks.
+//! tree adds the time that one piece takes on a link. A link carries at least the track's rate, so a piece that holds a few
+//! milliseconds of the track adds no more delay than that. A slow track travels in single packets, and a fast one in full chunks.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +48,7 @@ impl Pieces {
 impl Track {
     /// Sets whether this origin cuts objects by the track's rate. Otherwise it fills every chunk but the last.
     ///
-    /// A publication that may be resumed must not: a member that has a part of an object relies on the same cuts.
+    /// A publication that may be resumed must not cut by rate: a member that has a part of an object relies on the same cuts.
     pub const fn set_cut_by_rate(&mut self, is_cut_by_rate: bool) {
         self.pieces.is_cut_by_rate = is_cut_by_rate;
     }

@@ -15,7 +15,7 @@ impl Track {
     }
 
     /// Whether the publisher should leave its next object in the store: nobody reads the track, or half of the history has not
-    /// reached a named subscriber. The other half covers what lies in buffers when that follower or the publisher is killed.
+    /// reached a named subscriber. The other half covers what lies in buffers when that subscriber or the publisher is killed.
     #[must_use]
     pub fn awaits_follower(&self) -> bool {
         let Some(keep) = self.keep().filter(Keep::is_stored) else { return false };
@@ -25,7 +25,8 @@ impl Track {
                 .is_some_and(|(_, before)| self.ring.appended().wrapping_sub(before) > keep.replay_bytes() / 2)
     }
 
-    /// Sets the first object that must not expire; see [`NamedSubscribers::needed`](crate::relay::history::NamedSubscribers::needed).
+    /// Sets the first object that must not expire; see
+    /// [`NamedSubscribers::needed`](crate::relay::history::NamedSubscribers::needed).
     pub fn set_needed(&mut self, id: Option<u64>) {
         self.needed = None;
         if let (Some(id), true) = (id, self.is_stored()) {
@@ -34,13 +35,13 @@ impl Track {
         self.update_retention(self.acked());
     }
 
-    /// Notes that the publisher or its node stops in order, and that the publication may go on later. The word travels down the
-    /// tree behind the last object.
+    /// Suspends the publication (it *rests*): the publisher or its node stops gracefully, and the publication may continue later.
+    /// The notice travels down the tree after the last object.
     pub const fn rest(&mut self) {
         self.paused |= self.end.is_none();
     }
 
-    /// Whether the publication [rests](Track::rest), so that nobody should miss its publisher.
+    /// Whether the publication [rests](Track::rest), so that its publisher's absence is expected.
     #[must_use]
     pub const fn is_resting(&self) -> bool {
         self.paused && self.end.is_none()
@@ -58,12 +59,12 @@ impl Track {
         self.end.is_none() && !self.waits_in_store()
     }
 
-    /// Ends a rest. A parent says anew on each stream whether the publication rests.
+    /// Ends the suspension. A parent says anew on each stream whether the publication rests.
     pub const fn wake(&mut self) {
         self.paused &= self.end.is_some();
     }
 
-    /// Makes the origin's track that of an ordinary member.
+    /// Turns the origin's track into that of an ordinary member.
     pub const fn resign(&mut self) {
         self.origin = false;
         self.needed = None;

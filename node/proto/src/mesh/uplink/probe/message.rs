@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A message of a link probe. Each carries the random id of its query or train.
+/// A message of a link probe. Each carries the random id of its query or packet train.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeMessage {
     /// Asks whether the receiver could be a partner now.
@@ -35,7 +35,7 @@ pub struct Request {
     pub(super) padding: Vec<u8>,
 }
 
-/// A peer's state, and the bytes a second that its link is known to carry beside the trains that it serves.
+/// A peer's state, and the bytes a second that its link is known to carry in addition to the trains that it serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Offer {
     #[serde(rename = "f")]

@@ -1,4 +1,4 @@
-//! The idle probe: a node measures its link while nothing flows.
+//! Active bandwidth probing with packet trains: a node measures its link while it is idle, with peers as *partners*.
 //!
 //! ```text
 //! wait ─▶ ask the linked peers who is free ─▶ run a train ─▶ proved? ─▶ the other direction, or a long wait
@@ -33,20 +33,22 @@ use crate::mesh::{Control, Link};
 const PAUSE: Duration = Duration::from_millis(200);
 /// After it has learned of a new member, a node waits this much longer for each member. A large mesh takes longer to form.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(20);
-/// Or this long for each pair of members, if that is more. Every result is gossiped to every member, and on shared processors
-/// that work slows the trains of the others. These then repeat, and end with figures that are too low.
+/// The wait for each pair of members, which applies if it gives more than the wait per member. Every result is gossiped to every
+/// member, and on shared processors that work slows the trains of the others. These then repeat, and end with estimates that are
+/// too low.
 const PAUSE_PER_PAIR: Duration = Duration::from_micros(500);
-/// A train of this many bytes a second (250 Mbit/s) is over in a moment, and measures the processors as much as the link. It gives
-/// only a lower bound, and no further train follows.
+/// A train of this many bytes a second (250 Mbit/s) is over in a moment, and measures the processors as much as the link. It
+/// gives only a lower bound, and no further train follows.
 const FAST: u64 = 31_250_000;
-/// The limit of the mean wait for the first series, and of the time for which a growing mesh restarts that wait. A series ends if it
-/// has no result after thrice as long.
+/// The limit of the mean wait for the first series, and of the time for which a growing mesh restarts that wait. A series ends if
+/// it has no result after three times as long.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The time for which a query waits for its slowest answer.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(150);
 /// The wait for the next series doubles from the first to the second of these, while the result stays the same.
 const RECHECK: (Duration, Duration) = (Duration::from_secs(120), Duration::from_hours(6));
-/// A new result below the peers' is checked this soon. It may stem from the gossip of a forming mesh, above all at a bootstrap node.
+/// A new result below the peers' is checked this soon. It may stem from the gossip of a forming mesh, above all at a bootstrap
+/// node.
 const EARLY_RECHECK: Duration = Duration::from_secs(4);
 /// Maximum number of peers in a query. A node with fewer possible partners among its links may dial one more.
 const ASKED_MAX: usize = 16;
@@ -105,7 +107,8 @@ pub(super) struct Prober {
     is_doubtful: bool,
     /// The number of live nodes at the last change of the table, and the time up to which new ones postpone a series.
     members: (usize, Option<Instant>),
-    /// Until this time the mesh seems to be forming, and this node is no partner. A peer may not have heard of the new members yet.
+    /// Until this time the mesh seems to be forming, and this node is no partner. A peer may not have heard of the new members
+    /// yet.
     forming_until: Option<Instant>,
     traffic: RecentBytes,
 }
@@ -228,7 +231,7 @@ impl Prober {
                 if train.partners().next().is_some() {
                     self.end_train(step, None);
                 } else {
-                    // Others were quicker. The train has cost nothing, and does not count.
+                    // Other probers have taken the partners. The train has cost nothing, and does not count.
                     self.stage = Stage::Waiting(Some(step.soon()));
                 }
             }
@@ -265,7 +268,7 @@ impl Prober {
     /// Asks the linked peers who is free, unless this node's link is in use.
     fn ask(&mut self, step: &mut Step<'_, '_>) {
         if !self.is_idle(step) {
-            // The time of a series is that of an idle link.
+            // Only time on an idle link counts towards the age of a series.
             if let Some(series) = &mut self.series {
                 series.began = step.now;
             }
@@ -392,7 +395,7 @@ impl Prober {
     }
 }
 
-/// The mean time for which the first series waits in a mesh that has just grown to so many `members`.
+/// The mean time for which the first series waits in a mesh that has just grown to `members` nodes.
 fn first_wait(members: usize) -> Duration {
     let members = members as u32;
     (PAUSE_PER_MEMBER.max(PAUSE_PER_PAIR * members) * members).min(PATIENCE)

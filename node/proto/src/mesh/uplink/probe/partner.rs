@@ -1,4 +1,5 @@
-//! The partner's side of a probe. A node serves several trains at once only if together they leave room on its link.
+//! The responder (*partner*) of a bandwidth probe. A node serves several packet trains at once only if together they leave room
+//! on its link.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,7 @@ use super::{
     train::{MESSAGE_BYTES_MAX, TRAIN_BYTES_MAX},
 };
 
-/// A train that has sent nothing for this long has lost its `End`.
+/// If a train has sent nothing for this long, its `End` message is assumed lost.
 const LEASE: Duration = Duration::from_secs(1);
 /// A train counts as taking the whole link until it is this old. Before that, its rate says nothing.
 const RATE_KNOWN_AFTER: Duration = Duration::from_millis(50);
@@ -37,7 +38,7 @@ impl Lease {
     }
 }
 
-/// Serves the trains of peers, one for each.
+/// Serves the trains of peers, one per peer.
 #[derive(Debug, Default)]
 pub(super) struct Responder(BTreeMap<PeerId, Lease>);
 
@@ -47,7 +48,7 @@ impl Responder {
         self.0.values().filter(|lease| now < lease.until).map(|lease| lease.rate(now)).fold(0, u64::saturating_add)
     }
 
-    /// Whether another train may begin on a link that is `known` to carry so many bytes a second.
+    /// Whether another train may begin on a link that is known to carry `known` bytes a second.
     pub(super) fn has_room(&self, now: Instant, known: u64) -> bool {
         self.load(now) <= known / 2 && self.0.values().filter(|lease| now < lease.until).count() < LEASES_MAX
     }

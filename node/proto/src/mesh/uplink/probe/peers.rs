@@ -1,4 +1,4 @@
-//! The peers that can be partners of a probe, and the ones to dial if the linked peers do not suffice.
+//! Partner selection for bandwidth probes: the eligible peers, and the ones to dial if the linked peers do not suffice.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,4 @@
-//! A series of trains in one direction: which partners the next train needs, and when the results prove the link's speed.
+//! A series of packet trains in one direction: which partners the next train needs, and when the results prove the link's speed.
 //!
 //! Every train gives a lower bound. A slow partner, a busy processor or other traffic can only lower it. So the best train is the
 //! result, once its partners are known to be faster and a second train agrees.
@@ -12,7 +12,7 @@ use crate::mesh::quartile;
 
 /// Partners prove a rate if together they are known to carry this many times as much.
 const MARGIN: f64 = 1.25;
-/// The part of a card's speed that Ethernet, IP and TCP leave for data.
+/// The fraction of a network card's speed that Ethernet, IP and TCP leave for data.
 const CARD_PAYLOAD: f64 = 0.94;
 /// Two rates agree if the lower is at least this part of the higher.
 const AGREEMENT: f64 = 0.85;
@@ -61,7 +61,7 @@ struct Trial {
     capacity: u64,
 }
 
-/// The figures of a link before a series begins. All are bytes a second.
+/// What is known of a link before a series begins. All are bytes a second.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Prior {
     /// A lower bound; 0 if there is none.
@@ -142,7 +142,7 @@ impl Series {
         rate < self.typical && !agree(rate, self.typical)
     }
 
-    /// Whether `partner` is one of the others that a slow link needs.
+    /// Whether `partner` is one of the further partners with which a seemingly slow link must be tried.
     pub(super) fn is_worth_trying(&self, partner: &Partner) -> bool {
         !self.has_tried(&partner.peer) && partner.capacity >= self.aim()
     }

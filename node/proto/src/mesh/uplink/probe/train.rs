@@ -22,7 +22,7 @@ const WINDOW_DIVISOR: u64 = 4;
 const WARM_UP: Duration = Duration::from_millis(100);
 /// The round trips in which a window grows from two messages to a hundred. They prolong the warm-up.
 const WARM_UP_ROUND_TRIPS: u32 = 20;
-/// The timed part lasts this long, and has at least so many bytes.
+/// The timed part lasts this long, and has at least this many bytes.
 const TIMED: Duration = Duration::from_millis(250);
 const TIMED_BYTES_MIN: u64 = 48 * 1024;
 /// On a fast link, this many bytes end the warm-up and the timed part early.

@@ -1,7 +1,7 @@
-//! What a publisher does when its node fails or refuses it.
+//! A publisher's retry policy: what it does when its node fails or refuses a request.
 //!
-//! Every publisher that outlives its node follows these rules. `cases.json` lists them as cases, which the tests of this module and
-//! of the Python package both run.
+//! Every publisher that outlives its node follows these rules. `cases.json` lists them as cases, which the tests of this module
+//! and of the Python package both run.
 
 use std::time::{Duration, Instant};
 
@@ -133,7 +133,7 @@ impl Resume {
                 self.refused_since = None;
                 Step::WaitForNode
             }
-            // The node has kept running, and has interrupted the publication when its connection broke.
+            // The node has kept running, and interrupted the publication when the publisher's connection broke.
             Fault::AlreadyPublished if self.phase == Phase::Begun && !self.is_stored => {
                 self.has_broken_off = true;
                 self.begin_again()

@@ -1,7 +1,8 @@
-//! The origin's readers of a publication whose store [serves](crate::relay::history::Keep::is_served) it.
+//! Catch-up reads from disk, for the origin's readers of a publication whose store
+//! [serves](crate::relay::history::Keep::is_served) it.
 //!
-//! Each reader has a cursor of its own. The publisher waits only for the foremost one. A reader that falls out of the ring
-//! gets its objects from the store, so it holds up nobody and misses nothing.
+//! Each reader has a cursor of its own. The publisher waits only for the most advanced one. A reader that falls out of the ring
+//! gets its objects from the store, so it blocks nobody and misses nothing.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -31,7 +32,7 @@ impl Store {
     }
 }
 
-/// The part of a reader that reads at its own pace.
+/// The state of a reader that reads at its own pace.
 #[derive(Debug, Default)]
 pub(super) struct Behind {
     /// The chunks from the store that the reader gets next.
@@ -55,7 +56,8 @@ impl Behind {
 }
 
 impl Reader {
-    /// Whether a child has a whole window unacknowledged. Its subscribers are slower than its link, and its ring must last.
+    /// Whether a child has a whole window unacknowledged. Its subscribers are then slower than its link, and more data could
+    /// overflow its ring.
     pub(super) fn is_window_full(&self, window_bytes: usize) -> bool {
         let unacked = &self.behind.unacked;
         !self.is_in_object && unacked.iter().map(|(_, bytes)| bytes).sum::<usize>() > window_bytes
@@ -125,7 +127,7 @@ impl Track {
         self.readers.values().any(|reader| self.lacks(reader.cursor.id()))
     }
 
-    /// Takes the store's answer to a question for the object `wanted`. `borrower` is the reader for which it was asked.
+    /// Handles the store's answer to a request for the object `wanted`. `borrower` is the reader for which it was asked.
     pub fn take_stored(&mut self, wanted: u64, objects: &StoredObjects, borrower: Option<ReaderId>) {
         let Some(store) = &mut self.store else { return };
         if objects.first > wanted {
@@ -148,7 +150,7 @@ impl Track {
         }
     }
 
-    /// A reader's next frame, if the ring is not to give it.
+    /// A reader's next frame, unless that must come from the ring.
     pub(super) fn read_behind(&mut self, name: ReaderId) -> Option<Read> {
         let reader = self.readers.get(&name).filter(|reader| !reader.is_parked())?;
         let (id, has_lent) = (reader.cursor.id(), !reader.behind.lent.is_empty());

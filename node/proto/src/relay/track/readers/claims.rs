@@ -46,7 +46,8 @@ impl Track {
     }
 
     /// Ends the claims of readers that were lost too long ago. A claim ends so that other readers can go on. An origin without
-    /// readers would only overrun its ring, so it waits as long as for an orphan: its own link may be why it hears of none.
+    /// readers would only overrun its ring, so it waits as long as for an orphan: a failure of its own link may be why it hears
+    /// of no orphan.
     pub(super) fn expire_claims(&mut self, now: Instant) {
         let has_no_reader = self.origin && !self.readers.values().any(Reader::has_claim);
         self.lost_claims.retain(|claim| {
@@ -55,9 +56,11 @@ impl Track {
         });
     }
 
-    /// Decides which local readers of a kept publication nobody need wait for. Returns whether any is newly excused.
+    /// Decides which local readers of a publication with a retention are *excused*: nobody need wait for them, because the
+    /// history still serves them. Returns whether any is newly excused.
     pub(super) fn excuse_readers(&mut self) -> bool {
-        // When a reader is found to be too far behind, a window has come since the last look, and another is under way.
+        // By the time a reader is found to be too far behind, one window has arrived since the last check, and another is in
+        // flight.
         let margin = self.config.window_bytes.saturating_mul(2);
         let history = self.ring.history_bytes();
         let mut has_excused = false;
@@ -66,7 +69,7 @@ impl Track {
             let is_excused = unread > 0 && unread < history.saturating_sub(margin) && !reader.is_catching_up;
             has_excused |= is_excused && !reader.is_excused;
             reader.is_excused = is_excused;
-            // One that falls further behind would never catch up.
+            // A reader that falls further behind would never catch up.
             if unread > history.saturating_add(self.config.window_bytes) {
                 reader.is_catching_up = false;
             }
@@ -120,8 +123,8 @@ impl Track {
     }
 
     /// Suspends or restores a child's claim. Suspend the claim once the child has been silent for
-    /// [`TrackConfig::hold`](crate::relay::TrackConfig::hold). By then the child's subtree has had time to reattach, and the claim
-    /// only blocks the other readers. If the child returns, it gets the objects still in the ring, and a gap for the rest.
+    /// [`TrackConfig::hold`](crate::relay::TrackConfig::hold). By then the child's subtree has had time to reattach, and the
+    /// claim only blocks the other readers. If the child returns, it gets the objects still in the ring, and a gap for the rest.
     ///
     /// No claim is suspended while the origin [waits anyway](Track::set_orphans): a child that returns needs its claim until
     /// it has attached again.
@@ -134,7 +137,7 @@ impl Track {
         }
     }
 
-    /// Takes a local reader's claim away for good. Nobody waits for it, and it gets a gap for the objects that the ring evicts.
+    /// Removes a local reader's claim permanently. Nobody waits for it, and it gets a gap for the objects that the ring evicts.
     pub fn set_passive(&mut self, name: ReaderId) {
         if let Some(reader) = self.readers.get_mut(&name) {
             reader.is_passive = true;

@@ -126,7 +126,7 @@ pub(super) struct LostClaim {
     /// The id below which the lost reader had consumed everything.
     acked: u64,
     since: Instant,
-    /// Whether the reader has left in order, and so is not about to come back.
+    /// Whether the reader has left gracefully, and so is not about to come back.
     has_left: bool,
 }
 
@@ -135,7 +135,8 @@ impl Reader {
         !self.cut_off && !self.lapsed && !self.is_catching_up && !self.is_passive
     }
 
-    /// Whether the reader skips objects although a track of this `mode` would wait for it. That is no loss of the node.
+    /// Whether the reader skips objects although a track of this `mode` would wait for it. That does not count as a loss at the
+    /// node.
     pub(super) fn skips_by_choice(&self, mode: Mode) -> bool {
         self.is_passive && mode == Mode::Reliable
     }

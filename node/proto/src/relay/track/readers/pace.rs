@@ -1,4 +1,4 @@
-//! When a local subscriber of a live track without start points skips to the newest object.
+//! Slow-consumer detection: when a local subscriber of a live track without start points skips to the newest object.
 //!
 //! Its *lag* is the time between the arrivals of its next object and of the newest one, so a burst is no lag. Lag alone is no
 //! reason to skip: a subscriber that has stalled, or has begun with old objects, may catch up.
