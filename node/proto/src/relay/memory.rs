@@ -54,10 +54,10 @@ impl Shares {
             let share = self.of(held.live);
             if held.bytes >= share - share / 4 { held.bytes.max(bytes_max) } else { held.bytes }
         };
-        let options =
+        let requests =
             |live: bool| -> Vec<usize> { holdings.iter().filter(|held| held.live == live).map(request).collect() };
-        let (live, reliable) = (options(true), options(false));
-        let least = |options: &[usize]| options.iter().map(|request| (*request).min(SHARE_BYTES_MIN)).sum::<usize>();
+        let (live, reliable) = (requests(true), requests(false));
+        let least = |requests: &[usize]| requests.iter().map(|request| (*request).min(SHARE_BYTES_MIN)).sum::<usize>();
         let for_reliable = total_max.saturating_sub(least(&live));
         let kept: usize = reliable.iter().sum::<usize>().min(for_reliable);
         Self { live: fair_share(live, total_max.saturating_sub(kept)), reliable: fair_share(reliable, for_reliable) }
@@ -71,18 +71,18 @@ pub fn history_share(kept: &[usize], others: usize, bytes_max: usize, total_max:
     let ordinary: usize = kept.iter().map(|memory| bytes_max.min(*memory)).sum();
     let left = total_max.saturating_sub(others + ordinary);
     // A track that has filled its ordinary share is taken to want one more, so that it can grow until the next call.
-    let options = kept.iter().filter(|memory| **memory >= bytes_max / 2).copied().collect();
-    fair_share(options, left).min(left)
+    let requests = kept.iter().filter(|memory| **memory >= bytes_max / 2).copied().collect();
+    fair_share(requests, left).min(left)
 }
 
 /// The greatest per-ring limit, at least [`SHARE_BYTES_MIN`], that keeps the sum of the requested sizes within `total`.
-fn fair_share(mut options: Vec<usize>, total: usize) -> usize {
-    if options.iter().sum::<usize>() <= total {
+fn fair_share(mut requests: Vec<usize>, total: usize) -> usize {
+    if requests.iter().sum::<usize>() <= total {
         return usize::MAX;
     }
-    sort::ascending(&mut options);
-    let (mut left, mut count) = (total, options.len());
-    for request in options {
+    sort::ascending(&mut requests);
+    let (mut left, mut count) = (total, requests.len());
+    for request in requests {
         if request > left / count {
             break;
         }
@@ -100,13 +100,13 @@ mod tests {
     const MIB: usize = 1024 * 1024;
 
     /// What rings hold in the end that would keep so much each.
-    fn settle(options: &[(usize, bool)], total_max: usize) -> Vec<usize> {
+    fn settle(requests: &[(usize, bool)], total_max: usize) -> Vec<usize> {
         let mut shares = Shares::default();
-        let mut held = options.to_vec();
+        let mut held = requests.to_vec();
         for _ in 0..8 {
             let holdings: Vec<_> = held.iter().map(|(bytes, live)| Holding { bytes: *bytes, live: *live }).collect();
             shares = shares.next(&holdings, 8 * MIB, total_max);
-            held = options.iter().map(|(request, live)| ((*request).min(shares.of(*live)), *live)).collect();
+            held = requests.iter().map(|(request, live)| ((*request).min(shares.of(*live)), *live)).collect();
         }
         held.into_iter().map(|(bytes, _)| bytes).collect()
     }
@@ -118,10 +118,10 @@ mod tests {
 
     #[test]
     fn live_tracks_give_way_first_and_small_rings_last() {
-        let mut options = vec![(8 * MIB, false); 20];
-        options.extend([(8 * MIB, true); 100]);
-        options.extend([(10_000, true); 300]);
-        let held = settle(&options, 256 * MIB);
+        let mut requests = vec![(8 * MIB, false); 20];
+        requests.extend([(8 * MIB, true); 100]);
+        requests.extend([(10_000, true); 300]);
+        let held = settle(&requests, 256 * MIB);
         assert!(held[..20].iter().all(|bytes| *bytes == 8 * MIB));
         assert!(held[20..120].iter().all(|bytes| *bytes < MIB));
         assert!(held[120..].iter().all(|bytes| *bytes == 10_000));
@@ -150,10 +150,10 @@ mod tests {
     proptest! {
         #[test]
         fn together_they_keep_no_more_than_the_bound(
-            options in proptest::collection::vec((0..8 * MIB, any::<bool>()), 1..600)
+            requests in proptest::collection::vec((0..8 * MIB, any::<bool>()), 1..600)
         ) {
-            let held: usize = settle(&options, 256 * MIB).into_iter().sum();
-            let requested: usize = options.iter().map(|(request, _)| request).sum();
+            let held: usize = settle(&requests, 256 * MIB).into_iter().sum();
+            let requested: usize = requests.iter().map(|(request, _)| request).sum();
             prop_assert!(held <= 256 * MIB, "{held}");
             prop_assert!(held >= requested.min(128 * MIB), "{held} of {requested}");
         }

@@ -156,7 +156,7 @@ pub(crate) enum Request {
     /// A change to the running node.
     Control(ControlRequest),
     /// A request for one of the subsystems.
-    Door(Box<SubsystemInput>),
+    Subsystem(Box<SubsystemInput>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -184,7 +184,7 @@ pub(crate) enum FromTask {
     /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
     /// A report from a task of one of the subsystems.
-    Door(Box<SubsystemInput>),
+    Subsystem(Box<SubsystemInput>),
     /// This node has finished dialling back a peer's addresses.
     DialledBack { peer: PeerId, probed: Probed },
     /// It is time to ask this peer for a dial-back. The peer has had time to receive the addresses in this node's row.
@@ -613,7 +613,7 @@ impl Core {
             Request::Sites(track, reply) => drop(reply.send(self.site_views(track.as_ref()))),
             Request::Figures(reply) => drop(reply.send(self.figures())),
             Request::Control(request) => self.on_control_request(request),
-            Request::Door(input) => self.on_subsystem_input(*input),
+            Request::Subsystem(input) => self.on_subsystem_input(*input),
             Request::Shutdown(reply) => {
                 self.shutdown.push(reply);
                 self.stop();
@@ -647,7 +647,7 @@ impl Core {
             FromTask::ParentLied { track, peer } => {
                 self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
             }
-            FromTask::Door(input) => self.on_subsystem_input(*input),
+            FromTask::Subsystem(input) => self.on_subsystem_input(*input),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
             FromTask::HandedOver => self.on_delivered(),

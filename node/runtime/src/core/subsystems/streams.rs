@@ -42,13 +42,13 @@ pub(crate) enum SessionInput {
 
 impl From<SessionInput> for Request {
     fn from(input: SessionInput) -> Self {
-        Self::Door(Box::new(SubsystemInput::Streams(input)))
+        Self::Subsystem(Box::new(SubsystemInput::Streams(input)))
     }
 }
 
 impl From<SessionInput> for FromTask {
     fn from(input: SessionInput) -> Self {
-        Self::Door(Box::new(SubsystemInput::Streams(input)))
+        Self::Subsystem(Box::new(SubsystemInput::Streams(input)))
     }
 }
 
