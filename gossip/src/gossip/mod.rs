@@ -35,7 +35,7 @@ use duplicate_id::Double;
 use liveness::Health;
 use push::{News, Push, mark};
 use rates::{Rates, Tokens};
-use recently_forwarded::Lately;
+use recently_forwarded::RecentlyForwarded;
 use user_events::UserEvents;
 use versions::Versions;
 use wanted::Wanted;
@@ -69,7 +69,7 @@ pub struct Gossip {
     comparisons: Tokens,
     /// The newest known versions of the peers that are not in the table.
     outside: Versions,
-    lately: Lately,
+    lately: RecentlyForwarded,
     /// Hashes of the suspicions that this node has forwarded about peers that are not in the table.
     forwarded_suspicions: Recent,
     /// The tombstones that this node has removed.
@@ -125,7 +125,7 @@ impl Gossip {
             rates: Rates::new(salt),
             comparisons: Tokens::new(now, COMPARISON_RATE),
             outside: Versions::new(salt),
-            lately: Lately::default(),
+            lately: RecentlyForwarded::default(),
             forwarded_suspicions: Recent::default(),
             swept: Recent::default(),
             user_events: UserEvents::new(now, salt),

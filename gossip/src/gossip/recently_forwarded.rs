@@ -20,13 +20,13 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// The newest recently forwarded op about each peer.
 #[derive(Debug, Default)]
-pub(super) struct Lately {
+pub(super) struct RecentlyForwarded {
     ops: BTreeMap<PeerId, (Instant, SignedOp)>,
     /// The arrival time of each op, the oldest first. Includes ops that a later one has replaced.
     order: VecDeque<(Instant, PeerId)>,
 }
 
-impl Lately {
+impl RecentlyForwarded {
     /// Keeps `signed` if it is a row or a death. Beyond `most` ops, the oldest is evicted.
     pub(super) fn note(&mut self, now: Instant, signed: &SignedOp, most: usize) {
         let Some(DigestEntry(peer, ..)) = entry_of(signed) else { return };

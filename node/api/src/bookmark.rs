@@ -22,7 +22,7 @@ const WRITERS_MAX: usize = 512;
 
 /// A listener's position. Times are Unix milliseconds on the clock of its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Bookmark {
+pub(super) struct ResumeToken {
     pub(super) since_ms: u64,
     pub(super) has_values: bool,
     heard: BTreeMap<u64, Last>,
@@ -46,7 +46,7 @@ fn key(writer: &PeerId) -> u64 {
     writer.key_bytes()[..6].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
 }
 
-impl Bookmark {
+impl ResumeToken {
     /// The position of a listener that wants the messages from `since_ms` on.
     pub(super) const fn new(since_ms: u64) -> Self {
         Self { since_ms, has_values: false, heard: BTreeMap::new(), told: BTreeMap::new(), calm_since_ms: None }
@@ -115,7 +115,7 @@ impl Bookmark {
     }
 }
 
-impl fmt::Display for Bookmark {
+impl fmt::Display for ResumeToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.since_ms, if self.has_values { "v" } else { "" })?;
         for (writer, last) in &self.heard {
@@ -128,7 +128,7 @@ impl fmt::Display for Bookmark {
     }
 }
 
-impl FromStr for Bookmark {
+impl FromStr for ResumeToken {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -166,7 +166,7 @@ mod tests {
     fn a_listener_that_comes_back_gets_exactly_what_it_has_not_had() {
         for seed in banyan_testkit::fresh_seeds(1) {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let mut bookmark = Bookmark::new(0);
+            let mut bookmark = ResumeToken::new(0);
             // Each message with its time, and whether the listener has had it. Writer 0 is cut off now and then.
             let mut written: Vec<(MessageId, u64, bool)> = Vec::new();
             let mut cut = 0..0;
@@ -185,7 +185,7 @@ mod tests {
                 }
                 // A cut is noticed 5 s late.
                 bookmark.advance(now_ms, !cut.contains(&second) || second < cut.start + 5);
-                let back: Bookmark = bookmark.to_string().parse().expect("it is read back");
+                let back: ResumeToken = bookmark.to_string().parse().expect("it is read back");
                 for (message, at_ms, has) in &written {
                     assert_eq!(*at_ms >= back.since_ms && !back.has(*message), !has, "seed {seed}, second {second}");
                 }
@@ -201,7 +201,7 @@ mod tests {
     fn other_texts_are_no_bookmarks() {
         let crowd: String = (0..=WRITERS_MAX).map(|writer| format!("_{writer:x}-1-1")).collect();
         for text in ["", "v", "7:3", "7_", "7_a", "7_a-b-c-d", "7vv", &format!("7{crowd}")] {
-            assert_eq!(text.parse::<Bookmark>(), Err(()), "{text}");
+            assert_eq!(text.parse::<ResumeToken>(), Err(()), "{text}");
         }
     }
 }

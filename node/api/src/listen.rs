@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     Shared,
     access::Right,
-    bookmark::{Bookmark, MARGIN_MS},
+    bookmark::{MARGIN_MS, ResumeToken},
     error::ApiError,
     query, sse,
     topics::{
@@ -73,7 +73,7 @@ pub(super) async fn listen(
     if lost {
         return Ok(lost_writers(&shared, &filters, since).await);
     }
-    let mut bookmark = Bookmark::new(now_ms().saturating_sub(since.as_millis() as u64));
+    let mut bookmark = ResumeToken::new(now_ms().saturating_sub(since.as_millis() as u64));
     let mut resumption = None;
     if let Some(text) = sse::last_id(&headers).or(position.as_deref()) {
         bookmark = text.parse().map_err(|()| invalid("position", text, "the id of an event of these topics"))?;
@@ -152,9 +152,9 @@ struct Listening {
     labels: Labels,
     has_events: bool,
     once: bool,
-    bookmark: Bookmark,
+    bookmark: ResumeToken,
     /// What the listener received before this connection.
-    earlier: Bookmark,
+    earlier: ResumeToken,
     resumption: Option<Resumption>,
     /// A moment just before the subscription was made.
     began: Instant,

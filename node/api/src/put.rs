@@ -73,7 +73,7 @@ pub(super) async fn write(
         writing.confirm().await?;
         Ok::<_, ApiError>(json_view(writing.written.remove(0)))
     };
-    Ok(streaming::patiently(&headers, answer).await)
+    Ok(streaming::with_heartbeats(&headers, answer).await)
 }
 
 /// `POST /v1/topics`. The answer begins only after the whole body, so the client need not read while it writes. The first
@@ -107,7 +107,7 @@ pub(super) async fn write_batch(
         }
         Ok(json_view(Batch { written: writing.written }))
     };
-    Ok(streaming::patiently(&headers, answer).await)
+    Ok(streaming::with_heartbeats(&headers, answer).await)
 }
 
 fn too_large() -> ApiError {

@@ -75,7 +75,7 @@ pub(super) fn body(chunks: impl Stream<Item: Into<Bytes> + 'static> + Send + 'st
 
 /// The JSON document of `answer`, which may take long. If the client wants heartbeats and the first one is due, the response
 /// begins with the status 200, and only the document's schema tells a result from an error.
-pub(super) fn patiently<A>(request: &HeaderMap, answer: A) -> impl Future<Output = Response> + use<A>
+pub(super) fn with_heartbeats<A>(request: &HeaderMap, answer: A) -> impl Future<Output = Response> + use<A>
 where
     A: Future<Output: IntoResponse> + Send + 'static,
 {
@@ -160,10 +160,10 @@ mod tests {
     #[tokio::test]
     async fn only_a_late_answer_loses_its_status() {
         let request = HeaderMap::from_iter([(PREFER, HeaderValue::from_static("receivers, heartbeat"))]);
-        let prompt = patiently(&request, async { (StatusCode::CONFLICT, "{}") }).await;
+        let prompt = with_heartbeats(&request, async { (StatusCode::CONFLICT, "{}") }).await;
         assert_eq!(prompt.status(), StatusCode::CONFLICT);
         let (answer, answered) = tokio::sync::oneshot::channel();
-        let late = patiently(&request, async { answered.await.expect("it is sent") }).await;
+        let late = with_heartbeats(&request, async { answered.await.expect("it is sent") }).await;
         answer.send((StatusCode::CONFLICT, "{}")).expect("it is awaited");
         assert_eq!(late.status(), StatusCode::OK);
         assert_eq!(text(late).await, "{}");

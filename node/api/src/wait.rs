@@ -54,7 +54,7 @@ pub fn parse_condition(text: &str) -> Result<Condition, String> {
 }
 
 pub(super) async fn wait(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Response {
-    streaming::patiently(&headers, answer(shared, uri)).await
+    streaming::with_heartbeats(&headers, answer(shared, uri)).await
 }
 
 async fn answer(shared: Shared, uri: Uri) -> Result<Response, ApiError> {

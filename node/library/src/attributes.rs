@@ -237,7 +237,7 @@ impl Attributes {
 
     /// These attributes as they are sent to, or taken from, a node that only passes the package on.
     #[must_use]
-    pub fn into_second_hand(self) -> Self {
+    pub fn into_relayed(self) -> Self {
         Self { pushed: false, changes: None, has_options: false, options: None, ..self }
     }
 
@@ -406,7 +406,7 @@ mod tests {
                 .with_stored_bytes(Some(u64::MAX))
                 .with_terms(Terms { removal: Removal::Allowed, source: u64::MAX, serial: u32::MAX });
             assert!(attributes.encode().len() <= Attributes::bytes_max(&manifest), "{count}");
-            let passed_on = attributes.into_pushed().into_second_hand();
+            let passed_on = attributes.into_pushed().into_relayed();
             assert_eq!((passed_on.removal(), passed_on.was_pushed()), (Removal::Allowed, false));
         }
     }

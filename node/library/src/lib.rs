@@ -33,12 +33,12 @@ pub mod push;
 mod records;
 mod repositories;
 pub mod scan;
-mod transfer;
 pub mod serve;
 mod shift;
 pub mod store;
 mod target;
 pub mod transaction;
+mod transfer;
 pub mod unpack;
 pub mod version_file;
 pub mod wire;
@@ -59,15 +59,6 @@ pub use records::{
     duties::{Duty, DutyState, Report, Task},
     table::{Buckets, REMEMBERED_S, TABLE_BYTES_MAX, Table},
 };
-pub use transfer::{
-    Heading, Sender, Subject,
-    audience::{Audience, Known, Names, Availability},
-    reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
-    recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
-    roll::{Roll, Signal, TARGETS_MAX},
-    rounds::{Condition, Ending, Rounds, Step},
-    summary::{SUMMARIES_MAX, Summary},
-};
 pub use shift::{ANCHOR_BYTES, Versions, anchor, search};
 pub use store::{
     Status, checked_path,
@@ -79,5 +70,14 @@ pub use target::Target;
 pub use transaction::download::writing::{PieceWrite, SyncStep, Synced, Verified, Written};
 pub use transaction::received::{
     Applied, Effects, Gains, Inner, Made, ReceivedFolder, Site, Survey, Unfetched, Update, old_name,
+};
+pub use transfer::{
+    Sender, Subject, TransferName,
+    audience::{Audience, Availability, Known, Names},
+    reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
+    recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
+    roll::{Signal, TARGETS_MAX, TargetTable},
+    rounds::{Condition, Ending, Rounds, Step},
+    summary::{SUMMARIES_MAX, Summary},
 };
 pub use wire::{Place, Platform, PushReport, Query};

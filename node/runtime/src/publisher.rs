@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     data::{line::Line, sealer::Sealer},
-    delivery::collection::{Canvasser, RIVAL_PATIENCE, Wait, Watch},
+    delivery::collection::{RIVAL_PATIENCE, ReceiptCollector, Wait, Watch},
     types::NodeError,
 };
 
@@ -71,7 +71,7 @@ pub struct Publisher {
     is_stored: bool,
     ended: bool,
     begun: Instant,
-    canvasser: Canvasser,
+    canvasser: ReceiptCollector,
     /// The receivers seen so far, and the task that records them.
     observed: Option<(Arc<Watch>, AbortOnDropHandle<()>)>,
 }
@@ -98,7 +98,12 @@ impl Drop for WaitGuard<'_> {
 }
 
 impl Publisher {
-    pub(crate) fn new(track: TrackName, line: Arc<Line>, sealer: Option<Arc<Sealer>>, canvasser: Canvasser) -> Self {
+    pub(crate) fn new(
+        track: TrackName,
+        line: Arc<Line>,
+        sealer: Option<Arc<Sealer>>,
+        canvasser: ReceiptCollector,
+    ) -> Self {
         let is_stored = line.lock().is_stored();
         Self {
             line,

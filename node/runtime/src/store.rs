@@ -23,7 +23,7 @@ pub(crate) type Ask = (u64, oneshot::Sender<StoredObjects>);
 
 /// The reader or fetch that needs objects.
 #[derive(Debug)]
-enum Borrower {
+enum Requester {
     Reader(ReaderId),
     Fetch(oneshot::Sender<StoredObjects>),
 }
@@ -34,7 +34,7 @@ pub struct Store {
     line: Arc<Line>,
     asks: mpsc::Receiver<Ask>,
     /// The pending requests, served round-robin: each reader and each fetch gets a turn before any gets a second.
-    round: VecDeque<(u64, Borrower)>,
+    round: VecDeque<(u64, Requester)>,
 }
 
 impl Store {
@@ -53,9 +53,9 @@ impl Store {
                 let track = self.line.lock();
                 (track.borrowers(), track.has_reader_behind())
             };
-            self.round.extend(borrowers.into_iter().map(|(reader, id)| (id, Borrower::Reader(reader))));
+            self.round.extend(borrowers.into_iter().map(|(reader, id)| (id, Requester::Reader(reader))));
             while let Ok((id, reply)) = self.asks.try_recv() {
-                self.round.push_back((id, Borrower::Fetch(reply)));
+                self.round.push_back((id, Requester::Fetch(reply)));
             }
             let is_busy = async {
                 self.line.data.rung_since(data).await;
@@ -63,7 +63,7 @@ impl Store {
             };
             if self.round.is_empty() {
                 tokio::select! {
-                    ask = self.asks.recv() => self.round.push_back(ask.map(|(id, reply)| (id, Borrower::Fetch(reply)))?),
+                    ask = self.asks.recv() => self.round.push_back(ask.map(|(id, reply)| (id, Requester::Fetch(reply)))?),
                     () = sleep(LOOK_INTERVALS.0), if is_behind => {}
                     () = self.line.opened.rung_since(opened) => {}
                     () = is_busy => {}
@@ -79,8 +79,8 @@ impl Store {
         let now = Instant::now();
         let objects = StoredObjects::new(now, first, objects);
         match borrower {
-            Borrower::Reader(reader) => self.line.lock().take_stored(wanted, &objects, Some(reader)),
-            Borrower::Fetch(reply) => {
+            Requester::Reader(reader) => self.line.lock().take_stored(wanted, &objects, Some(reader)),
+            Requester::Fetch(reply) => {
                 self.line.lock().take_stored(wanted, &objects, None);
                 let _ = reply.send(objects);
             }

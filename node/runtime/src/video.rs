@@ -368,12 +368,12 @@ impl RecorderStatus {
     }
 
     /// Reports that the last recording may end early.
-    pub fn doubt_end(&self, warning: String) {
+    pub fn warn_early_end(&self, warning: String) {
         self.doubt(END_IN_DOUBT, warning);
     }
 
-    /// Clears [that warning](Self::doubt_end), because the track continues and shows what is missing.
-    pub fn settle_end(&self) {
+    /// Clears [that warning](Self::warn_early_end), because the track continues and shows what is missing.
+    pub fn clear_early_end(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
             && state.warned_of == Some(END_IN_DOUBT)
         {
@@ -426,9 +426,9 @@ mod tests {
         let video = VideoStatus::default();
         let status = video.add_recorder(&"cam");
         status.warn("the disk is full".to_owned());
-        status.doubt_end("it may end early".to_owned());
+        status.warn_early_end("it may end early".to_owned());
         assert_eq!(video.problems.list().len(), 2);
-        status.settle_end();
+        status.clear_early_end();
         let texts: Vec<String> = video.problems.list().into_iter().map(|problem| problem.text).collect();
         assert_eq!(texts, ["cam: the disk is full"]);
         assert_eq!(video.recorders()[0].warning, None);

@@ -25,7 +25,7 @@ type Requests = BTreeMap<TrackName, String>;
 
 /// The problem reporter of one command. Clones share it, and no call blocks.
 #[derive(Debug, Clone)]
-pub(super) struct Troubles {
+pub(super) struct ProblemReporter {
     lasting: watch::Sender<Requests>,
     /// The warnings of missing or repeated lines (mishaps) that no node has received yet.
     mishaps: watch::Sender<Requests>,
@@ -35,7 +35,7 @@ pub(super) struct Troubles {
     had_loss: watch::Sender<bool>,
 }
 
-impl Troubles {
+impl ProblemReporter {
     /// A reporter to the node of `client`, also after restarts of that node, for as long as the command runs.
     pub(super) fn new(client: &Client) -> Self {
         let troubles = Self {
@@ -51,14 +51,14 @@ impl Troubles {
         troubles
     }
 
-    /// Reports that a file of `track` cannot be used, until [`Troubles::end`]. The same text is printed only once.
+    /// Reports that a file of `track` cannot be used, until [`ProblemReporter::end`]. The same text is printed only once.
     pub(super) fn stuck(&self, track: &TrackName, text: &str, remedy: &str) {
         if enter(&self.lasting, track, request(track, FEED_STUCK, text, remedy)) {
             eprintln!("warning: {}", one_line(text));
         }
     }
 
-    /// Reports that the log of `track` is not there, until [`Troubles::end`].
+    /// Reports that the log of `track` is not there, until [`ProblemReporter::end`].
     pub(super) fn missing(&self, track: &TrackName, text: &str) {
         eprintln!("{}", one_line(text));
         enter(&self.lasting, track, request(track, LOG_MISSING, text, "check the path"));
@@ -84,7 +84,7 @@ impl Troubles {
     }
 
     /// Adds a warning to the node's list, for a command that is about to exit.
-    pub(super) async fn leave_word(client: &Client, track: &TrackName, text: &str, remedy: &str) {
+    pub(super) async fn report_before_exit(client: &Client, track: &TrackName, text: &str, remedy: &str) {
         let request = request(track, FEED_MISHAP, text, remedy);
         let _ = tokio::time::timeout(RETRY_PAUSE, client.post_for_stream(&request, Bytes::new())).await;
     }

@@ -24,7 +24,7 @@ use super::{
     client::{Client, Progress, Streamed, below::Below},
     ending::nothing_came,
     exit::{Exit, Failure, Outcome},
-    feed_problems::Troubles,
+    feed_problems::ProblemReporter,
     notices::Notices,
     output::{FileOptions, FileTarget, Output, ProgramTarget, Reopener, StdoutTarget},
     position::PositionFile,
@@ -42,7 +42,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
     let stops = Stops::new(args, &CancellationToken::new())?;
     let layout = args.layout();
-    let troubles = Troubles::new(client);
+    let troubles = ProblemReporter::new(client);
     let (output, position) = match &args.output {
         Some(path) => {
             let (target, position) =
@@ -118,7 +118,7 @@ impl Chunks {
 pub(super) struct Follower<'a> {
     args: &'a Subscribe,
     client: &'a Client,
-    troubles: &'a Troubles,
+    troubles: &'a ProblemReporter,
     /// Set if the track is one of those below a prefix.
     below: Option<&'a Below>,
     track: TrackName,
@@ -148,7 +148,7 @@ impl<'a> Follower<'a> {
     pub(super) fn new(
         args: &'a Subscribe,
         client: &'a Client,
-        troubles: &'a Troubles,
+        troubles: &'a ProblemReporter,
         track: TrackName,
         output: Output,
         position: Option<Position>,

@@ -12,7 +12,7 @@ use banyan_system::platform::files::{identity, private};
 
 use super::{
     exit::{Exit, Failure, Outcome},
-    feed_problems::Troubles,
+    feed_problems::ProblemReporter,
 };
 use crate::Position;
 pub(super) use crate::client::cannot_use;
@@ -43,7 +43,7 @@ impl PositionFile {
     pub(super) fn open_if_named(
         path: Option<&Path>,
         track: &TrackName,
-        troubles: &Troubles,
+        troubles: &ProblemReporter,
     ) -> Outcome<(Option<Self>, Option<Position>)> {
         let Some(path) = path else { return Ok((None, None)) };
         let (file, found) = Self::open(path, track)?;
@@ -118,7 +118,7 @@ impl PositionFile {
 
 /// Reports a damaged position file. Returns the position to resume from: the very beginning, since a duplicate is better than a
 /// loss.
-pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles: &Troubles) -> Position {
+pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles: &ProblemReporter) -> Position {
     let (path, copy) = (path.display(), copy.display());
     let text = format!(
         "{path} is damaged and was saved as {copy}; the subscriber begins at the oldest object, so objects may be \

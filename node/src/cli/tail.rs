@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     client::Client,
     exit::{Exit, Failure, Outcome, one_line},
-    feed_problems::Troubles,
+    feed_problems::ProblemReporter,
     output::file_stem,
     position::cannot_use,
     publish::Publish,
@@ -33,7 +33,7 @@ use crate::{
 /// Publishes the log at `path` until a signal comes. `target` is the request's path with its query.
 pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, target: String) -> Outcome {
     let mut signals = Signals::listen_for_end()?;
-    let troubles = Troubles::new(client);
+    let troubles = ProblemReporter::new(client);
     let tell = print_news(args, path, &troubles);
     let tail = tokio::select! {
         tail = open(args, path, &tell) => tail?,
@@ -56,7 +56,13 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
         && failure.exit == Exit::Conflict
     {
         let text = format!("{} could not be published: {}", path.display(), failure.view.message);
-        Troubles::leave_word(client, &args.track, &text, "give each machine's log a track name of its own").await;
+        ProblemReporter::report_before_exit(
+            client,
+            &args.track,
+            &text,
+            "give each machine's log a track name of its own",
+        )
+        .await;
     }
     if let Some(lacking) = ended? {
         let hint = format!("they remain in {} for the next run", path.display());
@@ -68,7 +74,7 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
     troubles.verdict(args.strict)
 }
 
-fn print_news(args: &Publish, path: &Path, troubles: &Troubles) -> Tell {
+fn print_news(args: &Publish, path: &Path, troubles: &ProblemReporter) -> Tell {
     let (track, path, troubles) = (args.track.clone(), path.to_owned(), troubles.clone());
     let state = Mutex::new((Absence::default(), Standby::default(), false));
     Arc::new(move |news| {

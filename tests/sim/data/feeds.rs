@@ -73,7 +73,7 @@ impl World {
         let matching = waiting.as_ref().zip(line).filter(|((_, opening), line)| opening.epoch == line.epoch);
         if let Some(((conn, opening), line)) = matching {
             let (conn, feed) = (*conn, Feed::answer(now, &mut line.lock(), opening));
-            line.lock().set_way(true, levels);
+            line.lock().set_path(true, levels);
             if let Some(link) = link {
                 line.lock().set_owner(feed.reader(), (*child, link.session.instance));
             }

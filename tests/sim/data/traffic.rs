@@ -102,7 +102,7 @@ impl World {
         let mut arrived = 0;
         if let Some(line) = epochs.line() {
             let mut ours = line.lock();
-            ours.set_way(!feeds.is_empty(), levels);
+            ours.set_path(!feeds.is_empty(), levels);
             ours.set_hurried(hurried);
             let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.weighed_bytes()));
             arrived = sampled.arrived.1 - if epoch == line.epoch { bytes } else { 0 };

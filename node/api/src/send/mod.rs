@@ -19,7 +19,7 @@ use axum::{
     http::{Uri, header},
     response::{IntoResponse, Response},
 };
-use banyan_files::library::{Errand, Library, Order, Unread};
+use banyan_files::library::{Library, Order, ReadRequest, Unread};
 use banyan_library::piece::PIECE_BYTES;
 use banyan_proto::views::{ErrorView, library::JobView};
 use bytes::{Buf, Bytes, BytesMut};
@@ -178,7 +178,7 @@ async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say
                 say.send(said).await.ok()?;
             }
             errand = errands.recv(), if has_begun || !errands.is_closed() => match errand {
-                Some(Errand { file, offset, bytes, answer }) => {
+                Some(ReadRequest { file, offset, bytes, answer }) => {
                     say.send(Said::Read { file, offset, bytes }).await.ok()?;
                     let frame = timeout(ANSWER_TIMEOUT, answers.next(FRAME_BYTES_MAX)).await.ok()??;
                     let read = match frame.split_first()? {

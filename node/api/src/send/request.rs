@@ -34,7 +34,7 @@ pub(crate) async fn send(
     let request: SendRequest = body::read(body, r#"{"path":"/srv/model","to":["tag:gpu"]}"#).await?;
     check(&request)?;
     let library = shared.node.sender();
-    Ok(streaming::patiently(&headers, async move { begin(&library, request).await.map(json_view) }).await)
+    Ok(streaming::with_heartbeats(&headers, async move { begin(&library, request).await.map(json_view) }).await)
 }
 
 fn check(request: &SendRequest) -> Result<(), ApiError> {

@@ -76,7 +76,7 @@ type Allows = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The state of the routes.
 #[derive(Debug, Clone)]
-struct Desk {
+struct ShareState {
     node: Node,
     audience: Audience,
     sessions: Sessions,
@@ -123,7 +123,7 @@ pub(super) fn routes(api: Router, node: Node, audience: Audience, allows: Allows
             "/sharing/{*track}",
             get(report).post(take).delete(take).fallback(async || not_allowed("GET, POST, DELETE")),
         )
-        .with_state(Desk { node, audience, sessions: Sessions::default() })
+        .with_state(ShareState { node, audience, sessions: Sessions::default() })
         .fallback_service(api)
         .layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&allows), request, next)))
 }
@@ -146,7 +146,7 @@ async fn guard_request(allows: Allows, request: Request, next: Next) -> Response
     response
 }
 
-async fn describe(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiError> {
+async fn describe(State(desk): State<ShareState>, uri: Uri) -> Result<Response, ApiError> {
     let track = match (query_value(&uri, "track"), desk.node.status().await?.label) {
         (Some(track), _) => TrackName::new(&track)?.into(),
         (None, Some(label)) => format!("screen/{label}"),
@@ -160,7 +160,7 @@ async fn describe(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiErr
 }
 
 /// Answers only for a running session, so that the key for sharing opens nobody else's track.
-async fn report(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiError> {
+async fn report(State(desk): State<ShareState>, uri: Uri) -> Result<Response, ApiError> {
     let track = track_of(&uri)?;
     let session = number(&uri, "session")?;
     if query_value(&uri, "picture").is_none() {
@@ -183,7 +183,7 @@ fn number(uri: &Uri, name: &str) -> Result<u64, ApiError> {
         .ok_or_else(|| ApiError::bad_argument(format!("{name} is missing, or no number"), "write ?session=7&number=0"))
 }
 
-async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
+async fn take(State(desk): State<ShareState>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
     let track = track_of(&uri)?;
     if method == Method::DELETE {
         let parting = if query_value(&uri, "lost").is_some() { Parting::Lost } else { Parting::Meant };

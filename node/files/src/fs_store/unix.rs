@@ -374,7 +374,7 @@ impl Store for FsStore {
         fs::accessat(&open, ".", rights, AtFlags::empty()).map_err(to_store_error(dir))
     }
 
-    fn bequeath_alike(&self, one: &str, other: &str) -> bool {
+    fn inherits_alike(&self, one: &str, other: &str) -> bool {
         one == other || self.bequest(one) == self.bequest(other)
     }
 

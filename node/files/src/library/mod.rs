@@ -59,7 +59,7 @@ use self::{
 pub use self::{
     error::LibraryError,
     jobs::Kind,
-    packages::{Errand, FolderState, ID_DIGITS_MIN, Links, Listing, Memory, Selector, Unread},
+    packages::{FolderState, ID_DIGITS_MIN, Links, Listing, Memory, ReadRequest, Selector, Unread},
     receiver::RemoveRecording,
     records::set_records_aside,
     sender::{Declaration, Order},
@@ -285,7 +285,11 @@ impl Library {
     ///
     /// # Errors
     /// The source cannot be read or has changed, no node is targeted, or the same name is kept on offer for other nodes.
-    pub async fn send(&self, order: Order, command: Option<mpsc::Sender<Errand>>) -> Result<JobView, LibraryError> {
+    pub async fn send(
+        &self,
+        order: Order,
+        command: Option<mpsc::Sender<ReadRequest>>,
+    ) -> Result<JobView, LibraryError> {
         self.check_running()?;
         self.sender.send(order, command).await
     }

@@ -77,7 +77,7 @@ impl Description {
     #[must_use]
     pub fn new(package: PackageId, title: String, attributes: &Attributes, options: TransferOptions) -> Self {
         let terms = attributes.terms.map(|terms| Terms { removal: Removal::default(), serial: 0, ..terms });
-        let attributes = Attributes { terms, ..attributes.clone().into_second_hand() }.encode();
+        let attributes = Attributes { terms, ..attributes.clone().into_relayed() }.encode();
         Self { package, title, attributes, options }
     }
 

@@ -308,7 +308,7 @@ pub trait Store {
     }
 
     /// Whether new entries in the two folders inherit the same group and default ACL, as far as the store can tell.
-    fn bequeath_alike(&self, one: &str, other: &str) -> bool {
+    fn inherits_alike(&self, one: &str, other: &str) -> bool {
         let _ = (one, other);
         true
     }

@@ -31,12 +31,12 @@ pub enum Subject {
     /// A version of an author's package.
     Package(Title),
     /// A file or folder that a node sends.
-    Transfer(Heading),
+    Transfer(TransferName),
 }
 
 /// The name and the sender that identify a transfer. It has no versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Heading {
+pub struct TransferName {
     /// The name of the file or folder.
     pub name: String,
     /// The node that sends it.
@@ -52,7 +52,7 @@ pub struct Sender(pub(crate) String);
 impl Subject {
     /// The heading, if this is a transfer.
     #[must_use]
-    pub const fn transfer(&self) -> Option<&Heading> {
+    pub const fn transfer(&self) -> Option<&TransferName> {
         match self {
             Self::Package(_) => None,
             Self::Transfer(heading) => Some(heading),

@@ -24,7 +24,7 @@ pub(super) const LOST_AFTER: Duration = Duration::from_secs(20);
 /// A round is [`begin_round`](Self::begin_round), then the `handle_*` methods until [`decide`](Self::decide) has a result,
 /// and then [`end_round`](Self::end_round). After each of these, [`poll_signal`](Self::poll_signal) has what to tell the targets.
 #[derive(Debug, Default)]
-pub struct Roll {
+pub struct TargetTable {
     pub(super) recipients: BTreeMap<PeerId, Recipient>,
     /// The choices of a transfer that select no known node. They count as failures.
     pub(super) unknown: Vec<String>,
@@ -46,7 +46,7 @@ pub enum Signal {
     Detach,
 }
 
-impl Deref for Roll {
+impl Deref for TargetTable {
     type Target = BTreeMap<PeerId, Recipient>;
 
     fn deref(&self) -> &Self::Target {
@@ -54,7 +54,7 @@ impl Deref for Roll {
     }
 }
 
-impl Roll {
+impl TargetTable {
     /// An empty roll. With `activate_when`, the targets install the package once this percentage of them has it.
     pub fn new(activate_when: Option<u8>) -> Self {
         Self { activate_when, ..Self::default() }

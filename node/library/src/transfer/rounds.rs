@@ -11,7 +11,7 @@ use banyan_gossip::PeerId;
 use super::{
     audience::{Audience, Availability, Known},
     recipient::Recipient,
-    roll::Roll,
+    roll::TargetTable,
 };
 
 /// The interval between checks for nodes that have come online.
@@ -56,9 +56,9 @@ pub enum Step<E> {
     Relist,
     /// Make a snapshot without the files that have changed. Then [`Rounds::handle_packed`].
     Repack,
-    /// [Fail](Roll::fail) the pending targets that cannot hold the snapshot. Then [`Rounds::handle_checked`].
+    /// [Fail](TargetTable::fail) the pending targets that cannot hold the snapshot. Then [`Rounds::handle_checked`].
     Check,
-    /// Run a round of the [`Roll`], and note the outcomes. Then [`Rounds::handle_offered`].
+    /// Run a round of the [`TargetTable`], and note the outcomes. Then [`Rounds::handle_offered`].
     Offer,
     /// Save what has become of these targets. Then [`Rounds::handle_recorded`].
     Record(Vec<PeerId>),
@@ -125,7 +125,7 @@ impl<E> Rounds<E> {
 
     /// Makes the `known` nodes that the audience selects the targets. One that has answered in an earlier round keeps its
     /// outcome.
-    pub fn handle_known(&mut self, roll: &mut Roll, known: Known, condition: Condition) -> Step<E> {
+    pub fn handle_known(&mut self, roll: &mut TargetTable, known: Known, condition: Condition) -> Step<E> {
         self.known = known;
         self.drop_unmeant(roll);
         for (peer, names, availability) in self.audience.select(&self.known) {
@@ -140,7 +140,7 @@ impl<E> Rounds<E> {
     }
 
     /// A new snapshot has taken the place of the last.
-    pub fn handle_packed(&mut self, roll: &mut Roll) -> Step<E> {
+    pub fn handle_packed(&mut self, roll: &mut TargetTable) -> Step<E> {
         if !std::mem::take(&mut self.is_beginning_again) {
             return Step::Check;
         }
@@ -152,7 +152,7 @@ impl<E> Rounds<E> {
     }
 
     /// The source cannot be listed. A transfer that is kept on offer survives that: a network share may be mounted again.
-    pub fn handle_unlisted(&mut self, now: Instant, roll: &mut Roll, error: E) -> Step<E> {
+    pub fn handle_unlisted(&mut self, now: Instant, roll: &mut TargetTable, error: E) -> Step<E> {
         if !self.is_offered(now) {
             return Step::End(Ending::Failed(error));
         }
@@ -163,7 +163,7 @@ impl<E> Rounds<E> {
     }
 
     /// The targets that are still pending can hold the snapshot.
-    pub fn handle_checked(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
+    pub fn handle_checked(&mut self, now: Instant, roll: &mut TargetTable) -> Step<E> {
         self.asked = roll.pending().collect();
         self.confirmations_left = CONFIRMATIONS_MAX;
         if self.asked.is_empty() { self.conclude(now, roll) } else { Step::Offer }
@@ -171,7 +171,7 @@ impl<E> Rounds<E> {
 
     /// A round has ended, with or without failed targets, or was cut short. A target that is done but has no outcome for this
     /// command is asked again: it attached the offer to a job that had already read an earlier command's terms and options.
-    pub fn handle_offered(&mut self, roll: &mut Roll, result: Result<(), E>) -> Step<E> {
+    pub fn handle_offered(&mut self, roll: &mut TargetTable, result: Result<(), E>) -> Step<E> {
         let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.outcome.is_none());
         if unconfirmed.is_empty() || self.confirmations_left == 0 || result.is_err() {
             roll.fail(&unconfirmed, "it does not confirm what it has done");
@@ -187,7 +187,7 @@ impl<E> Rounds<E> {
     }
 
     /// The round is saved.
-    pub fn handle_recorded(&mut self, now: Instant, roll: &mut Roll, condition: Condition) -> Step<E> {
+    pub fn handle_recorded(&mut self, now: Instant, roll: &mut TargetTable, condition: Condition) -> Step<E> {
         match self.interruption.take() {
             Some(error) => self.recover(roll, error, condition),
             None => self.conclude(now, roll),
@@ -195,7 +195,7 @@ impl<E> Rounds<E> {
     }
 
     /// A wait has ended. An error is the job's end, or a fault of the snapshot.
-    pub fn handle_waited(&mut self, roll: &Roll, result: Result<(), E>, condition: Condition) -> Step<E> {
+    pub fn handle_waited(&mut self, roll: &TargetTable, result: Result<(), E>, condition: Condition) -> Step<E> {
         match result {
             Err(error) if condition.is_over || !(self.is_relisted && condition.has_changed) => {
                 self.recover(roll, error, condition)
@@ -209,7 +209,7 @@ impl<E> Rounds<E> {
     }
 
     /// Ends the transfer, unless further nodes may come online while it is offered.
-    fn conclude(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
+    fn conclude(&mut self, now: Instant, roll: &mut TargetTable) -> Step<E> {
         for (peer, target) in roll.iter() {
             if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Availability::Able) {
                 self.desks.insert(*peer);
@@ -225,7 +225,7 @@ impl<E> Rounds<E> {
 
     /// Restarts the transfer if `error` is about a file. A source that is kept on offer is listed again once. A file that
     /// changes even then is being written, and is left out.
-    fn recover(&mut self, roll: &Roll, error: E, condition: Condition) -> Step<E> {
+    fn recover(&mut self, roll: &TargetTable, error: E, condition: Condition) -> Step<E> {
         let done = roll.count(Recipient::is_done);
         if done > self.done {
             (self.repacks, self.done) = (0, done);
@@ -243,7 +243,7 @@ impl<E> Rounds<E> {
     }
 
     /// Drops the absent targets that are no longer targeted: a new node has their label, or they have no library.
-    fn drop_unmeant(&mut self, roll: &mut Roll) {
+    fn drop_unmeant(&mut self, roll: &mut TargetTable) {
         for peer in &self.desks {
             if let Some((names, availability)) = self.known.get_mut(peer) {
                 names.lacks_library = true;

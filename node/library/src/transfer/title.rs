@@ -1,6 +1,6 @@
 //! The title of a transfer. Offers, catalogs and stored receipts name it as a package whose version is `sent-by-` and its sender.
 
-use super::{Heading, Sender, Subject};
+use super::{Sender, Subject, TransferName};
 use crate::version_file::Title;
 
 /// The beginning of a transfer's version. The sender follows.
@@ -14,7 +14,7 @@ impl Subject {
     pub fn of_title(name: &str, version: &str) -> Self {
         let name = name.to_owned();
         match Sender::of_version(version) {
-            Some(sender) => Self::Transfer(Heading { name, sender, is_dry_run: version.ends_with(DRY_RUN) }),
+            Some(sender) => Self::Transfer(TransferName { name, sender, is_dry_run: version.ends_with(DRY_RUN) }),
             None => Self::Package(Title { name, version: version.to_owned() }),
         }
     }
@@ -29,7 +29,7 @@ impl Subject {
     }
 }
 
-impl Heading {
+impl TransferName {
     /// The title that stands for this transfer.
     #[must_use]
     pub fn title(&self) -> Title {

@@ -64,7 +64,7 @@ pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, an
     }
     let evidence = Evidence { places, answers, gauges: &gauges, head: &head, claims };
     let mut verdicts = places.iter().map(|(peer, place)| (*peer, evidence.verdict(peer, place))).collect();
-    evidence.clear_the_innocent(&mut verdicts);
+    evidence.clear_secondary_lag(&mut verdicts);
     let mut members: Vec<MemberLag> = verdicts.into_values().collect();
     sort::by(&mut members, |a, b| (&a.label, &a.peer_id).cmp(&(&b.label, &b.peer_id)));
     Lag { is_reliable: head.stable.is_some(), publisher_waits: head.publisher_waits, members, ..Lag::default() }
@@ -175,7 +175,7 @@ impl Evidence<'_> {
 
     /// Clears the verdict of members whose lag is caused by another member: a member's acknowledgements lag if any descendant's
     /// do, and a member receives nothing if its parent receives nothing.
-    fn clear_the_innocent(&self, verdicts: &mut BTreeMap<PeerId, MemberLag>) {
+    fn clear_secondary_lag(&self, verdicts: &mut BTreeMap<PeerId, MemberLag>) {
         let with = |states: &[LagState]| -> BTreeSet<PeerId> {
             verdicts.iter().filter(|(_, it)| states.contains(&it.state)).map(|(peer, _)| *peer).collect()
         };

@@ -90,7 +90,7 @@ impl Tree {
         let nodes = vec![node(Track::new_origin(config, mode), None)];
         let mut tree =
             Self { now, nodes, offered: OFFERED, blocked: Duration::ZERO, watch: HoldupWatch::default(), inquiries: 0 };
-        tree.nodes[0].track.set_way(false, 0);
+        tree.nodes[0].track.set_path(false, 0);
         for (child, &parent) in (1..).zip(parents) {
             let (reader, _) = tree.nodes[parent].track.open_reader(now, ReaderKind::Child, Start::Id(0));
             tree.nodes[parent].track.set_owner(reader, (peer(child), 1));

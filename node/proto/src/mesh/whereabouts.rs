@@ -19,7 +19,7 @@ use banyan_tree::{Right, State, Tree};
 use super::Mesh;
 use crate::relay::{
     Mode, Track,
-    epochs::{FOLLOWER_WAIT_MAX, YOUNG},
+    epochs::{ORPHAN_WAIT_MAX, YOUNG},
 };
 
 /// Time budget for all waits together, so that subscribers that come and go cannot stall a track. The budget refills
@@ -42,7 +42,7 @@ pub struct Whereabouts {
     is_deserted: bool,
     /// The part of `WAIT_BUDGET` that waiting for orphans has used up.
     budget_used: Duration,
-    /// Whether `WAIT_BUDGET` ran out. The origin then waits for no orphan until `FOLLOWER_WAIT_MAX` has been refilled.
+    /// Whether `WAIT_BUDGET` ran out. The origin then waits for no orphan until `ORPHAN_WAIT_MAX` has been refilled.
     is_exhausted: bool,
     /// The time and the result of the last decision whether to wait.
     last_decision: Option<(Instant, bool)>,
@@ -103,7 +103,7 @@ impl Whereabouts {
         }
         self.budget_used = self.budget_used.min(WAIT_BUDGET);
         self.is_exhausted =
-            self.budget_used == WAIT_BUDGET || self.is_exhausted && self.budget_used + FOLLOWER_WAIT_MAX > WAIT_BUDGET;
+            self.budget_used == WAIT_BUDGET || self.is_exhausted && self.budget_used + ORPHAN_WAIT_MAX > WAIT_BUDGET;
         let should_wait =
             !self.is_exhausted && (self.is_deserted || self.wait_until.is_some_and(|wait_until| now < wait_until));
         self.last_decision = Some((now, should_wait));
@@ -134,7 +134,7 @@ impl Whereabouts {
                 let since = before.get(&row.peer).copied().flatten().unwrap_or(now);
                 self.placed.insert(row.peer, Some(since));
                 if mesh.allows(Right::Subscribe, track, &row.peer) {
-                    self.wait_until = self.wait_until.max(Some(since + FOLLOWER_WAIT_MAX));
+                    self.wait_until = self.wait_until.max(Some(since + ORPHAN_WAIT_MAX));
                 }
             }
         }
@@ -177,7 +177,7 @@ mod tests {
         let (mut whereabouts, start) = (Whereabouts::default(), Instant::now());
         let should_wait = |tenth: &u64| {
             let now = start + Duration::from_millis(100 * tenth);
-            whereabouts.wait_until = has_orphans(tenth / 10).then(|| now + FOLLOWER_WAIT_MAX);
+            whereabouts.wait_until = has_orphans(tenth / 10).then(|| now + ORPHAN_WAIT_MAX);
             whereabouts.should_wait(now)
         };
         (0..36_000).filter(should_wait).collect()

@@ -193,7 +193,7 @@ impl Window {
 
     /// Sets whether the track crosses links between machines, and its levels of relays. A large change of levels resets the
     /// minimum delay.
-    pub fn set_way(&mut self, links: bool, levels: u8) {
+    pub fn set_path(&mut self, links: bool, levels: u8) {
         if links && !self.links {
             // Without links no publisher waits, so the rounds so far show nothing about its pace.
             (self.has_pace, self.round) = (false, None);
@@ -416,7 +416,7 @@ mod tests {
         for (way_ms, is_long) in [(5, false), (70, true)] {
             let mut window = Window::new(MOST);
             window.extend(2 * MOST);
-            window.set_way(true, 4);
+            window.set_path(true, 4);
             let (used, _) = run(&mut window, Instant::now(), 3, 200e6, Duration::from_millis(way_ms));
             assert!(used > 0.97, "{used} over {way_ms} ms");
             assert_eq!(window.bytes(), if is_long { 2 * MOST } else { MOST });
@@ -453,7 +453,7 @@ mod tests {
         let (mut window, start, way) = (Window::new(MOST), Instant::now(), Duration::from_millis(50));
         let mut largest = 0;
         for second in 0..30 {
-            window.set_way(true, 1 + second % 2);
+            window.set_path(true, 1 + second % 2);
             run(&mut window, start + Duration::from_secs(second.into()), 1, 2.5e6, way);
             largest = largest.max(window.bytes());
         }
@@ -463,18 +463,18 @@ mod tests {
     #[test]
     fn a_long_chain_keeps_its_rate_while_nodes_come_and_go() {
         let (mut window, start, way) = (Window::new(MOST), Instant::now(), Duration::from_millis(300));
-        window.set_way(true, 20);
+        window.set_path(true, 20);
         run(&mut window, start, 4, 2.5e6, way);
         let before = window.bytes();
         for levels in [19, 20, 35, 22] {
-            window.set_way(true, levels);
+            window.set_path(true, levels);
             window.follow_levels();
         }
         // Heights within a round do not count.
-        [19, 3, 45, 22].into_iter().for_each(|levels| window.set_way(true, levels));
+        [19, 3, 45, 22].into_iter().for_each(|levels| window.set_path(true, levels));
         window.follow_levels();
         assert_eq!(window.bytes(), before);
-        window.set_way(true, 10);
+        window.set_path(true, 10);
         window.follow_levels();
         window.follow_levels();
         assert!(window.bytes() < before, "half of the way has another least delay");
@@ -484,7 +484,7 @@ mod tests {
     fn the_window_has_a_chunk_for_each_level_from_the_start() {
         for levels in [1, 32, 100, 250] {
             let mut window = Window::new(8 << 20);
-            window.set_way(true, levels);
+            window.set_path(true, levels);
             let chunk = window.chunk_bytes_max().min(Allowance::LEAST_BYTES);
             assert!(chunk >= 8_000 && window.bytes() >= chunk * usize::from(levels), "{levels}: {window:?}");
         }
@@ -495,7 +495,7 @@ mod tests {
         for (heights, is_kept) in [([7, 25], true), ([7, 7], false)] {
             let (mut window, mut now, mut id) = (Window::new(4 << 20), Instant::now(), 0);
             for levels in [25; 20].into_iter().chain(heights) {
-                window.set_way(true, levels);
+                window.set_path(true, levels);
                 window.on_published(now, id, 1, window.bytes());
                 (now, id) = (now + Duration::from_millis(100), id + 1);
                 window.on_stable(now, id);
@@ -507,10 +507,10 @@ mod tests {
     #[test]
     fn a_star_that_becomes_a_long_chain_is_not_probed_at_the_pace_of_the_star() {
         let (mut window, start) = (Window::new(MOST), Instant::now());
-        window.set_way(true, 1);
+        window.set_path(true, 1);
         run(&mut window, start, 1, 0.5e6, Duration::from_millis(5));
         window.known_min_delay = Some(Duration::from_millis(10));
-        window.set_way(true, 20);
+        window.set_path(true, 20);
         let (used, _) = run(&mut window, start + Duration::from_secs(1), 22, 0.5e6, Duration::from_millis(800));
         assert!(used > 0.97, "{used}");
     }
@@ -518,10 +518,10 @@ mod tests {
     #[test]
     fn on_one_machine_the_window_is_open_until_another_one_listens() {
         let (mut window, start) = (Window::new(MOST), Instant::now());
-        window.set_way(false, 1);
+        window.set_path(false, 1);
         assert_eq!(window.bytes(), MOST);
         run(&mut window, start, 1, 500e6, Duration::from_millis(2));
-        window.set_way(true, 1);
+        window.set_path(true, 1);
         assert_eq!(window.bytes(), FIRST_BYTES);
     }
 

@@ -135,7 +135,7 @@ impl Core {
             ControlRequest::KnownMembers(reply) => drop(reply.send(self.known_members())),
             ControlRequest::Forget(peers, reply) => {
                 self.forget(peers, false);
-                self.judge_followers(now, true);
+                self.judge_named_subscribers(now, true);
                 let _ = reply.send(());
             }
             ControlRequest::Bootstraps(addresses, reply) => {

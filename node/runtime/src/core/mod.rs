@@ -71,7 +71,7 @@ use tokio::{
 use super::{
     control::{FromLink, GreetError, Hello},
     delivery::{
-        collection::{Canvasser, Round},
+        collection::{ReceiptCollector, Round},
         ledger::Ledger,
     },
     event_log::EventLog,
@@ -319,7 +319,7 @@ pub(crate) struct Core {
     inbox: mpsc::Sender<FromLink>,
     tasks: mpsc::Sender<FromTask>,
     /// The handle with which publishers and the handover ask the mesh for receipts.
-    canvasser: Canvasser,
+    canvasser: ReceiptCollector,
     /// The callers that wait for the shutdown to finish.
     shutdown: Vec<oneshot::Sender<()>>,
     /// Whether the shutdown has begun.
@@ -427,7 +427,7 @@ pub(crate) async fn run(parts: Parts) {
         evidence: review::Evidence::restore(now_ms(), &saved),
         inbox,
         tasks,
-        canvasser: Canvasser(canvasser),
+        canvasser: ReceiptCollector(canvasser),
         shutdown: Vec::new(),
         stopping: false,
         awaits_only_heirs: false,

@@ -36,7 +36,7 @@ pub(crate) async fn fetch(
 }
 
 /// Answers a fetch from `line`. If `yields` holds a rate limiter, live tracks get priority.
-pub(crate) async fn lend_kept(
+pub(crate) async fn serve_fetch(
     line: &Line,
     opening: &Opening,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,

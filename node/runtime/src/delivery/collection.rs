@@ -64,7 +64,7 @@ pub(crate) struct Wait {
 
 /// A handle for requesting inquiries from the core task.
 #[derive(Debug, Clone)]
-pub(crate) struct Canvasser(pub(crate) mpsc::Sender<Round>);
+pub(crate) struct ReceiptCollector(pub(crate) mpsc::Sender<Round>);
 
 impl Watch {
     pub(crate) fn new(track: TrackName, line: Option<Arc<Line>>, tally: Option<Tally>, follows_up: bool) -> Arc<Self> {
@@ -113,7 +113,7 @@ impl Watch {
     }
 }
 
-impl Canvasser {
+impl ReceiptCollector {
     async fn round(&self, watches: &[Arc<Watch>], skip_if_large: bool) -> Result<Option<Duration>, NodeError> {
         let (reply, answer) = oneshot::channel();
         let round = Round { watches: watches.to_vec(), skip_if_large, reply };

@@ -10,14 +10,14 @@ const REACH_BYTES: usize = 64 * 1024 * 1024;
 
 /// The last lines of an output and its rotated files, which the feed is expected to deliver again.
 #[derive(Debug)]
-pub(super) struct Drift {
+pub(super) struct TailDedup {
     /// The hashes of the lines. A collector may have lost the positions of hundreds of tracks at once.
     lines: Vec<u64>,
     /// The index of the line that the feed delivers next; `None` before its first.
     next: Option<usize>,
 }
 
-impl Drift {
+impl TailDedup {
     /// Reads the end of the output `name`; `None` if it has no lines.
     pub(super) fn read(folder: &impl Folder, name: &str) -> io::Result<Option<Self>> {
         let rotated = rotated::list(folder, name)?;

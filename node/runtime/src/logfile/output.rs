@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     File, Folder, Overlap, Print,
     checkpoint_file::{Found, Notes},
-    drift::Drift,
+    drift::TailDedup,
     rotated,
 };
 
@@ -49,7 +49,7 @@ pub struct OutputFile<D: Folder> {
     /// The output's bytes beyond the checkpoint.
     ahead: Vec<u8>,
     /// Set if there are lines and no position, until the feed has passed them.
-    drift: Option<Drift>,
+    drift: Option<TailDedup>,
     damaged_copy: Option<String>,
 }
 
@@ -106,7 +106,7 @@ impl<D: Folder> OutputFile<D> {
             Found::Plain(position) => output.position = Some(position),
             Found::Nothing | Found::Damage(_) => {
                 if has_lines && (may_be_rotated || length > 0) {
-                    output.drift = Drift::read(&output.folder, &output.name)?;
+                    output.drift = TailDedup::read(&output.folder, &output.name)?;
                 }
                 if let Found::Damage(copy) = found {
                     output.damaged_copy = Some(copy);
@@ -193,14 +193,14 @@ impl<D: Folder> OutputFile<D> {
         if self.drift.is_some() {
             return Ok(None);
         }
-        let Some(last) = Drift::read(&self.folder, &self.name)? else { return Ok(None) };
+        let Some(last) = TailDedup::read(&self.folder, &self.name)? else { return Ok(None) };
         // These lines of the former publication will not come again.
         let unnoted = std::mem::take(&mut self.ahead).iter().filter(|byte| **byte == b'\n').count();
         Ok(Some(Overlap::new(last.into_lines(), count.saturating_add(unnoted as u64))))
     }
 
     /// Whether the output has lines and no position. The feed should then begin at its oldest line.
-    pub const fn is_adrift(&self) -> bool {
+    pub const fn lacks_checkpoint(&self) -> bool {
         self.drift.is_some()
     }
 

@@ -36,7 +36,7 @@ pub(super) fn find(named: Option<&Path>, mesh: &MeshName, warnings: &mut Vec<Str
         return Some(path);
     }
     let shared = folders::settings_of_all().map(|folder| of_mesh(&folder, mesh)).filter(is_there)?;
-    if folders::is_planted(&shared) {
+    if folders::is_untrusted(&shared) {
         warnings.push(format!(
             "ignoring the settings in {}: another user owns the file, not the administrators",
             shared.display()

@@ -14,7 +14,7 @@ use crate::{
     Position, Start,
     cli::{
         exit::{Failure, Outcome},
-        feed_problems::Troubles,
+        feed_problems::ProblemReporter,
         position::{after_damage, cannot_use, in_use},
         subscribe::Subscribe,
     },
@@ -40,7 +40,7 @@ pub(in crate::cli) struct FileTarget {
     file: OutputFile<DiskFolder>,
     path: PathBuf,
     track: TrackName,
-    troubles: Troubles,
+    troubles: ProblemReporter,
     is_full: bool,
 }
 
@@ -52,7 +52,7 @@ impl FileTarget {
         position: Option<&Path>,
         track: &TrackName,
         options: FileOptions,
-        troubles: &Troubles,
+        troubles: &ProblemReporter,
     ) -> Outcome<(Self, Option<Position>)> {
         let unusable = |error: io::Error| cannot_use(path, "an output", &error);
         if path.is_dir() {
@@ -75,7 +75,7 @@ impl FileTarget {
             start = Some(after_damage(&position, Path::new(copy), track, troubles));
         } else if options.start != Start::Oldest {
             file.expect_only_new().map_err(unusable)?;
-        } else if file.is_adrift() {
+        } else if file.lacks_checkpoint() {
             let (path, position) = (path.display(), position.display());
             let text = format!(
                 "{path} already has lines, but there is no position in {position}; its last lines are not repeated, \

@@ -145,11 +145,11 @@ pub(crate) async fn publish(
         () = log.stop.asked.cancelled() => {}
         outcome = &mut running => return outcome.map(|()| None),
     }
-    let farewell = log.farewell();
-    tokio::pin!(farewell);
+    let drain_subscribers = log.drain_subscribers();
+    tokio::pin!(drain_subscribers);
     Ok(tokio::select! {
-        _ = &mut running => farewell.await,
-        lacking = &mut farewell => {
+        _ = &mut running => drain_subscribers.await,
+        lacking = &mut drain_subscribers => {
             log.stop.over.cancel();
             let _ = timeout(PAUSE_TIMEOUT, running).await;
             lacking
@@ -267,7 +267,7 @@ impl Log {
     }
 
     /// Pauses the publication, and waits until the named subscribers have all lines. Returns what they lack, if they do not.
-    async fn farewell(&self) -> Option<String> {
+    async fn drain_subscribers(&self) -> Option<String> {
         let Plan { track, is_standby, .. } = &self.plan;
         let mut lacking =
             Some(format!("the node cannot say whether the last lines of {track} have reached a subscriber"));

@@ -160,9 +160,9 @@ enum Order {
 
 /// A switch that ends an output between two writes. The flag says whether writing may go on, and is locked during a write.
 #[derive(Debug, Clone)]
-pub(crate) struct Valve(Arc<Mutex<bool>>);
+pub(crate) struct WriteGate(Arc<Mutex<bool>>);
 
-impl Valve {
+impl WriteGate {
     /// Prevents further writes. Returns `false` if a write is still under way after `patience`.
     pub(crate) async fn close(&self, patience: Duration) -> bool {
         let Ok(mut is_open) = timeout(patience, self.0.lock()).await else { return false };
@@ -190,7 +190,7 @@ pub(crate) struct Output {
     orders: mpsc::Sender<Order>,
     outcome: oneshot::Receiver<Outcome<bool>>,
     reports: Reports,
-    valve: Valve,
+    valve: WriteGate,
     layout: Layout,
     /// The framing of the current publication's source.
     source: Option<Framing>,
@@ -228,7 +228,7 @@ impl Output {
         let (orders, queue) = mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
         let (finished, outcome) = oneshot::channel();
         let reports = Reports { written: watch::Sender::new(0), ended: CancellationToken::new() };
-        let valve = Valve(Arc::new(Mutex::new(true)));
+        let valve = WriteGate(Arc::new(Mutex::new(true)));
         let digest = target.digest();
         let writer = Writer::new(target, reports.clone(), valve.clone(), pool.cloned());
         let run = async move { drop(finished.send(writer.run(queue).await)) };
@@ -418,7 +418,7 @@ impl Output {
         (self.objects, self.reports.written.subscribe())
     }
 
-    pub(crate) fn valve(&self) -> Valve {
+    pub(crate) fn valve(&self) -> WriteGate {
         self.valve.clone()
     }
 

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{
-    Batch, Order, Reports, Target, Valve,
+    Batch, Order, Reports, Target, WriteGate,
     pool::{Pool, Turn, Work},
 };
 use crate::client::Outcome;
@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Writer {
     target: Arc<Mutex<dyn Target>>,
     reports: Reports,
-    valve: Valve,
+    valve: WriteGate,
     /// `None` if the writer has a thread of its own, on which it may block.
     pool: Option<Pool>,
     /// Ends when the target is to be settled. Writes go on while it waits for its turn.
@@ -38,7 +38,7 @@ enum Written {
 }
 
 impl Writer {
-    pub(super) fn new(target: impl Target, reports: Reports, valve: Valve, pool: Option<Pool>) -> Self {
+    pub(super) fn new(target: impl Target, reports: Reports, valve: WriteGate, pool: Option<Pool>) -> Self {
         Self { target: Arc::new(Mutex::new(target)), reports, valve, pool, settling: None }
     }
 
@@ -143,7 +143,7 @@ impl Writer {
     }
 }
 
-fn write(target: &mut dyn Target, batch: &Batch, reports: &Reports, valve: &Valve) -> io::Result<Written> {
+fn write(target: &mut dyn Target, batch: &Batch, reports: &Reports, valve: &WriteGate) -> io::Result<Written> {
     if !batch.bytes.is_empty() {
         target.wait_for_room();
     }

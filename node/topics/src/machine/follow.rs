@@ -290,7 +290,7 @@ impl Topics {
     /// Creates a position in the last epoch of each writer that has left since the subscription was made.
     fn place_farewells(&self, interest: &mut Interest) {
         for (writer, peer) in &self.peers {
-            let Some((advert, at)) = peer.farewell else { continue };
+            let Some((advert, at)) = peer.drain_subscribers else { continue };
             let source = Source { writer: *writer, epoch: advert.epoch };
             if at > interest.created && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
                 interest.places.entry(source).or_default();

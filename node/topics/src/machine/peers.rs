@@ -41,7 +41,7 @@ pub(super) struct Peer {
     pub(super) advert: Advert,
     /// The advert with which the peer has last left, and when that epoch was known to be over; `None` if it had left before this
     /// node knew it. This node may have missed the rows before that one.
-    pub(super) farewell: Option<(Advert, Micros)>,
+    pub(super) drain_subscribers: Option<(Advert, Micros)>,
     /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
@@ -150,7 +150,7 @@ impl Peer {
             }
             (Presence::Left, Some(advert)) if has_just_left => {
                 self.note_over(now, advert.epoch);
-                self.farewell = Some((advert, self.over_at));
+                self.drain_subscribers = Some((advert, self.over_at));
                 self.advert = Advert::default();
             }
             // An advert is never withdrawn, so a live peer without one has restarted.

@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 128 * 1024;
 
 /// A socket with a growing read buffer.
 #[derive(Debug)]
-pub(super) struct Intake<S> {
+pub(super) struct ReadBuffer<S> {
     inner: S,
     buffer: Vec<u8>,
     /// The offset in `buffer` of the first unconsumed byte.
@@ -31,7 +31,7 @@ pub(super) struct Intake<S> {
     silence: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Intake<S> {
+impl<S> ReadBuffer<S> {
     /// Reading fails with [`io::ErrorKind::TimedOut`] if the first byte has not come after `silence_max`.
     pub(super) fn new(inner: S, silence_max: Option<Duration>) -> Self {
         let silence = silence_max.map(|limit| Box::pin(sleep(limit)));
@@ -39,7 +39,7 @@ impl<S> Intake<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Intake<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ReadBuffer<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, target: &mut [u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         if this.start == this.end {
@@ -62,7 +62,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Intake<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Intake<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReadBuffer<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, bytes)
     }
@@ -93,7 +93,7 @@ mod tests {
     #[tokio::test]
     async fn every_byte_is_handed_on_once_and_the_buffer_stays_bounded() {
         let sent: Vec<u8> = (0..1_000_000u32).flat_map(u32::to_le_bytes).collect();
-        let mut intake = Intake::new(&sent[..], None);
+        let mut intake = ReadBuffer::new(&sent[..], None);
         let (mut got, mut piece) = (Vec::new(), vec![0; 5_000]);
         loop {
             match intake.read(&mut piece).await.expect("a slice never fails") {
@@ -109,12 +109,13 @@ mod tests {
     async fn only_the_first_byte_has_a_deadline() {
         let limit = Duration::from_millis(10);
         let (sender, receiver) = futures::channel::mpsc::unbounded::<io::Result<Vec<u8>>>();
-        let mut slow = Intake::new(receiver.into_async_read(), Some(limit));
+        let mut slow = ReadBuffer::new(receiver.into_async_read(), Some(limit));
         sender.unbounded_send(Ok(vec![1])).expect("it is open");
         assert_eq!(slow.read(&mut [0; 8]).await.expect("it reads"), 1);
         assert!(tokio::time::timeout(5 * limit, slow.read(&mut [0; 8])).await.is_err(), "it still waits");
 
-        let mut silent = Intake::new(futures::stream::pending::<io::Result<Vec<u8>>>().into_async_read(), Some(limit));
+        let mut silent =
+            ReadBuffer::new(futures::stream::pending::<io::Result<Vec<u8>>>().into_async_read(), Some(limit));
         assert_eq!(silent.read(&mut [0; 8]).await.expect_err("it gives up").kind(), io::ErrorKind::TimedOut);
     }
 }

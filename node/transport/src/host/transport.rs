@@ -34,7 +34,7 @@ use super::{
     circuit::Circuits,
     ids::{self, Libp2pId},
     outflow::Outflow,
-    read_buffer::Intake,
+    read_buffer::ReadBuffer,
     shortlist::Shortlist,
     tcp::Tcp,
     tls::Tls,
@@ -96,7 +96,7 @@ pub(super) fn build(identity: &Keypair, config: &HostConfig, circuits: Circuits)
     let (mesh, authenticator) = (config.mesh.clone(), config.authenticator.clone());
     let tls = tls(identity)?;
     let forwarded = circuits
-        .map(|circuit, endpoint| Intake::new(circuit, endpoint.is_dialer().then_some(CIRCUIT_TIMEOUT)))
+        .map(|circuit, endpoint| ReadBuffer::new(circuit, endpoint.is_dialer().then_some(CIRCUIT_TIMEOUT)))
         .upgrade(Version::V1)
         .authenticate(tls.clone())
         .multiplex(Yamux)
@@ -119,7 +119,7 @@ fn tls(identity: &Keypair) -> Result<Tls, HostError> {
 fn direct(identity: &Keypair, tls: Tls) -> Boxed<Output> {
     let tcp = Tcp::new()
         .map_err(SourceError)
-        .map(|socket, endpoint| Intake::new(Outflow::new(socket), endpoint.is_dialer().then_some(DIAL_TIMEOUT)))
+        .map(|socket, endpoint| ReadBuffer::new(Outflow::new(socket), endpoint.is_dialer().then_some(DIAL_TIMEOUT)))
         .upgrade(Version::V1)
         .authenticate(tls)
         .multiplex(Yamux)

@@ -124,7 +124,11 @@ impl Recorders {
             self.start(&node, track, from, None, &stop);
         }
         for (track, name) in unfinished {
-            self.doubt_end(&node, &track, format!("{name} may end early, because the node or the disk has failed"));
+            self.warn_early_end(
+                &node,
+                &track,
+                format!("{name} may end early, because the node or the disk has failed"),
+            );
         }
         if let Some(age) = self.age {
             banyan_system::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.archive), age)));
@@ -141,12 +145,12 @@ impl Recorders {
     }
 
     /// Reports that a recording of `track` may end early, whether or not that is being recorded.
-    fn doubt_end(&self, node: &Node, track: &str, warning: String) {
+    fn warn_early_end(&self, node: &Node, track: &str, warning: String) {
         if let Some((_, running)) = self.running.iter().find(|(name, _)| name.as_str() == track) {
-            return running.status.doubt_end(warning);
+            return running.status.warn_early_end(warning);
         }
         let status = node.video().add_recorder(&track);
-        status.doubt_end(warning);
+        status.warn_early_end(warning);
         status.retire();
     }
 

@@ -210,7 +210,7 @@ impl Writer {
         if left_off.is_meant || is_next_lesson {
             return self.status.begin_run();
         }
-        self.status.settle_end();
+        self.status.clear_early_end();
         if is_same && left_off.next_id == Some(self.newest.id) {
             self.gap = None;
             self.begins_ms = Some(left_off.at_ms.min(at_ms));
@@ -239,7 +239,7 @@ impl Writer {
         if self.recorded_ms.is_some() {
             self.on_gap(NO_END, at_ms).await;
         } else {
-            self.status.doubt_end(format!("the recording may end early: {NO_END}"));
+            self.status.warn_early_end(format!("the recording may end early: {NO_END}"));
         }
     }
 

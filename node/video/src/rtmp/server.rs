@@ -218,7 +218,7 @@ impl Encoder {
                 sleep(WRONG_SECRET_DELAY).await;
             }
             self.session.refuse(refusal, &why);
-            let farewell = async {
+            let drain_subscribers = async {
                 self.stream.write_all(&self.session.output()).await?;
                 self.stream.shutdown().await?;
                 // Drain the input: closing with unread bytes resets the connection, and the response would be lost.
@@ -226,7 +226,7 @@ impl Encoder {
                 while self.stream.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
-            let _ = timeout(REFUSAL_TIMEOUT, farewell).await;
+            let _ = timeout(REFUSAL_TIMEOUT, drain_subscribers).await;
         }
     }
 

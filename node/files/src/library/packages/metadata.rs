@@ -46,9 +46,9 @@ impl Packages {
                     let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
                     known.get_or_init(read).clone()
                 }
-                _ => Some(local.receipt()?.attributes.clone()?.into_second_hand().encode()),
+                _ => Some(local.receipt()?.attributes.clone()?.into_relayed().encode()),
             },
-            Held::Partial(partial) => Some(partial.attributes.clone()?.into_second_hand().encode()),
+            Held::Partial(partial) => Some(partial.attributes.clone()?.into_relayed().encode()),
             Held::Sent(snapshot) => Some(snapshot.attributes.encode()),
         };
         self.cx.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)

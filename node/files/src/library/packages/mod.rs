@@ -46,7 +46,7 @@ pub(crate) use self::{
 pub use self::{
     folders::{FolderState, Memory},
     selector::{ID_DIGITS_MIN, Selector},
-    snapshot::{Errand, Links, Listing, Unread},
+    snapshot::{Links, Listing, ReadRequest, Unread},
 };
 use super::context::Context;
 

@@ -50,7 +50,7 @@ const DEBTS_MAX: usize = 4096;
 
 /// A pending run of the program. It counts only while its package is in its folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Debt {
+pub(crate) struct PendingRun {
     folder: String,
     package: PackageId,
     name: String,
@@ -63,7 +63,7 @@ pub(crate) struct Debt {
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
 
-impl Debt {
+impl PendingRun {
     /// The debt for the package of `job`, which `sender` has pushed into `folder`.
     pub(crate) fn new(job: &Job, folder: &str, sender: PeerId) -> Self {
         Self { folder: folder.to_owned(), package: job.package, name: job.name.clone(), sender, label: String::new() }
@@ -89,19 +89,19 @@ impl Root {
     }
 
     /// Blocks.
-    fn debts(&self) -> Result<Vec<Debt>, LibraryError> {
+    fn debts(&self) -> Result<Vec<PendingRun>, LibraryError> {
         DEBTS.load(&self.library, &self.path)
     }
 
     /// Blocks.
-    fn save_debts(&self, debts: &[Debt]) -> Result<(), LibraryError> {
+    fn save_debts(&self, debts: &[PendingRun]) -> Result<(), LibraryError> {
         DEBTS.save(&self.library, &debts)
     }
 
     /// Removes the debt for `package` in `folder`, if there is one. Blocks.
-    pub(super) fn strike_debt(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
+    pub(super) fn remove_pending_run(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
         let _alone = lock(&self.debts_lock);
-        let (struck, left): (Vec<Debt>, Vec<Debt>) =
+        let (struck, left): (Vec<PendingRun>, Vec<PendingRun>) =
             self.debts()?.into_iter().partition(|debt| debt.folder == folder && debt.package == package);
         if struck.is_empty() { Ok(()) } else { self.save_debts(&left) }
     }
@@ -143,7 +143,7 @@ impl Receiver {
 
     /// Records `debt` durably, if the node has a program. The debt for what is in the folder now stays, in case the
     /// commit fails. Blocks.
-    pub(super) fn owe(&self, root: &Root, mut debt: Debt) -> Result<(), LibraryError> {
+    pub(super) fn owe(&self, root: &Root, mut debt: PendingRun) -> Result<(), LibraryError> {
         if self.on_arrival.is_none() {
             return Ok(());
         }
@@ -198,7 +198,7 @@ impl Receiver {
             return;
         }
         let reading = Arc::clone(&root);
-        for Debt { folder, package, .. } in self.cx.blocking(move || reading.debts()).await.unwrap_or_default() {
+        for PendingRun { folder, package, .. } in self.cx.blocking(move || reading.debts()).await.unwrap_or_default() {
             let Some(_turn) = self.cx.stop.run_until_cancelled(self.turn(&root, &folder)).await else {
                 return;
             };
@@ -206,7 +206,7 @@ impl Receiver {
             let prepare = move || {
                 if at.package_in(&top) != Some(package) {
                     // Its commit has not happened. A download that resumes records the debt again.
-                    return at.strike_debt(&top, package).map(|()| None);
+                    return at.remove_pending_run(&top, package).map(|()| None);
                 }
                 receiver.make_up_delivery((&at, &top), &|| !receiver.cx.stop.is_cancelled()).map(Some)
             };
@@ -261,7 +261,7 @@ impl Receiver {
             logging::warn!(name = debt.name, program = %program.display(), reason, "the --library-on-arrival program has failed");
             return Err(reason);
         }
-        if let Err(error) = self.cx.blocking(move || root.strike_debt(&debt.folder, debt.package)).await {
+        if let Err(error) = self.cx.blocking(move || root.remove_pending_run(&debt.folder, debt.package)).await {
             logging::warn!(%error, "the --library-on-arrival program will run again");
         }
         Ok(())

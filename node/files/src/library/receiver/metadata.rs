@@ -66,7 +66,7 @@ impl Receiver {
                     self.cx.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await
                 {
                     if !is_pushed {
-                        return (authors, Some(attributes.into_second_hand()));
+                        return (authors, Some(attributes.into_relayed()));
                     }
                     if let Some(attributes) = self.with_options(peer, job.package, attributes.into_pushed()).await {
                         return (authors, Some(attributes));

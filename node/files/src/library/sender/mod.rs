@@ -39,7 +39,7 @@ use super::{
     error::LibraryError,
     exchange::Exchange,
     jobs::{Job, Jobs, Kind},
-    packages::{Errand, Files, Listing, Manner, Packages, SentHashes, Snapshot, now_ms, now_s},
+    packages::{Files, Listing, Manner, Packages, ReadRequest, SentHashes, Snapshot, now_ms, now_s},
     receiver::Receiver,
     records::Records,
 };
@@ -99,7 +99,7 @@ pub struct Order {
 #[derive(Debug)]
 enum Reading {
     /// It is as the order lists it. Files that the node cannot open are requested on the channel, if there is one.
-    Listed(Option<mpsc::Sender<Errand>>),
+    Listed(Option<mpsc::Sender<ReadRequest>>),
     /// It cannot be listed now, and is kept on offer all the same.
     Missing,
 }
@@ -182,7 +182,7 @@ impl Sender {
     pub(crate) async fn send(
         self: &Arc<Self>,
         mut order: Order,
-        command: Option<mpsc::Sender<Errand>>,
+        command: Option<mpsc::Sender<ReadRequest>>,
     ) -> Result<JobView, LibraryError> {
         // The mount point of a share that is not mounted looks like this.
         if order.removal == Removal::Allowed && order.listing.file_count() == 0 {

@@ -279,7 +279,7 @@ impl Store for SimStore {
     }
 
     /// Always false for a work folder, so that the crash tests also cover staging through the received folder.
-    fn bequeath_alike(&self, one: &str, other: &str) -> bool {
+    fn inherits_alike(&self, one: &str, other: &str) -> bool {
         !one.starts_with(".banyan") && !other.starts_with(".banyan")
     }
 

@@ -46,7 +46,7 @@ mod tests {
         manifest::{FileEntry, MODE_FILE},
         piece::FileHasher,
         transaction::LibraryId,
-        transfer::Heading,
+        transfer::TransferName,
     };
 
     #[test]
@@ -54,7 +54,8 @@ mod tests {
         let (peer, other) = (PeerId::from_key_bytes([1; 32]), PeerId::from_key_bytes([2; 32]));
         for (text, sender) in [
             (
-                Heading { name: "game".to_owned(), sender: Sender::of_peer(other), is_dry_run: false }.version_file(),
+                TransferName { name: "game".to_owned(), sender: Sender::of_peer(other), is_dry_run: false }
+                    .version_file(),
                 Some(other),
             ),
             ("name=\"game\"\nversion=1798639274\nunpack=none\n".to_owned(), Some(peer)),

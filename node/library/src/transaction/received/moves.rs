@@ -78,7 +78,7 @@ impl<S: Store> Look<'_, S> {
             };
             let to = site.place(site.path(manifest.files()[file].path.as_str()).unwrap_or_default());
             // In a folder with another group or ACL, only a newly created file inherits them.
-            if self.store.bequeath_alike(parent(&place), nearest_folder(self.store, parent(&to))?)
+            if self.store.inherits_alike(parent(&place), nearest_folder(self.store, parent(&to))?)
                 && self.surely_holds(path, &seen, &entry.item)?
             {
                 found.insert(file, place);

@@ -9,7 +9,7 @@ use crate::{
     store::{Store, StoreError, create_dirs, parent, path_of, sync_dirs},
 };
 
-const ATTIC: &str = ".banyan/old";
+const BACKUP_DIR: &str = ".banyan/old";
 
 /// Renames or links the first path to the second.
 pub(super) type Naming<'a> = &'a dyn Fn(&str, &str) -> Result<(), StoreError>;
@@ -31,7 +31,7 @@ pub(super) fn free_place<S: Store>(store: &S, at: (&Site, &Tree), path: &str) ->
     if beside == numbered(&place, 1) {
         return Ok(beside);
     }
-    Ok(first_free(store, at, &path_of(ATTIC, &place), 2).unwrap_or(beside))
+    Ok(first_free(store, at, &path_of(BACKUP_DIR, &place), 2).unwrap_or(beside))
 }
 
 /// Makes an old copy of what is at `path`, and returns its place. The rename is not durable yet.
@@ -43,7 +43,7 @@ pub(super) fn set_aside<S: Store>(
 ) -> Result<String, StoreError> {
     let place = at.0.place(path);
     let mut aside = free_place(store, at, path)?;
-    if aside.starts_with(ATTIC) {
+    if aside.starts_with(BACKUP_DIR) {
         if prepare_attic(store, &aside).and_then(|()| name(&place, &aside)).is_ok() {
             return Ok(aside);
         }
@@ -55,13 +55,13 @@ pub(super) fn set_aside<S: Store>(
 
 /// The old copy of `path` at `aside`, for a message: from the received folder's top, or from the library if it is in the attic.
 pub(super) fn shown(path: &str, aside: &str) -> String {
-    if aside.starts_with(ATTIC) { aside.to_owned() } else { path_of(parent(path), name_of(aside)) }
+    if aside.starts_with(BACKUP_DIR) { aside.to_owned() } else { path_of(parent(path), name_of(aside)) }
 }
 
 fn prepare_attic<S: Store>(store: &S, aside: &str) -> Result<(), StoreError> {
     create_dirs(store, parent(aside))?;
     // The files may come from private folders.
-    store.restrict(ATTIC, 0o700)?;
+    store.restrict(BACKUP_DIR, 0o700)?;
     // A power cut must not keep the rename and lose the folder that it leads into.
     sync_dirs(store, OWN_DIR, [parent(aside)])
 }
@@ -97,10 +97,10 @@ impl<S: Store> Library<S> {
     pub fn attic(&self) -> (&'static str, u64) {
         let mut bytes = 0;
         // The figure is only for a message.
-        let _ = crate::store::walk(&self.store, ATTIC, &mut |path, _| {
+        let _ = crate::store::walk(&self.store, BACKUP_DIR, &mut |path, _| {
             bytes += self.store.status(path)?.map_or(0, |seen| seen.stored_bytes);
             Ok(())
         });
-        (ATTIC, bytes)
+        (BACKUP_DIR, bytes)
     }
 }

@@ -24,7 +24,7 @@ impl ReceivedFolder {
     /// Whether `manifest`, which would lie at `site`, has the path or the content of at least half of the files that were last
     /// sent here. Also if most of its own files were sent here as they are: several sources may share a folder.
     #[must_use]
-    pub fn is_akin(&self, site: &Site, manifest: &Manifest) -> bool {
+    pub fn is_similar(&self, site: &Site, manifest: &Manifest) -> bool {
         let last = self.entries.iter().filter(|(path, entry)| !entry.is_leftover && !is_bookkeeping(path));
         let last =
             last.filter(|(_, entry)| entry.item != Item::Folder).map(|(path, entry)| (path.as_str(), &entry.item));

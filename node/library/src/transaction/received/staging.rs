@@ -35,7 +35,7 @@ pub(in crate::transaction) fn stage_folders<'a, S: Store>(
     let mut made = Vec::new();
     for (staged, model) in &models {
         create_dirs(store, parent(staged))?;
-        if store.metadata(staged)?.is_some() || store.bequeath_alike(model, parent(staged)) {
+        if store.metadata(staged)?.is_some() || store.inherits_alike(model, parent(staged)) {
             continue;
         }
         let passing = path_of(model, &name);

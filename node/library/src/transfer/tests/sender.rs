@@ -13,7 +13,7 @@ use crate::{
     transfer::{
         audience::{Audience, Availability, Names},
         recipient::{NO_LIBRARY, Outcome, Recipient},
-        roll::{LOST_AFTER, Roll, Signal},
+        roll::{LOST_AFTER, Signal, TargetTable},
         rounds::{CONFIRMATIONS_MAX, Condition, Ending, Rounds, Step},
     },
     wire::PushState,
@@ -91,7 +91,7 @@ impl World {
         if self.has_changed { Err("changed") } else { Ok(()) }
     }
 
-    fn run(&mut self, roll: &mut Roll, mut rounds: Rounds<&'static str>, seed: u64) -> Ending<&'static str> {
+    fn run(&mut self, roll: &mut TargetTable, mut rounds: Rounds<&'static str>, seed: u64) -> Ending<&'static str> {
         let mut step = Step::Look;
         for _ in 0..10_000 {
             step = match step {
@@ -129,7 +129,7 @@ impl World {
         panic!("seed {seed}: it does not end");
     }
 
-    fn round(&mut self, roll: &mut Roll, seed: u64) -> Result<(), &'static str> {
+    fn round(&mut self, roll: &mut TargetTable, seed: u64) -> Result<(), &'static str> {
         let begun = self.now;
         roll.begin_round(begun);
         let mut attached: BTreeSet<PeerId> = roll.pending().collect();
@@ -178,7 +178,7 @@ impl World {
         result
     }
 
-    fn hear(&mut self, roll: &mut Roll, peer: PeerId) {
+    fn hear(&mut self, roll: &mut TargetTable, peer: PeerId) {
         let machine = &self.machines[&peer];
         if machine.off_s.contains(&self.second()) {
             return roll.handle_down(self.now, peer);
@@ -211,7 +211,7 @@ fn transfer_ends_tells_the_truth_and_an_offer_outlasts_every_passing_fault() {
             it.label.starts_with("pc") && it.manner == Manner::Takes && it.unconfirmed <= CONFIRMATIONS_MAX
         });
         let willing: Vec<PeerId> = willing.map(|(peer, _)| *peer).collect();
-        let mut roll = Roll::new(None);
+        let mut roll = TargetTable::new(None);
         let ending = world.run(&mut roll, Rounds::new(Audience::new(&["pc*".to_owned()]), until, is_offered), seed);
 
         let meant = world.machines.values().filter(|it| it.label.starts_with("pc")).count();
@@ -235,7 +235,7 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
         let needed = (usize::from(all) * usize::from(percent)).div_ceil(100);
         let mut peers: Vec<PeerId> = (0..all).map(|number| PeerId::from_key_bytes([number; 32])).collect();
         rng.shuffle(&mut peers);
-        let mut roll = Roll::new(Some(percent));
+        let mut roll = TargetTable::new(Some(percent));
         for peer in &peers {
             roll.add(*peer, Availability::Able, None);
         }
@@ -259,7 +259,7 @@ fn nobody_installs_before_enough_are_ready_and_then_all_do() {
 
 #[test]
 fn a_thousand_targets_are_served_in_waves_and_none_is_lost_while_it_waits() {
-    let (mut roll, mut now) = (Roll::new(None), Instant::now());
+    let (mut roll, mut now) = (TargetTable::new(None), Instant::now());
     for number in 0..1000_u32 {
         roll.add(PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes()), Availability::Able, None);
     }

@@ -24,7 +24,7 @@ use banyan_gossip::{Backoff, PeerId, table::PeerTable};
 use far::FarPeers;
 use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
 pub(super) use paths::Paths;
-use payoff::Payoff;
+use payoff::SiteTrial;
 pub(super) use payoff::Throughput;
 use stalls::Stalls;
 use survey::{Distance, Findings, Survey};
@@ -54,7 +54,7 @@ pub(super) struct Sites {
     learned: Option<String>,
     /// When this node last saw heavy traffic, or learned its site.
     used_at: Option<Instant>,
-    payoff: Payoff,
+    payoff: SiteTrial,
     stalls: Stalls,
     /// Whether surveys may correct the declared site.
     learns: bool,
@@ -83,7 +83,7 @@ impl Default for Sites {
             declared: None,
             learned: None,
             used_at: None,
-            payoff: Payoff::default(),
+            payoff: SiteTrial::default(),
             stalls: Stalls::default(),
             learns: true,
             survey: None,

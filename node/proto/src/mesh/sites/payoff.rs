@@ -25,7 +25,7 @@ pub(in crate::mesh) struct Throughput {
 
 /// The evidence for and against this node's learned site.
 #[derive(Debug, Default)]
-pub(super) struct Payoff {
+pub(super) struct SiteTrial {
     /// The time and the throughput of the last sample without learned sites, until the trial ends.
     before: Option<(Instant, u64)>,
     latest: Option<(Instant, Throughput)>,
@@ -33,7 +33,7 @@ pub(super) struct Payoff {
     failed_at: Option<u64>,
 }
 
-impl Payoff {
+impl SiteTrial {
     /// Records a sample in which bytes have arrived.
     pub(super) fn note(&mut self, now: Instant, sample: Throughput, has_learned_sites: bool) {
         let has_paused = !self.is_flowing(now);
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     /// A trial in which the throughput changes from `before` to `after`. Returns its end, and whether it has failed.
-    fn trial(payoff: &mut Payoff, [before, after]: [u64; 2], wanted: u64) -> (Instant, bool) {
+    fn trial(payoff: &mut SiteTrial, [before, after]: [u64; 2], wanted: u64) -> (Instant, bool) {
         let mut now = Instant::now();
         payoff.note(now, Throughput { rate: before, current: before, wanted }, false);
         while payoff.deadline().is_some_and(|at| at > now) {
@@ -92,14 +92,14 @@ mod tests {
 
     #[test]
     fn a_trial_fails_only_if_the_node_is_behind_and_no_faster() {
-        let fails = |rates, wanted| trial(&mut Payoff::default(), rates, wanted).1;
+        let fails = |rates, wanted| trial(&mut SiteTrial::default(), rates, wanted).1;
         assert_eq!([fails([50, 55], u64::MAX), fails([50, 55], 100)], [true, true]);
         assert_eq!([fails([50, 75], u64::MAX), fails([90, 100], 100)], [false, false]);
     }
 
     #[test]
     fn a_failed_site_is_learned_again_only_if_throughput_falls_or_traffic_ends() {
-        let mut payoff = Payoff::default();
+        let mut payoff = SiteTrial::default();
         let (now, _) = trial(&mut payoff, [50, 50], u64::MAX);
         assert_eq!([now, now + ENDED_AFTER].map(|at| payoff.may_learn(at)), [false, true]);
         for (rate, may_learn) in [(48, false), (30, true)] {
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_node_that_comes_after_the_sites_has_no_trial() {
-        let mut payoff = Payoff::default();
+        let mut payoff = SiteTrial::default();
         payoff.note(Instant::now(), Throughput { rate: 50, current: 50, wanted: u64::MAX }, true);
         assert_eq!(payoff.deadline(), None);
     }

@@ -26,7 +26,7 @@ const UNPLACED_FOR: Duration = Duration::from_secs(2);
 pub(super) const UNPROVEN_CHILDREN: u16 = 2;
 
 /// A light track that is not proved to stay so may be a slide before a film. It counts with this rate, that of HD video.
-const FILM_BYTES_PER_S: u64 = 1_000_000;
+const HD_VIDEO_BYTES_PER_S: u64 = 1_000_000;
 
 /// A link is much slower than the others if the [usual](usual_uplink) one is this many times as fast.
 const SLOW_FACTOR: u64 = 3;
@@ -91,7 +91,7 @@ impl Uplink {
             return u16::MAX;
         }
         let known = self.rate().unwrap_or_else(|| self.capacity.known().max(self.capacity.card.speed.unwrap_or(0)));
-        let rate = if is_light { FILM_BYTES_PER_S } else { demand.rate };
+        let rate = if is_light { HD_VIDEO_BYTES_PER_S } else { demand.rate };
         match share::fitting(&[Use { rate, staying: 0, is_needed: false, ..demand }], Some(known.max(1)), false)[0] {
             CAPACITY_CEILING.. => u16::MAX,
             fitting => fitting.max(UNPROVEN_CHILDREN),

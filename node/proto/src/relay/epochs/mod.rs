@@ -33,7 +33,7 @@ const LINES_MAX: usize = 4;
 pub const YOUNG: Duration = Duration::from_secs(5);
 /// Maximum time that the origin of a reliable track waits for a member without a parent: an orphan, or a subscriber that
 /// has not joined yet.
-pub(crate) const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A *line*: a shared handle to the state (the [`Track`]) of one epoch of a track.
 pub trait Line: Clone {

@@ -46,7 +46,7 @@ struct Chain {
 impl Chain {
     fn new(mut origin: Track) -> Self {
         origin.extend_window();
-        origin.set_way(true, RELAYS as u8);
+        origin.set_path(true, RELAYS as u8);
         let relays = (0..RELAYS).map(|_| Track::new(TrackConfig::default(), Mode::Reliable, 0));
         let mut chain = Self { now: Instant::now(), members: Vec::new() };
         for mut track in [origin].into_iter().chain(relays) {

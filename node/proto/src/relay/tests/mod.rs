@@ -313,7 +313,7 @@ proptest! {
 fn a_publisher_of_a_reliable_track_waits_for_the_slowest_reader() {
     let now = Instant::now();
     let mut node = Node::new(Track::new_origin(small_config(), Mode::Reliable), now, Start::Oldest);
-    node.track.set_way(false, 0);
+    node.track.set_path(false, 0);
     let mut published = 0;
     while node.track.may_publish(10_000) {
         node.track.publish(now, &object(published, 10_000));
@@ -329,12 +329,12 @@ fn a_publisher_of_a_reliable_track_waits_for_the_slowest_reader() {
 fn the_window_stays_small_while_the_only_child_is_lost() {
     let (now, mut track) = (Instant::now(), Track::new_origin(TrackConfig::default(), Mode::Reliable));
     let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
-    track.set_way(true, 1);
+    track.set_path(true, 1);
     while track.may_publish(10_000) {
         track.publish(now, &object(0, 10_000));
     }
     track.close_reader(now, child, true);
-    track.set_way(false, 0);
+    track.set_path(false, 0);
     assert!(!track.may_publish(10_000));
 }
 
@@ -352,7 +352,7 @@ fn an_object_over_the_window_is_published_when_all_before_it_is_stable() {
 #[test]
 fn a_lost_readers_claim_holds_for_its_time_and_longer_if_it_holds_up_no_other_reader() {
     let (now, config) = (Instant::now(), small_config());
-    for (has_other, lasts) in [(true, config.hold), (false, crate::relay::epochs::FOLLOWER_WAIT_MAX)] {
+    for (has_other, lasts) in [(true, config.hold), (false, crate::relay::epochs::ORPHAN_WAIT_MAX)] {
         let mut track = Track::new_origin(config, Mode::Reliable);
         let (reader, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
         track.publish(now, &object(0, 10));

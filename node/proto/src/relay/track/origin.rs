@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Integrity, Mode, Track};
 use crate::relay::{
-    epochs::{FOLLOWER_WAIT_MAX, YOUNG},
+    epochs::{ORPHAN_WAIT_MAX, YOUNG},
     marks::Mark,
     seal::{Group, TAIL_BYTES_MAX},
     window::FIRST_BYTES,
@@ -81,9 +81,9 @@ impl Track {
     /// Tells the window about the track's path. `links` is whether the track crosses links between machines, and
     /// `levels` is the number of relay levels. While a lost child's claim is kept, `links == false` is ignored:
     /// that subtree will come back.
-    pub fn set_way(&mut self, links: bool, levels: u8) {
+    pub fn set_path(&mut self, links: bool, levels: u8) {
         if links || self.lost_claims.is_empty() {
-            self.window.set_way(links, levels);
+            self.window.set_path(links, levels);
         }
     }
 
@@ -152,7 +152,7 @@ impl Track {
     /// track waits as long as it would for an orphan. Its announced stable mark makes the relays wait just as long.
     #[must_use]
     pub fn await_max(&self) -> Duration {
-        if self.origin && self.mode == Mode::Reliable { FOLLOWER_WAIT_MAX } else { YOUNG }
+        if self.origin && self.mode == Mode::Reliable { ORPHAN_WAIT_MAX } else { YOUNG }
     }
 
     /// The stable mark for children: 0 while a subscriber is awaited. Any relay may become that subscriber's parent, so

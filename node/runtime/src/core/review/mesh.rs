@@ -31,10 +31,10 @@ pub(crate) const NAMES_MAX: usize = 5;
 
 /// The evidence about other nodes, from which the membership problems are derived.
 #[derive(Debug, Default)]
-pub(super) struct Company {
+pub(super) struct MembershipEvidence {
     pub(super) is_listening: bool,
     /// `None` while the node has a link.
-    pub(super) solitude: Option<Solitude>,
+    pub(super) solitude: Option<Isolation>,
     pub(super) split: Option<Split>,
     /// The reasons for failed greetings, each with its count.
     pub(super) refusals: Vec<(String, u64)>,
@@ -89,7 +89,7 @@ pub(super) enum Cable {
 
 /// The possible causes of a node's isolation (having no link).
 #[derive(Debug, Default)]
-pub(super) struct Solitude {
+pub(super) struct Isolation {
     pub(super) cable: Option<Cable>,
     /// Live peers that this node cannot connect to.
     pub(super) unreachable: Vec<Unreachable>,
@@ -106,7 +106,7 @@ pub(super) struct Solitude {
     pub(super) former: usize,
 }
 
-impl Company {
+impl MembershipEvidence {
     pub(super) fn judge(&self, problems: &Problems) {
         let refusal = self.refusal();
         let separation = if matches!(refusal, Some((NOT_ADMITTED, _))) { None } else { self.separation() };
@@ -239,7 +239,7 @@ impl Split {
     }
 }
 
-impl Solitude {
+impl Isolation {
     fn problem(&self, split: Option<&Split>) -> Option<(Kind, Report)> {
         const ASK: &str = "check that the other nodes are running and the network is up; see `banyan peers`";
         const CHECK_CABLE: &str = "check this machine's cable or Wi-Fi";
@@ -315,9 +315,15 @@ mod tests {
         let neighbour = Refused { was_member: false, was_dialled: true, is_neighbour: true };
         // `former` is `None` for a node with a link.
         let kind = |refused, former: Option<usize>, is_bootstrap_foreign| {
-            let (solitude, had_peers) = (former.map(|_| Solitude::default()), former != Some(0));
+            let (solitude, had_peers) = (former.map(|_| Isolation::default()), former != Some(0));
             let refused = vec![refused];
-            let company = Company { solitude, refused, is_bootstrap_foreign, had_peers, ..Company::default() };
+            let company = MembershipEvidence {
+                solitude,
+                refused,
+                is_bootstrap_foreign,
+                had_peers,
+                ..MembershipEvidence::default()
+            };
             company.refusal().map(|(kind, _)| kind)
         };
         assert_eq!([None, Some(3), Some(0)].map(|it| kind(neighbour, it, false)), [None; 3]);
@@ -330,23 +336,23 @@ mod tests {
 
     #[test]
     fn being_alone_is_harm_only_with_evidence() {
-        let judged_with = |solitude: Solitude, split| {
-            let company = Company { solitude: Some(solitude), split, ..Company::default() };
+        let judged_with = |solitude: Isolation, split| {
+            let company = MembershipEvidence { solitude: Some(solitude), split, ..MembershipEvidence::default() };
             (company.separation().map(|(kind, _)| kind), company.has_cause_here())
         };
         let judged = |solitude| judged_with(solitude, None);
-        let lost = |count| Solitude { vanished: names(count), ..Solitude::default() };
+        let lost = |count| Isolation { vanished: names(count), ..Isolation::default() };
         let (failure, ip) = (|| Some("it cannot join".to_owned()), [10, 0, 0, 1].into());
         assert_eq!(judged(lost(0)), (None, false));
-        assert_eq!(judged(Solitude { former: 3, ..lost(0) }), (Some(ALONE), false));
+        assert_eq!(judged(Isolation { former: 3, ..lost(0) }), (Some(ALONE), false));
         assert_eq!(judged(lost(2)), (Some(ALONE), false));
-        assert_eq!(judged(Solitude { is_losing_several: true, ..lost(2) }), (Some(CUT_OFF), true));
-        assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(0) }), (Some(CUT_OFF), false));
-        assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(1) }), (Some(ALONE), false));
-        assert_eq!(judged(Solitude { bootstrap_failure: failure(), former: 3, ..lost(0) }), (Some(ALONE), false));
-        assert_eq!(judged(Solitude { cable: Some(Cable::NoCarrier(ip)), ..lost(1) }), (Some(CUT_OFF), true));
-        assert_eq!(judged(Solitude { cable: Some(Cable::Moved(ip)), ..lost(2) }), (Some(ALONE), false));
-        let left = || Solitude { was_left: true, bootstrap_failure: failure(), ..lost(2) };
+        assert_eq!(judged(Isolation { is_losing_several: true, ..lost(2) }), (Some(CUT_OFF), true));
+        assert_eq!(judged(Isolation { bootstrap_failure: failure(), ..lost(0) }), (Some(CUT_OFF), false));
+        assert_eq!(judged(Isolation { bootstrap_failure: failure(), ..lost(1) }), (Some(ALONE), false));
+        assert_eq!(judged(Isolation { bootstrap_failure: failure(), former: 3, ..lost(0) }), (Some(ALONE), false));
+        assert_eq!(judged(Isolation { cable: Some(Cable::NoCarrier(ip)), ..lost(1) }), (Some(CUT_OFF), true));
+        assert_eq!(judged(Isolation { cable: Some(Cable::Moved(ip)), ..lost(2) }), (Some(ALONE), false));
+        let left = || Isolation { was_left: true, bootstrap_failure: failure(), ..lost(2) };
         assert_eq!(judged(left()), (None, false));
         assert_eq!(judged_with(left(), Some(Split::Lost { names: names(3), live: 0 })), (Some(CUT_OFF), true));
         assert_eq!(judged_with(lost(0), Some(Split::Silent { names: names(3), live: 0 })), (Some(CUT_OFF), false));

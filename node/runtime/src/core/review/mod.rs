@@ -19,7 +19,7 @@ use banyan_transport::host::{DialFailure, NetworkPaths, Protocol, Stranger};
 use super::{Core, links::DialFor};
 use crate::state::members::{self, SavedMembers};
 use crashes::{CRASHING, Crashes, PEER_CRASHING};
-use mesh::{Cable, Company, Refused, Solitude, Split};
+use mesh::{Cable, Isolation, MembershipEvidence, Refused, Split};
 use place::Place;
 
 /// Peers that are lost this soon after the machine wakes up disappeared while it slept, and not necessarily together.
@@ -70,7 +70,7 @@ impl Core {
             self.roster.excuse_losses();
         }
         let split = self.split(now);
-        let company = Company {
+        let company = MembershipEvidence {
             is_listening: !self.status().addresses.is_empty(),
             solitude: self.solitude(is_excused),
             split,
@@ -208,7 +208,7 @@ impl Core {
     }
 
     /// The possible causes of the node's isolation. `None` if it has a link, or is configured to keep none.
-    fn solitude(&self, is_excused: bool) -> Option<Solitude> {
+    fn solitude(&self, is_excused: bool) -> Option<Isolation> {
         if !self.links.is_empty() || self.mesh.config().connector.max_links == 0 {
             return None;
         }
@@ -220,7 +220,7 @@ impl Core {
         vanished.extend(dead);
         let is_losing_several = is_losing && vanished.len() > 1 && !is_excused;
         let contacts = self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts());
-        Some(Solitude {
+        Some(Isolation {
             cable: self.cable(),
             unreachable: self.unreachable(),
             port: self.own_addresses.port(),

@@ -137,7 +137,7 @@ impl Core {
     /// Raises and clears the problems of all tracks.
     pub(in crate::core) fn review_tracks(&mut self, now: Instant) {
         let mut found = self.supply_problems();
-        self.judge_followers(now, false);
+        self.judge_named_subscribers(now, false);
         for track in self.followers.without_publisher() {
             let text = format!("{track}: its publisher on this node was killed, or has failed");
             found.push((PUBLISHER_LOST, Report::new(track, text, publisher_remedy(PUBLISHER_LOST, track, None))));

@@ -165,7 +165,7 @@ impl Core {
         let Some(line) = local.shared.lock().epochs.stored(opening.epoch).cloned() else { return };
         let yields = (!stream.is_same_machine()).then(|| self.bulk_pace.clone());
         let task = banyan_system::spawn(async move {
-            if let Err(error) = fetch::lend_kept(&line, &opening, stream, yields).await {
+            if let Err(error) = fetch::serve_fetch(&line, &opening, stream, yields).await {
                 logging::debug!(track = %opening.track, asker = %peer, %error, "the upload of retained objects was interrupted");
             }
         });

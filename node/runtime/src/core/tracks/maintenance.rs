@@ -104,7 +104,7 @@ impl Core {
         }
         self.sample_traffic(now, all_slow);
         self.search_newest(now);
-        self.judge_followers(now, false);
+        self.judge_named_subscribers(now, false);
         self.tend_spares(now);
         self.leave_if_handed_over();
         let interval = if most < Urgency::Soon && self.next_visit.is_none() { QUIET_TICK } else { TRACK_TICK };
@@ -351,7 +351,7 @@ impl Core {
         local.leaving = true;
         self.stop_providing(track);
         self.mesh.abandon(now, track);
-        self.judge_followers(now, true);
+        self.judge_named_subscribers(now, true);
     }
 
     /// Tells the mesh and the register, once, that this node's publication of `track` has ended.
@@ -422,7 +422,7 @@ impl Core {
             local.shared.close(End::Shutdown);
             // Without tracks there is no periodic work that would clear the problems of this track's durable subscribers.
             if self.tracks.is_empty() {
-                self.judge_followers(Instant::now(), true);
+                self.judge_named_subscribers(Instant::now(), true);
             }
         }
     }

@@ -222,7 +222,7 @@ impl Core {
     }
 
     /// Raises and clears the problems of the named subscribers, if that is due or `at_once`.
-    pub(in crate::core) fn judge_followers(&mut self, now: Instant, at_once: bool) {
+    pub(in crate::core) fn judge_named_subscribers(&mut self, now: Instant, at_once: bool) {
         if now < self.followers.judge_at && !at_once {
             return;
         }

@@ -286,7 +286,7 @@ impl Core {
         line.lock().set_deferred(reader, deferred);
         let feeding = Feeding { task, line: Arc::clone(&line), reader, remote, written, blocked, deferred };
         local.feeds.insert((child, ticket), feeding);
-        line.lock().set_way(local.has_remote_child(), levels);
+        line.lock().set_path(local.has_remote_child(), levels);
         // The publisher may have waited for its first child.
         line.acks.ring();
     }

@@ -87,7 +87,7 @@ impl LocalTrack {
             let (epoch, bytes, waited) = self.sampled;
             let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
             let mut state = line.lock();
-            state.set_way(self.has_remote_child(), tree.map_or(0, Tree::height));
+            state.set_path(self.has_remote_child(), tree.map_or(0, Tree::height));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
             self.sampled = (line.epoch, state.weighed_bytes(), line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));

@@ -339,7 +339,7 @@ fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
 
     disk.append("damaged", b"nonsense");
     let mut output = OutputFile::open(disk.clone(), "log", disk.file("damaged"), &track(), true).expect("it opens");
-    assert!(output.is_adrift() && output.position().is_none());
+    assert!(output.lacks_checkpoint() && output.position().is_none());
     output.append(b"2\n3\n4\n", None).expect("it is written");
     assert_eq!(disk.all(), b"1\n2\n3\nhalf\n4\n");
 
@@ -365,7 +365,7 @@ fn an_output_without_a_position_skips_what_it_and_its_rotated_files_end_with() {
             }
         }
         let mut output = OutputFile::open(disk.clone(), "log", disk.file("new"), &track(), true).expect("it opens");
-        assert!(output.is_adrift());
+        assert!(output.lacks_checkpoint());
         let mut next = rng.u64(..=had);
         while next <= had {
             let end = next + rng.u64(..6);

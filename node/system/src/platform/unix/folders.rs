@@ -26,7 +26,7 @@ pub fn settings_of_all() -> Option<PathBuf> {
 }
 
 /// Whether another ordinary user may have created a file below [`settings_of_all`]. Never on Unix: only root writes to `/etc`.
-pub const fn is_planted(_: &Path) -> bool {
+pub const fn is_untrusted(_: &Path) -> bool {
     false
 }
 

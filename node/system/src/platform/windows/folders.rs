@@ -30,7 +30,7 @@ pub fn settings_of_all() -> Option<PathBuf> {
 
 /// Whether a file below [`settings_of_all`] was put there by another ordinary user, as Windows allows by default. Files
 /// owned by the system, the administrators or this user are trusted. `false` if the owner cannot be determined.
-pub fn is_planted(path: &Path) -> bool {
+pub fn is_untrusted(path: &Path) -> bool {
     const TRUSTED: [&str; 2] = ["S-1-5-18", "S-1-5-32-544"];
     const SCRIPT: &str =
         "(Get-Acl -LiteralPath $env:BANYAN_FILE).GetOwner([Security.Principal.SecurityIdentifier]).Value";

@@ -16,7 +16,7 @@ use std::{
 };
 
 use banyan_library::{
-    Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, TransferOptions,
+    LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, TransferName, TransferOptions,
     attributes::Attributes,
     manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
     path::PackagePath,
@@ -40,7 +40,7 @@ use crate::library::error::LibraryError;
 
 /// A request to the `send` command to read part of a file that the node cannot open.
 #[derive(Debug)]
-pub struct Errand {
+pub struct ReadRequest {
     /// The file's index in the listing.
     pub file: usize,
     /// Where to begin in the file.
@@ -56,7 +56,7 @@ pub struct Errand {
 pub(crate) struct Files {
     pub(crate) listing: Listing,
     /// The channel to the `send` command. `None` if that has detached.
-    pub(crate) command: Option<mpsc::Sender<Errand>>,
+    pub(crate) command: Option<mpsc::Sender<ReadRequest>>,
     /// The files that could not be read during an earlier attempt, by index.
     pub(crate) left_out: BTreeMap<usize, Unread>,
 }
@@ -94,7 +94,7 @@ pub(crate) enum SnapshotFile {
 /// Something that this node is sending.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
-    pub(crate) heading: Heading,
+    pub(crate) heading: TransferName,
     pub(crate) manifest: Arc<Manifest>,
     pub(crate) attributes: Attributes,
     pub(crate) terms: Terms,
@@ -116,7 +116,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Files {
-    pub(crate) const fn new(listing: Listing, command: Option<mpsc::Sender<Errand>>) -> Self {
+    pub(crate) const fn new(listing: Listing, command: Option<mpsc::Sender<ReadRequest>>) -> Self {
         Self { listing, command, left_out: BTreeMap::new() }
     }
 
@@ -166,7 +166,7 @@ impl Files {
             Some(opened) => self.listing.read((file, opened), offset, buffer),
             None => {
                 let (answer, answered) = oneshot::channel();
-                let errand = Errand { file, offset, bytes: buffer.len(), answer };
+                let errand = ReadRequest { file, offset, bytes: buffer.len(), answer };
                 let asked = self.command.as_ref().and_then(|command| command.blocking_send(errand).ok());
                 match asked.and_then(|()| answered.blocking_recv().ok()) {
                     Some(Ok(bytes)) if bytes.len() == buffer.len() => {
@@ -194,7 +194,7 @@ impl Snapshot {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
         let listing = &files.listing;
         let mut heading =
-            Heading { name: listing.name.clone(), sender: manner.sender.clone(), is_dry_run: manner.is_dry_run };
+            TransferName { name: listing.name.clone(), sender: manner.sender.clone(), is_dry_run: manner.is_dry_run };
         let version_file = heading.version_file();
         // Receivers read the name from the version file, which cannot hold every one. The options have the exact name.
         let title =
@@ -448,7 +448,7 @@ mod tests {
         let (command, mut errands) = mpsc::channel(1);
         let reader = thread::spawn(move || {
             for _ in 0..2 {
-                let Errand { file, offset, bytes, answer } = errands.blocking_recv().expect("it is asked");
+                let ReadRequest { file, offset, bytes, answer } = errands.blocking_recv().expect("it is asked");
                 let (opened, mut buffer) = (listing.open(file).expect("opens"), vec![0; bytes]);
                 answer.send(listing.read((file, &opened), offset, &mut buffer).map(|()| buffer)).expect("it waits");
             }

@@ -27,7 +27,7 @@ use crate::library::{
     packages::{Local, Partial, Paused, Purpose, Root, unpacker},
     receiver::{
         Receiver,
-        arrival::Debt,
+        arrival::PendingRun,
         reuse::{self, Places},
         room,
     },
@@ -125,7 +125,8 @@ impl Receiver {
             self.wait_for_pusher(job).await?;
             let turn = self.turn_for(job, (&root, &folder)).await?;
             if let Some(pusher) = job.pusher().or(pushed_by) {
-                let (receiver, root, debt) = (Arc::clone(self), Arc::clone(&root), Debt::new(job, &folder, pusher));
+                let (receiver, root, debt) =
+                    (Arc::clone(self), Arc::clone(&root), PendingRun::new(job, &folder, pusher));
                 self.cx.blocking(move || receiver.owe(&root, debt)).await?;
             }
             self.put_in_place(job, &root, &folder, Some(download), authors, install).await.map(|()| turn)

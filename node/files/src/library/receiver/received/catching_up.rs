@@ -11,8 +11,8 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Heading, Query, ReceivedFolder, SUMMARIES_MAX, Sender, Subject, Summary, TransferOptions, attributes::Attributes,
-    manifest::PackageId, version_file::Title,
+    Query, ReceivedFolder, SUMMARIES_MAX, Sender, Subject, Summary, TransferName, TransferOptions,
+    attributes::Attributes, manifest::PackageId, version_file::Title,
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
@@ -200,7 +200,7 @@ impl Receiver {
                 jobs.push((job, None));
                 continue;
             }
-            let subject = Subject::Transfer(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
+            let subject = Subject::Transfer(TransferName { name, sender: Sender::of_peer(sender), is_dry_run: false });
             match self.jobs.enqueue(kind, package, subject) {
                 Ok(job) => {
                     job.note_offered_by(candidate.holders.iter().copied());

@@ -23,7 +23,7 @@ use crate::library::{
     packages::{Root, hop_on_disk},
     receiver::{
         Receiver,
-        arrival::Debt,
+        arrival::PendingRun,
         inbox::{has_other_names, note_link_in_inbox},
     },
 };
@@ -248,7 +248,7 @@ impl Receiver {
         let is_missed = job.options.get().is_some() || (!coming.options().name.is_empty() && !to.has_had(coming));
         let missed = if is_missed { author_of(&coming.receipt) } else { None };
         match coming.pushed_by.or(missed) {
-            Some(sender) => self.owe(&to.root, Debt::new(job, &to.site.top, sender)),
+            Some(sender) => self.owe(&to.root, PendingRun::new(job, &to.site.top, sender)),
             None => Ok(()),
         }
     }
@@ -273,7 +273,7 @@ impl Receiver {
         let deliver = move || {
             if let Some(text) = shortfall {
                 // The program must not run on an incomplete folder. The transfer that completes it records the run again.
-                at.root.strike_debt(&at.site.top, running.package)?;
+                at.root.remove_pending_run(&at.site.top, running.package)?;
                 return Err(failure(&running, text, postpones_removals));
             }
             let keep_going = || !running.cancel.is_cancelled() && !receiver.cx.stop.is_cancelled();

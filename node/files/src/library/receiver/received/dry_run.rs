@@ -5,7 +5,7 @@ use banyan_library::{Effects, Outcome, raw_names::shown};
 use super::{
     Coming,
     commit::{WHAT_MAKES_WAY, failure, plan, remark_on},
-    preparing::{Leeway, Progress},
+    preparing::{Progress, SpaceCheck},
     site::Destination,
 };
 use crate::library::{error::LibraryError, jobs::Job, receiver::Receiver};
@@ -23,7 +23,7 @@ impl Receiver {
         let library = &to.root.library;
         let made = coming.known_made(to).ok_or_else(unknown)?;
         let mut progress = Progress::default();
-        progress.next_step((&coming, to), Leeway::default(), &keep_going)?;
+        progress.next_step((&coming, to), SpaceCheck::default(), &keep_going)?;
         let update = plan(&coming, to, made, (&mut progress.survey, None), &keep_going)?.ok_or_else(unknown)?;
 
         let (effects, listed) = library.forecast(&update)?;

@@ -29,7 +29,7 @@ use banyan_library::{
 use banyan_system::lock;
 
 use self::{
-    preparing::{Leeway, Progress},
+    preparing::{Progress, SpaceCheck},
     site::Destination,
 };
 use super::{
@@ -295,7 +295,7 @@ impl Receiver {
             }),
             // The authors are saved with the download.
             (None, Some(paused), _) => (Vec::new(), self.resumed_attributes(job, paused).await?),
-            (None, None, Some(here)) => (here.authors, here.attributes.map(Attributes::into_second_hand)),
+            (None, None, Some(here)) => (here.authors, here.attributes.map(Attributes::into_relayed)),
             _ => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
         };
         if job.cancelled.is_cancelled() {
@@ -337,7 +337,7 @@ impl Receiver {
                 let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
                 // Only a local request may override the space check. A sender repeats for other machines, and must not
                 // fill this disk by that.
-                let leeway = Leeway {
+                let leeway = SpaceCheck {
                     paused_bytes,
                     is_resumed,
                     may_insist: job.pushed.is_none() && job.recorded.get().is_none(),

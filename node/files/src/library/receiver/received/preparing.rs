@@ -25,7 +25,7 @@ pub(crate) struct Progress {
 
 /// The inputs of the disk space check, beside the free space.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Leeway {
+pub(crate) struct SpaceCheck {
     /// The space that an unfinished download of this name takes, and would reuse or free.
     pub(super) paused_bytes: u64,
     /// Whether that download is of this same transfer, which then has passed the check before.
@@ -39,7 +39,7 @@ impl Progress {
     pub(super) fn next_step(
         &mut self,
         (coming, to): (&Coming, &Destination),
-        leeway: Leeway,
+        leeway: SpaceCheck,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<(Work, Unfetched), LibraryError> {
         let mut unfetched =

@@ -101,7 +101,7 @@ impl Destination {
                 continue;
             }
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
-            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_akin(&site, &coming.receipt.manifest) {
+            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_similar(&site, &coming.receipt.manifest) {
                 return Err(Self { site, ..self.clone() }.stranger(coming));
             }
         }
@@ -217,7 +217,7 @@ impl Destination {
             && to.is_occupied
             && !coming.options().adopt
             && sender_of(earlier).as_ref() != Some(&coming.sender)
-            && !earlier.is_akin(&to.site, &coming.receipt.manifest)
+            && !earlier.is_similar(&to.site, &coming.receipt.manifest)
         {
             return Err(to.stranger(coming));
         }

@@ -13,7 +13,7 @@ use std::{
 
 use banyan_gossip::{PeerId, sort};
 use banyan_library::{
-    Availability, Recipient, Roll, Signal, Subject, Surroundings, TARGETS_MAX,
+    Availability, Recipient, Signal, Subject, Surroundings, TARGETS_MAX, TargetTable,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::Manifest,
@@ -86,7 +86,7 @@ impl Sender {
         let subject = Subject::of_title(&local.title.name, &local.title.version);
         let job = self.jobs.begin(Kind::Push, package, subject, None)?;
         job.set_bytes(0, manifest.bytes() * peers.len() as u64);
-        let mut targets = Roll::new(activate_when);
+        let mut targets = TargetTable::new(activate_when);
         for peer in peers {
             targets.add(peer, Availability::Able, None);
         }
@@ -129,7 +129,7 @@ struct Push {
     manifest: Arc<Manifest>,
     /// The percentage of targets that must have the package before any installs it; `None`: no installation.
     activate_when: Option<u8>,
-    targets: Roll,
+    targets: TargetTable,
     /// The queues of the targets that have an offer of the present round.
     commands: BTreeMap<PeerId, mpsc::Sender<Command>>,
     /// The offer of a transfer to this node itself, until that has ended.

@@ -8,8 +8,8 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Change, Condition, Ending, Known, Place, PushReport, Query, Recipient, Roll, Rounds, Step, path::PATH_BYTES_MAX,
-    raw_names::shown,
+    Change, Condition, Ending, Known, Place, PushReport, Query, Recipient, Rounds, Step, TargetTable,
+    path::PATH_BYTES_MAX, raw_names::shown,
 };
 use banyan_proto::views::{
     library::SourceView,
@@ -36,7 +36,7 @@ const TWINS: &str = "two machines have its identity, and at most one was reached
 impl Sender {
     /// Carries out the job of a transfer, and ends it.
     pub(in crate::library::sender) async fn run_transfer(self: Arc<Self>, job: Arc<Job>, transfer: Arc<Transfer>) {
-        let mut targets = Roll::new(None);
+        let mut targets = TargetTable::new(None);
         for peer in transfer.done() {
             targets.add_done(peer);
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::{LostClaim, Mode, Owner, Reader, ReaderId, ReaderKind, Track};
-use crate::relay::epochs::FOLLOWER_WAIT_MAX;
+use crate::relay::epochs::ORPHAN_WAIT_MAX;
 
 /// Maximum number of claims kept for lost readers; the oldest is evicted.
 const LOST_CLAIMS_MAX: usize = 64;
@@ -52,7 +52,7 @@ impl Track {
         let has_no_reader = self.origin && !self.readers.values().any(Reader::has_claim);
         self.lost_claims.retain(|claim| {
             let lasted = now.saturating_duration_since(claim.since);
-            lasted < self.config.hold || has_no_reader && !claim.has_left && lasted < FOLLOWER_WAIT_MAX
+            lasted < self.config.hold || has_no_reader && !claim.has_left && lasted < ORPHAN_WAIT_MAX
         });
     }
 

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    Body, Description, DescriptionId, Duty, Heading, Permits, Query, Sender, SignedRecord, Subject, Swarm, Task,
+    Body, Description, DescriptionId, Duty, Permits, Query, Sender, SignedRecord, Subject, Swarm, Task, TransferName,
 };
 use futures::{StreamExt, stream};
 use tokio::time::{sleep, timeout};
@@ -86,7 +86,7 @@ impl Receiver {
         description.options.record = if record.standing().is_some() { record.bytes().to_vec() } else { Vec::new() };
 
         let heading =
-            Heading { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
+            TransferName { name: description.title.clone(), sender: Sender::of_peer(record.signer), is_dry_run: false };
         let subject = Subject::Transfer(heading);
         let job = if record.standing().is_some() {
             self.stop_waiting_download(&subject);
