@@ -57,7 +57,7 @@ pub(super) struct World {
     cut: BTreeSet<PeerId>,
     /// What waits for them; a link loses nothing while it lives.
     held: Vec<(PeerId, PeerId, Control)>,
-    /// Hosts whose census messages wait in a queue for this long.
+    /// Hosts whose census messages and echoes wait in a queue for this long.
     delays: BTreeMap<PeerId, Duration>,
     /// Parent, child, ticket, the track, whether the child knows that it is open.
     streams: BTreeMap<(PeerId, PeerId, u64), (TrackName, bool)>,
@@ -150,8 +150,11 @@ impl World {
     fn later(&mut self, what: Do) {
         self.sequence += 1;
         let delay = if let Do::Input(_, input) = &what
-            && let Input::Message { from, message: Control::Census { .. } | Control::Returns { .. } } = &**input
-        {
+            && let Input::Message { from, message } = &**input
+            && matches!(
+                message,
+                Control::Census { .. } | Control::Returns { .. } | Control::Echo { .. } | Control::Echoed { .. }
+            ) {
             self.delays.get(from).copied()
         } else {
             None
