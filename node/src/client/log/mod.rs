@@ -209,7 +209,7 @@ impl Log {
         let mut history = None;
         if let Some(Publication { epoch, began_ms }) = publication {
             let found = self.with_tail(|tail| tail.resume(Instant::now())).await?;
-            let age = Duration::from_millis(now_ms().saturating_sub(began_ms).try_into().unwrap_or(0));
+            let age = Duration::from_millis(now_ms().saturating_sub(began_ms));
             target += &resume_query(epoch, age, &[(found.first, found.count)]);
             history = Some(found);
         }

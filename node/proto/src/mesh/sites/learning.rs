@@ -55,7 +55,7 @@ impl Context<'_> {
 /// An action that the node carries out after a step.
 #[derive(Debug)]
 pub(super) enum Action {
-    Send(PeerId, Control),
+    Send(PeerId, Box<Control>),
     /// Tell the user of this new site.
     Learned(String),
     Dial(PeerId),
@@ -138,7 +138,7 @@ impl Sites {
         let idle = if cx.table.is_far(&cx.me, &from) { cx.idle_rtt_to_site_of(&from) } else { None };
         let [floor_us, idle_us] =
             [floor, idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
-        self.actions.push(Action::Send(from, Control::Echoed { round, floor_us, idle_us }));
+        self.actions.push(Action::Send(from, Box::new(Control::Echoed { round, floor_us, idle_us })));
         let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.may_join(now) {
             return;
@@ -196,7 +196,7 @@ impl Sites {
             _ => 0,
         };
         let Some((round, peers)) = survey.next_round(now, cx.rng) else { return self.end_survey(now, cx, &survey) };
-        self.actions.extend(peers.into_iter().map(|peer| Action::Send(peer, Control::Echo { round, hops })));
+        self.actions.extend(peers.into_iter().map(|peer| Action::Send(peer, Box::new(Control::Echo { round, hops }))));
         self.survey = Some((survey, reach));
     }
 

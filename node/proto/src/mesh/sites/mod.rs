@@ -208,7 +208,7 @@ impl Mesh {
         step(sites, &mut Context { me: *me, table: gossip.table(), links, trees, rng });
         for action in std::mem::take(&mut self.sites.actions) {
             match action {
-                Action::Send(to, message) => self.send(to, message),
+                Action::Send(to, message) => self.send(to, *message),
                 Action::Dial(peer) => self.dial_briefly(now, peer),
                 Action::Learned(site) => self.outputs.push_back(Output::Event(Event::SiteLearned(site))),
                 Action::Announce => {
