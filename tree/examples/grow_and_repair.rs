@@ -44,7 +44,7 @@ fn main() {
 
 /// An input for one of the two machines of a node.
 enum Arrival {
-    Gossip(gossip::Input),
+    Gossip(Box<gossip::Input>),
     Tree(Input),
 }
 
@@ -107,7 +107,7 @@ impl Node {
     fn handle(&mut self, now: Instant, arrival: Arrival) {
         let mut cx = Context { peers: self.gossip.table(), slots: &mut self.slots, links: &self.links };
         match arrival {
-            Arrival::Gossip(input) => self.gossip.handle_input(now, input),
+            Arrival::Gossip(input) => self.gossip.handle_input(now, *input),
             Arrival::Tree(input) => self.tree.handle_input(now, &mut cx, input),
         }
     }
@@ -130,7 +130,7 @@ impl Node {
         }
         while let Some(output) = self.gossip.poll_output() {
             if let gossip::Output::Send { to, message } = output {
-                queue.push_back((to, Arrival::Gossip(gossip::Input::Message { from: self.me, message })));
+                queue.push_back((to, Arrival::Gossip(Box::new(gossip::Input::Message { from: self.me, message }))));
             }
         }
     }
@@ -175,7 +175,7 @@ impl Mesh {
             for &peer in &peers {
                 if peer != node.me {
                     node.links.0.insert(peer);
-                    node.handle(now, Arrival::Gossip(gossip::Input::LinkUp { peer }));
+                    node.handle(now, Arrival::Gossip(Box::new(gossip::Input::LinkUp { peer })));
                 }
             }
         }
@@ -206,7 +206,7 @@ impl Mesh {
         self.nodes.remove(&peer);
         for node in self.nodes.values_mut() {
             node.links.0.remove(&peer);
-            node.handle(self.now, Arrival::Gossip(gossip::Input::LinkDown { peer, graceful: false }));
+            node.handle(self.now, Arrival::Gossip(Box::new(gossip::Input::LinkDown { peer, graceful: false })));
             node.handle(self.now, Arrival::Tree(Input::LinkDown { peer }));
         }
     }

@@ -27,7 +27,8 @@ fn random_row(rng: &mut fastrand::Rng, index: u8) -> SignedOp {
         volunteer: rng.bool(),
     };
     let here = tracks.clone().map(|track| (TrackKey::of(&track), true));
-    let more = rng.bool().then(|| TrackDigest::new(here.into_iter().take(rng.usize(..4)))).unwrap_or_default();
+    let more =
+        if rng.bool() { TrackDigest::new(here.into_iter().take(rng.usize(..4))) } else { TrackDigest::default() };
     let followed = tracks.into_iter().filter_map(|track| rng.bool().then(|| (track, entry(rng)))).collect();
     let row = Row {
         peer: peer(index),
