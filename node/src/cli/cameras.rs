@@ -6,12 +6,11 @@ use banyan_gossip::TrackName;
 use banyan_video::ingest::permanent::PermanentSource;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{
-    args::Secret,
-    exit::{Failure, Outcome},
-    source::Source,
+use super::args::Secret;
+use crate::{
+    Node,
+    client::{Failure, Outcome, source::Source},
 };
-use crate::Node;
 
 const HINT: &str = "write \"cam/door = rtsp://HOST/PATH\" or \"cam/yard = udp://0.0.0.0:5000\"";
 

@@ -26,17 +26,18 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::{
-        Client,
-        below::{Below, News},
-    },
-    exit::{Exit, Failure, Outcome},
     feed_problems::ProblemReporter,
     follow::{Follower, Stops},
-    output::{FileOptions, FileTarget, Layout, Output, Pool, StdoutTarget, Work, file_stem, no_thread},
-    position::{PositionFile, cannot_use},
+    output::{FileOptions, FileTarget, StdoutTarget, file_stem},
+    position::PositionFile,
     reconnect::Absence,
     subscribe::Subscribe,
+};
+use crate::client::{
+    Client, Exit, Failure, Outcome,
+    below::{Below, News},
+    cannot_use,
+    output::{Layout, Output, Pool, Work, no_thread},
 };
 
 /// Maximum number of tracks. The node needs room for those of its other users.

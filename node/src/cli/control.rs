@@ -9,13 +9,15 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     args::Show,
-    exit::Outcome,
     render::{short, style::Style, table::pairs},
     show::{client, print_view},
 };
-use crate::views::{
-    View,
-    control::{Capacity, CapacityRequest, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told},
+use crate::{
+    client::{Failure, Outcome},
+    views::{
+        View,
+        control::{Capacity, CapacityRequest, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told},
+    },
 };
 
 #[derive(Debug, Args)]
@@ -150,7 +152,7 @@ pub(crate) async fn join(args: JoinArgs) -> Outcome {
     if let Some((scheme, _)) = args.address.split_once("://") {
         let hint =
             "nodes connect on their own port: give HOST:22692, or an address from `banyan status` on that machine";
-        let mut failure = super::exit::Failure::usage(format!("{scheme}:// is not the address of a node"), hint);
+        let mut failure = Failure::usage(format!("{scheme}:// is not the address of a node"), hint);
         failure.view.code = "invalid_argument".to_owned();
         return Err(failure);
     }

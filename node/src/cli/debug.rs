@@ -13,16 +13,13 @@ use serde_json::{Value, json};
 
 use super::{
     args::{Format, NodeSelector, Show},
-    client::Client,
     doctor,
-    events::Events,
-    exit::{Failure, Outcome},
-    library::percent_encode,
     render::amount,
     show::{document, print},
 };
 use crate::{
     Since,
+    client::{Client, Failure, Outcome, events::Events, percent_encode},
     views::{Tracks, View, log::LogLines},
 };
 

@@ -4,12 +4,13 @@ use hyper::Method;
 
 use super::{
     args::Show,
-    exit::Outcome,
-    library::percent_encode,
     render::table::pairs,
     show::{client, print_view},
 };
-use crate::views::problems::ProblemList;
+use crate::{
+    client::{Outcome, percent_encode},
+    views::problems::ProblemList,
+};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -7,10 +7,8 @@ use std::{
 
 use tokio::time::sleep;
 
-use super::{
-    Invocation, execute,
-    exit::{Exit, Failure, Outcome},
-};
+use super::{Invocation, execute};
+use crate::client::{Exit, Failure, Outcome};
 
 /// The interval between attempts to open the page of a node that is starting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

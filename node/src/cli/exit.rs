@@ -1,4 +1,4 @@
-//! How a command ends: exit codes, and errors of one line with a hint.
+//! How a command fails: printing the error with its hint, and the exit codes and hints for a node that cannot start.
 
 use std::{
     io::{self, Write},
@@ -6,10 +6,14 @@ use std::{
 };
 
 use banyan_api::{http::HttpError, logs, socket::SocketError};
-use banyan_system::text::{is_unprintable, printable_json};
+use banyan_system::text::printable_json;
 
-pub(crate) use crate::client::{Exit, Failure, Outcome};
-use crate::{BuildError, JoinError, views::View};
+use super::render::one_line;
+use crate::{
+    BuildError, JoinError,
+    client::{Exit, Failure},
+    views::View,
+};
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -31,12 +35,6 @@ impl Failure {
         let _ = io::stderr().write_all(logs::error_text(&(text + "\n")).as_bytes());
         exit
     }
-}
-
-/// Converts untrusted text to one line without control characters.
-pub(crate) fn one_line(text: &str) -> String {
-    let words = text.split(char::is_whitespace).filter(|word| !word.is_empty());
-    words.collect::<Vec<_>>().join(" ").replace(is_unprintable, "?")
 }
 
 impl From<HttpError> for Failure {
@@ -182,10 +180,5 @@ mod tests {
         }
         assert_eq!(Failure::from(SocketError::Live("x".into())).exit as u8, 7);
         assert_eq!(Failure::from(SocketError::TooLong("x".into())).exit as u8, 2);
-    }
-
-    #[test]
-    fn messages_are_one_line() {
-        assert_eq!(one_line("a\n  b\tc \u{7}"), "a b c ?");
     }
 }

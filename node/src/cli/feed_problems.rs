@@ -9,11 +9,8 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use tokio::{sync::watch, time::sleep};
 
-use super::{
-    client::Client,
-    exit::{Exit, Failure, Outcome, one_line},
-    library::percent_encode,
-};
+use super::render::one_line;
+use crate::client::{Client, Exit, Failure, Outcome, percent_encode};
 
 /// The pause before a node is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -21,19 +21,24 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    client::{Client, Progress, Streamed, below::Below},
-    ending::nothing_came,
-    exit::{Exit, Failure, Outcome},
     feed_problems::ProblemReporter,
     notices::Notices,
-    output::{FileOptions, FileTarget, Output, ProgramTarget, Reopener, StdoutTarget},
+    output::{FileOptions, FileTarget, ProgramTarget, StdoutTarget},
     position::PositionFile,
     reconnect::Absence,
-    signals::Signals,
     subscribe::{Subscribe, from_name},
     waiting,
 };
-use crate::{Position, Start};
+use crate::{
+    Position, Start,
+    client::{
+        Client, Exit, Failure, Outcome, Progress, Streamed,
+        below::Below,
+        ending::nothing_came,
+        output::{Output, Reopener},
+        signals::Signals,
+    },
+};
 
 /// After a signal, the reader of the output has this long to take what is queued. The position file covers the rest.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,11 +5,10 @@ use hyper::Method;
 
 use super::{
     args::Show,
-    exit::Outcome,
     render::{short, style::Style, table::pairs},
     show::{client, print_view},
 };
-use crate::views::peers::PeerName;
+use crate::{client::Outcome, views::peers::PeerName};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

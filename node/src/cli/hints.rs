@@ -9,7 +9,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use http_body_util::BodyExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::client::Client;
+use crate::client::Client;
 
 const PUT: &str = "`banyan put TOPIC VALUE` writes a message; `banyan publish TRACK` streams standard input or a file";
 const LISTEN: &str = "`banyan listen FILTER` reads topics; `banyan subscribe TRACK` reads one track";

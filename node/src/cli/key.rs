@@ -15,7 +15,6 @@ use hyper::Method;
 
 use super::{
     args::Show,
-    exit::{Exit, Failure, Outcome},
     render::{
         self,
         style::{Paint, Style},
@@ -25,6 +24,7 @@ use super::{
 };
 use crate::{
     admission::{Fingerprint, InviteId, Keyring, MeshKey, Token},
+    client::{Exit, Failure, Outcome},
     views::{
         View,
         keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysView, OtherKey},

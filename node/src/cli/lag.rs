@@ -10,12 +10,11 @@ use banyan_proto::{Reminders, relay::Mode};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
-use super::{
-    client::Client,
-    exit::{Exit, Outcome, one_line},
-    render::{self, style::Style},
+use super::render::{self, one_line, style::Style};
+use crate::{
+    client::{Client, Exit, Outcome},
+    views::{Status, lag::Lag, why::Why},
 };
-use crate::views::{Status, lag::Lag, why::Why};
 
 /// How often `banyan publish` asks its node for the members that hold it up.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

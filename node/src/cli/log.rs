@@ -11,7 +11,7 @@ use banyan_system::text;
 use clap::ValueEnum;
 use tracing_subscriber::{EnvFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
-use super::exit::{Failure, Outcome};
+use crate::client::{Failure, Outcome};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {

@@ -60,11 +60,8 @@ use clap::{CommandFactory, FromArgMatches};
 use self::{
     command::{Cli, Command},
     config::Flags,
-    exit::{Exit, Failure, Outcome},
 };
-#[cfg(feature = "video")]
-use crate::client::cast;
-use crate::client::{self, ending, events, pipe, signals, source};
+use crate::client::{Exit, Failure, Outcome};
 
 /// Runs the program and returns its exit code.
 pub fn main() -> ExitCode {

@@ -6,8 +6,10 @@ use banyan_api::records::NoticeKind;
 use banyan_gossip::TrackName;
 use tokio::time::{Instant, sleep_until};
 
-use super::exit::{Exit, Failure, Outcome};
-use crate::views::problems::Severity;
+use crate::{
+    client::{Exit, Failure, Outcome},
+    views::problems::Severity,
+};
 
 /// The minimum time between two warnings of missing objects. A slow reader may skip at every read.
 const GAP_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,13 +12,11 @@ use clap::Args;
 use hyper::Method;
 use tokio::{process::Command, time::timeout};
 
-use super::{
-    args::NodeSelector,
-    client::Client,
-    exit::{Exit, Failure, Outcome},
-    show::print,
+use super::{args::NodeSelector, show::print};
+use crate::{
+    client::{Client, Exit, Failure, Outcome},
+    views::open::{OpenRequest, Opened},
 };
-use crate::views::open::{OpenRequest, Opened};
 
 /// How long to wait for the browser launcher to exit. If it runs longer, assume success: it may be the browser itself.
 const FAILS_WITHIN: Duration = Duration::from_secs(3);

@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::{
-    exit::{Failure, Outcome},
+use crate::client::{
+    Failure, Outcome,
     source::{Film, Source},
 };
 

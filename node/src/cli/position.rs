@@ -10,12 +10,11 @@ use banyan_gossip::TrackName;
 use banyan_runtime::logfile::{keep_damaged, parse_plain_position};
 use banyan_system::platform::files::{identity, private};
 
-use super::{
-    exit::{Exit, Failure, Outcome},
-    feed_problems::ProblemReporter,
+use super::feed_problems::ProblemReporter;
+use crate::{
+    Position,
+    client::{Exit, Failure, Outcome, cannot_use},
 };
-use crate::Position;
-pub(super) use crate::client::cannot_use;
 
 /// A longer file is not a position file.
 const BYTES_MAX: u64 = 1024;

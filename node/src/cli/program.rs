@@ -9,10 +9,12 @@ use clap_mangen::Man;
 
 use super::{
     args::Format,
-    exit::{Failure, Outcome},
     show::{document, items, print},
 };
-use crate::views::{View, control::Version};
+use crate::{
+    client::{Failure, Outcome},
+    views::{View, control::Version},
+};
 
 /// Version of the local HTTP API: the `v1` of its paths and schemas.
 const API_VERSION: u16 = 1;

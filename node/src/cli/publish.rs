@@ -15,20 +15,21 @@ use clap::Args;
 
 use super::{
     args::NodeSelector,
-    client::{
-        Client,
-        reconnect::{News, Tell},
-        runs::{Plan, mode_name, run_until_ended},
-    },
-    exit::{Failure, Outcome},
     play::Play,
     receivers::Receivers,
     reconnect::{Absence, Standby},
-    render,
-    source::Source,
-    tail, uplink,
+    render, tail, uplink,
 };
-use crate::{Keep, views::Published};
+use crate::{
+    Keep,
+    client::{
+        Client, Failure, Outcome,
+        reconnect::{News, Tell},
+        runs::{Plan, mode_name, run_until_ended},
+        source::Source,
+    },
+    views::Published,
+};
 
 #[derive(Debug, Args)]
 #[command(after_help = PUBLISH_EXAMPLES)]

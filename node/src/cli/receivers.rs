@@ -8,16 +8,14 @@ use banyan_proto::mesh::RECEIVERS_MAX;
 use clap::Args;
 use tokio::time::Instant;
 
-use super::{
-    client::Client,
-    exit::{Exit, Failure, Outcome, one_line},
-    library::percent_encode,
-    render::{style::Style, table::table},
-};
-use crate::views::{
-    Published,
-    checkup::Waited,
-    delivery::{Receiver, ReceiverState},
+use super::render::{one_line, style::Style, table::table};
+use crate::{
+    client::{Client, Exit, Failure, Outcome, percent_encode},
+    views::{
+        Published,
+        checkup::Waited,
+        delivery::{Receiver, ReceiverState},
+    },
 };
 
 /// The interval between polls of the number of receivers.

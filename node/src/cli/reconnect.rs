@@ -1,6 +1,7 @@
 //! The messages that a command prints while it waits for its node, or for its track.
 
-use super::exit::{Failure, one_line};
+use super::render::one_line;
+use crate::client::Failure;
 
 /// Tells the user, once each, that the node is away and that it is back.
 #[derive(Debug, Default)]

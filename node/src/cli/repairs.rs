@@ -1,12 +1,11 @@
 //! `banyan repairs`: lists how this node replaced lost parents.
 
 use super::{
-    exit::Outcome,
     render,
     show::items,
     watch::{Read, read_part},
 };
-use crate::views::repairs::Repairs;
+use crate::{client::Outcome, views::repairs::Repairs};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

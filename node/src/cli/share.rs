@@ -3,7 +3,8 @@
 use banyan_gossip::TrackName;
 use clap::Args;
 
-use super::{args::NodeSelector, exit::Outcome, open::open_page};
+use super::{args::NodeSelector, open::open_page};
+use crate::client::Outcome;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

@@ -10,14 +10,13 @@ use serde::Serialize;
 
 use super::{
     args::{Format, NodeSelector, Show},
-    client::Client,
-    exit::{Exit, Failure, Outcome},
     render::{self, Labels, clock::Clock, graph, style::Style, why::Context},
     uplink,
     watch::{Read, read, read_with},
 };
 use crate::{
     Since,
+    client::{Client, Exit, Failure, Outcome, events},
     views::{Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, lag::Lag, sites::Sites},
 };
 
@@ -169,8 +168,7 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
 
 pub(crate) async fn events(args: Events) -> Outcome {
     let client = client(&args.show)?;
-    let mut events =
-        super::events::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
+    let mut events = events::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
     let style = Style::of_stdout();
     let mut text = if args.show.format == Format::Table { Some(context(&client).await?) } else { None };
     while let Some(event) = events.next().await? {

@@ -14,18 +14,17 @@ use http_body_util::BodyExt;
 use tokio::{sync::oneshot, task::yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    args::NodeSelector,
-    client::{Client, Progress},
-    collect,
-    ending::{late_start, subscription_outcome},
-    exit::{Failure, Outcome},
-    follow,
-    notices::Notices,
-    output::{Layout, Output, StdoutTarget},
-    waiting,
+use super::{args::NodeSelector, collect, follow, notices::Notices, output::StdoutTarget, waiting};
+#[cfg(feature = "video")]
+use crate::client::cast;
+use crate::{
+    Start,
+    client::{
+        Client, Failure, Outcome, Progress,
+        ending::{late_start, subscription_outcome},
+        output::{Layout, Output},
+    },
 };
-use crate::Start;
 
 #[derive(Debug, Args)]
 #[command(after_help = SUBSCRIBE_EXAMPLES)]
@@ -35,8 +34,8 @@ pub(crate) struct Subscribe {
     /// Send the track as MPEG-TS to this unicast or multicast address instead of standard output: udp://IP:PORT; add
     /// ?ttl=N to set the TTL [default: 1]
     #[cfg(feature = "video")]
-    #[arg(value_name = "TO", conflicts_with_all = ["from", "framing", "follow", "position", "output", "name", "program"], value_parser = super::cast::Target::new)]
-    pub(crate) to: Option<super::cast::Target>,
+    #[arg(value_name = "TO", conflicts_with_all = ["from", "framing", "follow", "position", "output", "name", "program"], value_parser = cast::Target::new)]
+    pub(crate) to: Option<cast::Target>,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
     /// Where to start: latest (the next object; for video, the newest key frame), newest (the most recent object),
@@ -152,7 +151,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         };
         let client = Client::new(args.at.path())?;
         let hint = waiting::print_hint(client.clone(), track.to_string());
-        return super::cast::cast(&client, track, args.timeout, target, hint).await;
+        return cast::cast(&client, track, args.timeout, target, hint).await;
     }
     // There is no way to know how much of a pipe its reader has processed.
     if args.position.is_some() && args.output.is_none() && args.program.is_empty() && console::is_output_piped() {

@@ -16,18 +16,19 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    client::Client,
-    exit::{Exit, Failure, Outcome, one_line},
     feed_problems::ProblemReporter,
     output::file_stem,
-    position::cannot_use,
     publish::Publish,
     reconnect::{Absence, Standby},
-    signals::Signals,
+    render::one_line,
 };
 use crate::{
     Keep,
-    client::log::{self, News, POLL_INTERVAL, Plan, SharedTail, Tell},
+    client::{
+        Client, Exit, Failure, Outcome, cannot_use,
+        log::{self, News, POLL_INTERVAL, Plan, SharedTail, Tell},
+        signals::Signals,
+    },
 };
 
 /// Publishes the log at `path` until a signal comes. `target` is the request's path with its query.

@@ -6,16 +6,13 @@ use banyan_gossip::{TrackName, sort};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    client::Client,
-    events::Events,
-    exit::{Outcome, one_line},
-    library::percent_encode,
     reconnect::Absence,
-    render::{bit_rate, events::sentence, sites::narrow, style::Style, table::table},
+    render::{bit_rate, events::sentence, one_line, sites::narrow, style::Style, table::table},
     show::{labels, sites},
 };
 use crate::{
     Since,
+    client::{Client, Outcome, events::Events, percent_encode},
     views::{Event, TrackHere, Tracks, TreeNode, TreeView},
 };
 

@@ -4,10 +4,8 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::{
-    exit::{Exit, Failure, one_line},
-    hints, show,
-};
+use super::{hints, render::one_line, show};
+use crate::client::{Exit, Failure};
 
 /// Whether the unparsed arguments ask for JSON, so that errors are printed as JSON too.
 pub(super) fn wants_json(words: &[OsString]) -> bool {

@@ -8,13 +8,11 @@ use banyan_api::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{
-    args::NodeSelector,
-    client::Client,
-    exit::{Exit, Failure, Outcome},
-    library::percent_encode,
+use super::args::NodeSelector;
+use crate::{
+    client::{Client, Exit, Failure, Outcome, percent_encode},
+    views::checkup::Waited,
 };
-use crate::views::checkup::Waited;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

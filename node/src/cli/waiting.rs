@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use banyan_gossip::sort;
 
-use super::client::Client;
-use crate::views::Track;
+use crate::{client::Client, views::Track};
 
 /// How long to wait for the first data before printing the hint.
 const HINT_DELAY: Duration = Duration::from_secs(1);

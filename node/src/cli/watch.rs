@@ -14,12 +14,13 @@ use tokio::time::sleep;
 
 use super::{
     args::{Format, Show},
-    client::Client,
-    exit::Outcome,
     render::style::Style,
     show::{client, document, print},
 };
-use crate::views::View;
+use crate::{
+    client::{Client, Outcome},
+    views::View,
+};
 
 /// The refresh interval.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -1,15 +1,14 @@
 //! `banyan why`: explains the state of a peer, or this node's position in a track's tree.
 
 use super::{
-    client::Client,
-    exit::Outcome,
-    lag,
-    library::percent_encode,
-    render,
+    lag, render,
     show::{context, items, sites},
     watch::{Read, read_with},
 };
-use crate::views::{View, why::Why};
+use crate::{
+    client::{Client, Outcome, percent_encode},
+    views::{View, why::Why},
+};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

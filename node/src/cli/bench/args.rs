@@ -9,9 +9,9 @@ use banyan_system::text;
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 
 use super::feed::STAMP_BYTES;
-use crate::cli::{
-    args::NodeSelector,
-    exit::{Failure, Outcome},
+use crate::{
+    cli::args::NodeSelector,
+    client::{Failure, Outcome},
 };
 
 /// Maximum number of nodes, limited because one process holds all their sockets.

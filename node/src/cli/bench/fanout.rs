@@ -24,10 +24,7 @@ use super::{
 };
 use crate::{
     Item, Node, NodeError, PublishOptions, Publisher, Start, SubscribeOptions, Subscriber,
-    cli::{
-        exit::{Exit, Failure, Outcome},
-        signals::Signals,
-    },
+    client::{Exit, Failure, Outcome, signals::Signals},
     views::reports::{BenchResults, Fanout},
 };
 

@@ -14,11 +14,13 @@ mod tally;
 
 use self::args::ReportFormat;
 use super::{
-    exit::{Exit, Failure, Outcome},
     render::style::Style,
     show::{document, print},
 };
-use crate::views::reports::{BenchReport, BenchResults};
+use crate::{
+    client::{Exit, Failure, Outcome},
+    views::reports::{BenchReport, BenchResults},
+};
 
 pub(crate) use args::Bench;
 

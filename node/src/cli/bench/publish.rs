@@ -15,12 +15,7 @@ use super::{
     show,
 };
 use crate::{
-    cli::{
-        client::Client,
-        exit::{Exit, Failure, Outcome},
-        signals::Signals,
-    },
-    client::runs::mode_name,
+    client::{Client, Exit, Failure, Outcome, runs::mode_name, signals::Signals},
     views::reports::{BenchResults, Publish},
 };
 

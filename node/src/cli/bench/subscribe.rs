@@ -10,12 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{args, check_delivery, feed::Clock, report::delivery_of, show, tally::Tally};
 use crate::{
-    cli::{
-        client::{Client, Streamed},
-        ending,
-        exit::{Exit, Failure, Outcome},
-        signals::Signals,
-    },
+    client::{Client, Exit, Failure, Outcome, Streamed, ending, signals::Signals},
     views::reports::{BenchResults, Subscribe},
 };
 

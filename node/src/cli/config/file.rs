@@ -18,7 +18,10 @@ use toml::{
 };
 
 use super::settings::{Kind, Layer, SECRETS, Setting, settings};
-use crate::cli::exit::{Exit, Failure, Outcome, one_line};
+use crate::{
+    cli::render::one_line,
+    client::{Exit, Failure, Outcome},
+};
 
 /// Largest configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;

@@ -18,13 +18,15 @@ use clap::{Args, Subcommand};
 
 use super::{
     args::{Format, NodeSelector},
-    exit::{Exit, Failure, Outcome},
     render::{style::Style, table::table},
     run::settings::check as check_run,
     show::{document, items, print},
     watch::{Read, read},
 };
-use crate::views::control::{Config, Setting};
+use crate::{
+    client::{Exit, Failure, Outcome},
+    views::control::{Config, Setting},
+};
 
 pub(crate) use settings::{Flags, Loaded, SECRETS, flags, lenient, load};
 

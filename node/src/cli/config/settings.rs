@@ -15,11 +15,8 @@ use clap::{
 };
 
 use crate::{
-    cli::{
-        exit::{Failure, Outcome},
-        run::Run,
-        usage,
-    },
+    cli::{run::Run, usage},
+    client::{Failure, Outcome},
     views::control::{self, Config},
 };
 

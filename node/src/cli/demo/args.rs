@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use banyan_system::text;
 use clap::ValueEnum;
 
-use crate::cli::exit::{Failure, Outcome};
+use crate::client::{Failure, Outcome};
 
 /// Maximum number of nodes, limited because each is a process with its own sockets and threads.
 const NODES_MAX: i64 = 64;

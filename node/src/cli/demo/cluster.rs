@@ -20,11 +20,8 @@ use tokio::{
 use super::args::{Args, Blow};
 use crate::{
     admission::MeshKey,
-    cli::{
-        client::Client,
-        exit::{Exit, Failure, Outcome, one_line},
-        key,
-    },
+    cli::{key, render::one_line},
+    client::{Client, Exit, Failure, Outcome},
     views::Status,
 };
 

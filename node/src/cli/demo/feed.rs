@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::args::Args;
-use crate::cli::exit::{Failure, Outcome};
+use crate::client::{Failure, Outcome};
 
 /// Counters of the data sent so far.
 #[derive(Debug, Clone, Default)]

@@ -14,11 +14,8 @@ mod victim;
 mod watch;
 
 use self::{args::ReportFormat, cluster::Cluster, narrator::Narrator, show::Show};
-use super::{
-    exit::{Exit, Failure, Outcome},
-    show::{document, print},
-    signals::Signals,
-};
+use super::show::{document, print};
+use crate::client::{Exit, Failure, Outcome, signals::Signals};
 
 pub(crate) use args::Args;
 

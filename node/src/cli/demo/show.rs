@@ -19,11 +19,8 @@ use super::{
     watch::{Sampler, Watch},
 };
 use crate::{
-    cli::{
-        client::Publication,
-        exit::{Exit, Failure, Outcome},
-        render::{self, milliseconds, style::Paint},
-    },
+    cli::render::{self, milliseconds, style::Paint},
+    client::{Exit, Failure, Outcome, Publication},
     views::{Event, EventView, Tracks, TreeView, reports::DemoReport},
 };
 

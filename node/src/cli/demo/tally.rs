@@ -11,10 +11,7 @@ use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cli::{
-    client::{Client, Streamed},
-    exit::Outcome,
-};
+use crate::client::{Client, Outcome, Streamed};
 
 /// The objects that a node delivered, counted by their ids.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use tokio::{sync::mpsc, time::interval};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    cli::{client::Client, events::Events, exit::Outcome},
+    client::{Client, Outcome, events::Events},
     views::{EventView, TreeView},
 };
 

@@ -7,11 +7,13 @@ use banyan_system::text::is_unprintable;
 
 use super::{
     args::{Format, Show},
-    exit::{Exit, Failure, Outcome},
     render::style::{Paint, Style},
     show::{client, document, items, print},
 };
-use crate::views::checkup::{Checkup, Finding, Level};
+use crate::{
+    client::{Exit, Failure, Outcome},
+    views::checkup::{Checkup, Finding, Level},
+};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -11,7 +11,7 @@ use banyan_library::{Excludes, TooManyRules, raw_names::escape};
 use banyan_system::text::to_utf8;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::client::{Exit, Failure, Outcome};
 
 /// Size limit of a list.
 const LIST_BYTES_MAX: u64 = 4 * 1024 * 1024;

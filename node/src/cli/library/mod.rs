@@ -13,17 +13,17 @@ use banyan_library::Sender;
 use hyper::Method;
 
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Remove, Root, Start};
-pub(super) use super::client::percent_encode;
 use super::{
-    client::Client,
-    exit::{Failure, Outcome},
     render::library as render,
     show::{client, items, print_view},
     watch::{read, read_part},
 };
-use crate::views::{
-    View,
-    library::{ExplainView, JobView, JobsView, LibraryView, PackageView, RootRequest, StartRequest, TitleView},
+use crate::{
+    client::{Client, Failure, Outcome, percent_encode},
+    views::{
+        View,
+        library::{ExplainView, JobView, JobsView, LibraryView, PackageView, RootRequest, StartRequest, TitleView},
+    },
 };
 
 pub(crate) use args::Library;

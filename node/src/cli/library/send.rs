@@ -31,12 +31,10 @@ use super::{
 use crate::{
     cli::{
         args::{Format, Show},
-        client::{Client, dialogue},
-        exit::{Exit, Failure, Outcome, one_line},
-        render::library::deliveries,
+        render::{library::deliveries, one_line},
         show::{client, print, print_view},
-        signals::Signals,
     },
+    client::{Client, Exit, Failure, Outcome, dialogue, signals::Signals},
     views::{
         library::{JobView, JobsView},
         sending::VerdictView,

@@ -5,7 +5,10 @@ use std::path::Path;
 use banyan_api::send::targets::{Refusal, Targets, parts};
 
 use super::lists::Lists;
-use crate::cli::exit::{Failure, Outcome, one_line};
+use crate::{
+    cli::render::one_line,
+    client::{Failure, Outcome},
+};
 
 /// The choices in `words`, sorted. A word `@FILE` stands for the content of that file. Blocks.
 pub(super) fn read(words: &[String], lists: &mut Lists) -> Outcome<Vec<String>> {

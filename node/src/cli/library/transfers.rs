@@ -6,15 +6,14 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use tokio::time::sleep;
 
-use super::percent_encode;
 use crate::{
     cli::{
         args::Show,
-        exit::{Exit, Failure, Outcome},
         render::library::transfers as render,
         show::{client, items, print_view},
         watch::{Read, read},
     },
+    client::{Exit, Failure, Outcome, percent_encode},
     views::{
         View,
         transfers::{TransferView, TransfersView, WithdrawRequest},

@@ -14,12 +14,10 @@ use super::bar::Bar;
 use crate::{
     cli::{
         args::Format,
-        client::Client,
-        exit::{Exit, Failure, Outcome},
         render::library::{outcome, progress, task},
         show::{document, items, print},
-        signals::Signals,
     },
+    client::{Client, Exit, Failure, Outcome, signals::Signals},
     views::{View, library::JobView},
 };
 

@@ -12,12 +12,13 @@ use super::{
 use crate::{
     cli::{
         args::Format,
-        client::Client,
-        exit::Outcome,
-        render::library::{outcome, progress, task},
+        render::{
+            library::{outcome, progress, task},
+            one_line,
+        },
         show::{items, print},
-        signals::Signals,
     },
+    client::{Client, Outcome, signals::Signals},
     views::{
         View,
         library::{JobView, JobsView},
@@ -117,7 +118,7 @@ impl Screen {
 
     fn line(&self, job: &JobView, text: &str) -> Outcome {
         let line = match self.format {
-            Format::Table => crate::cli::exit::one_line(&format!("job {}: {}: {text}", job.id, task(job))) + "\n",
+            Format::Table => one_line(&format!("job {}: {}: {text}", job.id, task(job))) + "\n",
             Format::Json | Format::Jsonl => items(JobView::SCHEMA, std::slice::from_ref(job)),
         };
         self.bars.suspend(|| print(&line))

@@ -9,14 +9,16 @@ use banyan_gossip::TrackName;
 use banyan_proto::history::Digest;
 use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile, Overlap};
 
-use super::{Batch, Reports, Target, Writes};
 use crate::{
     Position, Start,
     cli::{
-        exit::{Failure, Outcome},
         feed_problems::ProblemReporter,
-        position::{after_damage, cannot_use, in_use},
+        position::{after_damage, in_use},
         subscribe::Subscribe,
+    },
+    client::{
+        Failure, Outcome, cannot_use,
+        output::{Batch, Reports, Target, Writes},
     },
 };
 

@@ -9,5 +9,3 @@ pub(super) use self::{
     program::ProgramTarget,
     stdout::StdoutTarget,
 };
-use crate::client::output::{Batch, Reached, Reports, Target, Writes};
-pub(super) use crate::client::output::{Layout, Output, Pool, Reopener, Work, no_thread};

@@ -12,10 +12,12 @@ use std::{
 
 use banyan_system::lock;
 
-use super::{Batch, Reached, Reports, Target, Writes};
-use crate::cli::{
-    exit::{Exit, Failure, Outcome},
-    position::PositionFile,
+use crate::{
+    cli::position::PositionFile,
+    client::{
+        Exit, Failure, Outcome,
+        output::{Batch, Reached, Reports, Target, Writes},
+    },
 };
 
 /// No more objects are sent to a program while this many are unacknowledged.

@@ -7,10 +7,12 @@ use std::{
 
 use banyan_system::{lock, platform::console};
 
-use super::{Batch, Reports, Target, Writes};
-use crate::cli::{
-    exit::{Failure, Outcome},
-    position::PositionFile,
+use crate::{
+    cli::position::PositionFile,
+    client::{
+        Failure, Outcome,
+        output::{Batch, Reports, Target, Writes},
+    },
 };
 
 /// Held during a write, so that the lines of two tracks do not mix.

@@ -9,11 +9,11 @@ use clap::{Args, ValueEnum};
 use crate::{
     cli::{
         args::Format,
-        exit::Outcome,
         render::{self, style::Style},
         show::items,
         watch::{Read, read_part},
     },
+    client::Outcome,
     views::{Peer, Peers},
 };
 

@@ -9,13 +9,14 @@ use tokio::time::sleep;
 
 use super::{
     args::{Format, Show},
-    exit::Outcome,
-    library::percent_encode,
     render::{self, style::Style},
     show::{client, context, items, print},
     watch::{Read, read_part, read_with},
 };
-use crate::views::{self, View, checkup, why::PeerDetail};
+use crate::{
+    client::{Outcome, percent_encode},
+    views::{self, View, checkup, why::PeerDetail},
+};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]

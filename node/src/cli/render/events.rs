@@ -1,10 +1,7 @@
 //! Renders events as sentences.
 
-use super::{Labels, bit_rate, clock::Clock, milliseconds, short};
-use crate::{
-    cli::exit::one_line,
-    views::{Event, EventView},
-};
+use super::{Labels, bit_rate, clock::Clock, milliseconds, one_line, short};
+use crate::views::{Event, EventView};
 
 /// An event on one line, after its time of day. Peers are named by their `labels`.
 pub(crate) fn event(view: &EventView, labels: &Labels, clock: &Clock) -> String {

@@ -19,6 +19,12 @@ pub(crate) mod why;
 use std::collections::BTreeMap;
 
 pub(crate) use banyan_system::text::bit_rate;
+use banyan_system::text::is_unprintable;
+
+/// Converts untrusted text to one line without control characters.
+pub(crate) fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ").replace(is_unprintable, "?")
+}
 
 /// The part of a peer id that tells peers apart: its last eight characters.
 pub(crate) fn short(peer_id: &str) -> &str {
@@ -155,5 +161,10 @@ mod tests {
         assert_eq!(short("abc"), "abc");
         assert_eq!(short(""), "");
         assert_eq!(short("ééééééééé"), "éééééééé");
+    }
+
+    #[test]
+    fn messages_are_one_line() {
+        assert_eq!(one_line("a\n  b\tc \u{7}"), "a b c ?");
     }
 }

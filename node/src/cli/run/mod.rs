@@ -38,11 +38,12 @@ use self::{
 use super::{
     cameras,
     config::{self, Flags, Loaded},
-    exit::{Exit, Failure, Outcome},
     key, log,
-    signals::Signals,
 };
-use crate::{admission::Token, client::Client};
+use crate::{
+    admission::Token,
+    client::{Client, Exit, Failure, Outcome, signals::Signals},
+};
 
 /// Runs a node until a signal or a request to leave arrives. A second signal ends the program at once.
 pub(crate) async fn run(flags: Flags) -> Outcome {

@@ -9,7 +9,7 @@ use banyan_api::{
 use banyan_system::platform::{local, users};
 
 use super::Run;
-use crate::cli::exit::{Failure, Outcome};
+use crate::client::{Failure, Outcome};
 
 /// Opens the node's socket.
 pub(super) fn bind_socket(args: &Run) -> Outcome<Socket> {

@@ -12,11 +12,8 @@ use super::args::{Relay, Run};
 use crate::{
     Builder, Node,
     admission::Keyring,
-    cli::{
-        args::Secret,
-        cameras,
-        exit::{Failure, Outcome},
-    },
+    cli::{args::Secret, cameras},
+    client::{Failure, Outcome},
 };
 
 /// Validates the settings as far as possible without starting a node.

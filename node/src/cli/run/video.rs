@@ -23,10 +23,8 @@ use super::{
 };
 use crate::{
     Node,
-    cli::{
-        args::{Secret, path, secret},
-        exit::{Exit, Failure, Outcome},
-    },
+    cli::args::{Secret, path, secret},
+    client::{Exit, Failure, Outcome},
 };
 
 /// The default length of a recording: longer than a double lesson or a lecture, so that each is one file.

@@ -21,17 +21,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    args::NodeSelector,
-    client::Client,
-    events::Events,
-    exit::{Exit, Failure, Outcome},
-    lag::lag,
-    render::style::Style,
-    show::sites,
-    signals::Signals,
+use super::{args::NodeSelector, lag::lag, render::style::Style, show::sites};
+use crate::{
+    client::{Client, Exit, Failure, Outcome, events::Events, signals::Signals},
+    views::lag::Lag,
 };
-use crate::views::lag::Lag;
 use app::{App, Flow, Input, Snapshot};
 
 /// The interval between snapshots of the node.

@@ -10,15 +10,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Lines, bytes_of, escaped, warn};
+use super::{bytes_of, escaped, warn};
 use crate::{
-    cli::{
-        args::NodeSelector,
-        client::Client,
-        exit::{Exit, Failure, Outcome},
-        library::percent_encode,
-        signals::Signals,
-    },
+    cli::args::NodeSelector,
+    client::{Client, Exit, Failure, Lines, Outcome, percent_encode, signals::Signals},
     views::topics::{QuestionView, Replied},
 };
 

@@ -5,15 +5,13 @@ use std::{ffi::OsString, time::Duration};
 use banyan_api::query::parse_timeout;
 use banyan_topics::Topic;
 
-use super::{Lines, bytes_of, escaped, finish, name, payload};
+use super::{bytes_of, escaped, finish, name, payload};
 use crate::{
     cli::{
         args::{Format, Show},
-        exit::{Exit, Failure, Outcome},
-        library::percent_encode,
-        pipe::Stdout,
         show::{client, items},
     },
+    client::{Exit, Failure, Lines, Outcome, percent_encode, pipe::Stdout},
     views::{View, topics::AnswerView},
 };
 

@@ -6,12 +6,11 @@ use hyper::Method;
 
 use crate::{
     cli::{
-        exit::Outcome,
-        library::percent_encode,
         render::table::table,
         show::{client, items},
         watch::{Read, read},
     },
+    client::{Outcome, percent_encode},
     views::View,
 };
 

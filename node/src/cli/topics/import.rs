@@ -12,11 +12,11 @@ use banyan_system::spawn_blocking;
 
 use super::warn;
 use crate::{
-    cli::{
-        exit::{Exit, Failure, Outcome},
-        show::print,
+    cli::show::print,
+    client::{
+        Exit, Failure, Outcome,
+        retained::{self, database},
     },
-    client::retained::{self, database},
 };
 
 /// Largest database, in bytes. It is read into memory.

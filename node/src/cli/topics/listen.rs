@@ -6,17 +6,13 @@ use banyan_api::query::parse_timeout;
 use banyan_topics::Filter;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Lines, bytes_of, escaped, finish, name, warn};
+use super::{bytes_of, escaped, finish, name, warn};
 use crate::{
     cli::{
         args::{Format, Show},
-        client::Client,
-        exit::{Exit, Failure, Outcome},
-        library::percent_encode,
-        pipe::Stdout,
         show::{client, items},
-        signals::Signals,
     },
+    client::{Client, Exit, Failure, Lines, Outcome, percent_encode, pipe::Stdout, signals::Signals},
     views::{View, peers::PeerName, topics::Heard},
 };
 

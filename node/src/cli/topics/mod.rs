@@ -19,17 +19,17 @@ use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
 
 use super::{
-    client::Lines,
-    exit::{Failure, Outcome},
-    pipe,
     render::{self, amount, table::pairs},
     show::items,
     watch::{Read, read},
 };
-use crate::views::{
-    View,
-    peers::PeerName,
-    topics::{Payload, TopicsView},
+use crate::{
+    client::{Failure, Outcome, pipe},
+    views::{
+        View,
+        peers::PeerName,
+        topics::{Payload, TopicsView},
+    },
 };
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:

@@ -14,12 +14,9 @@ use super::{name, payload, too_large, unreadable};
 use crate::{
     cli::{
         args::Show,
-        client::Client,
-        exit::{Failure, Outcome},
-        library::percent_encode,
-        pipe,
         show::{client, print_view},
     },
+    client::{Client, Failure, Outcome, percent_encode, pipe},
     views::topics::Written,
 };
 

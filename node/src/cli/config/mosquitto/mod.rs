@@ -20,9 +20,9 @@ use super::{
     check_run, file,
     settings::{self, Flags, Layer},
 };
-use crate::cli::{
-    exit::{Exit, Failure, Outcome},
-    show::print,
+use crate::{
+    cli::show::print,
+    client::{Exit, Failure, Outcome},
 };
 
 #[derive(Debug, Args)]

@@ -8,14 +8,13 @@ use banyan_gossip::sort;
 use banyan_library::Subject;
 
 use super::{
-    amount, seconds, short,
+    amount, one_line, seconds, short,
     style::{Paint, Style},
     table::{pairs, table},
 };
-use crate::{
-    cli::exit::one_line,
-    views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
-    views::sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
+use crate::views::{
+    library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
+    sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 
 /// Number of digits of a package id shown in tables.

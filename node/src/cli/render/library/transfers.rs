@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use banyan_system::text::some_of;
 
 use crate::{
-    cli::{
-        exit::one_line,
-        render::{amount, short, style::Style, table::table},
-    },
+    cli::render::{amount, one_line, short, style::Style, table::table},
     views::transfers::{HolderView, TransferView, TransfersView},
 };
 
