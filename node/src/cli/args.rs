@@ -10,6 +10,8 @@ use clap::{
     builder::{OsStringValueParser, TypedValueParser},
 };
 
+use crate::client::{Client, Outcome};
+
 /// Which node to talk to.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NodeSelector {
@@ -27,12 +29,12 @@ impl NodeSelector {
         self.socket.clone().unwrap_or_else(|| socket::default_path(&self.mesh))
     }
 
-    /// The socket to connect to. Without `--socket`, uses the system service's socket if the user's own does not exist.
-    pub(crate) fn path(&self) -> PathBuf {
+    /// A client of the node. Without `--socket`, uses the system service's socket if the user's own does not exist.
+    pub(crate) fn client(&self) -> Outcome<Client> {
         let own = self.own_path();
         match folders::service_socket(&self.mesh) {
-            Some(service) if self.socket.is_none() && !own.exists() && service.exists() => service,
-            _ => own,
+            Some(service) if self.socket.is_none() && !own.exists() && service.exists() => Client::new(service),
+            _ => Client::new(own),
         }
     }
 }

@@ -21,10 +21,8 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
         let (track, source) = text.split_once('=').ok_or_else(|| Failure::usage("a source has no track name", HINT))?;
         let track = TrackName::new(track.trim())
             .map_err(|_| Failure::usage("a source has no valid track name before the =", HINT))?;
-        let source = Source::new(Some(&source.trim().into()), &[]).map_err(|mut failure| {
-            failure.view.message = format!("the source of {track}: {}", failure.view.message);
-            failure
-        })?;
+        let source = Source::new(Some(&source.trim().into()), &[])
+            .map_err(|failure| failure.context(&format!("the source of {track}")))?;
         let feed = match source {
             Source::Rtsp(address) => PermanentSource::camera(track.clone(), address),
             Source::Udp(address) => PermanentSource::udp(track.clone(), address),

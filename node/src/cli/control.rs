@@ -10,7 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     args::Show,
     render::{short, style::Style, table::pairs},
-    show::{client, print_view},
+    show::print_view,
 };
 use crate::{
     client::{Failure, Outcome},
@@ -118,13 +118,13 @@ enum LogAction {
 
 pub(crate) async fn leave(args: LeaveArgs) -> Outcome {
     // The node's services stop first, and its handover alone can take most of the usual timeout.
-    let left: Left = client(&args.show)?.post("/v1/leave", Bytes::new(), Duration::from_secs(30)).await?;
+    let left: Left = args.show.at.client()?.post("/v1/leave", Bytes::new(), Duration::from_secs(30)).await?;
     print_view(args.show.format, left, |_, left| format!("{} has left the mesh\n", short(&left.peer_id)))
 }
 
 pub(crate) async fn capacity(args: CapacityArgs) -> Outcome {
     let request = CapacityRequest { capacity: args.slots };
-    send(&args.show, Method::PUT, "/v1/capacity", Some(&request), |capacity: &Capacity| {
+    send(&args.show, Method::PUT, "/v1/capacity", &request, |capacity: &Capacity| {
         format!("{} slots used", super::render::slots(capacity.slots_free, capacity.capacity))
     })
     .await
@@ -135,7 +135,7 @@ pub(crate) async fn tags(args: TagsArgs) -> Outcome {
         TagsAction::Set { tags, show } => (TagsRequest { set: tags.into_iter().collect(), unset: Vec::new() }, show),
         TagsAction::Unset { keys, show } => (TagsRequest { set: BTreeMap::new(), unset: keys }, show),
     };
-    send(&show, Method::POST, "/v1/tags", Some(&request), |tags: &Tags| {
+    send(&show, Method::POST, "/v1/tags", &request, |tags: &Tags| {
         let tags: Vec<_> = tags.tags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
         if tags.is_empty() { "no tags".to_owned() } else { pairs(Style::of_stdout(), &tags).trim_end().to_owned() }
     })
@@ -145,7 +145,7 @@ pub(crate) async fn tags(args: TagsArgs) -> Outcome {
 pub(crate) async fn event(args: EventArgs) -> Outcome {
     let EventAction::Send { name, payload, show } = args.action;
     let request = TellRequest { name, payload };
-    send(&show, Method::POST, "/v1/events", Some(&request), |told: &Told| format!("sent as event {}", told.id)).await
+    send(&show, Method::POST, "/v1/events", &request, |told: &Told| format!("sent as event {}", told.id)).await
 }
 
 pub(crate) async fn join(args: JoinArgs) -> Outcome {
@@ -161,15 +161,13 @@ pub(crate) async fn join(args: JoinArgs) -> Outcome {
     } else {
         JoinRequest { address: Some(args.address), invitation: None }
     };
-    send(&args.show, Method::POST, "/v1/join", Some(&request), |joined: &Joined| {
-        format!("joined through {}", joined.peer_id)
-    })
-    .await
+    send(&args.show, Method::POST, "/v1/join", &request, |joined: &Joined| format!("joined through {}", joined.peer_id))
+        .await
 }
 
 pub(crate) async fn log(args: LogArgs) -> Outcome {
     let LogAction::Level { filter, show } = args.action;
-    send(&show, Method::PUT, "/v1/log", Some(&Log { filter }), |log: &Log| format!("logs {}", log.filter)).await
+    send(&show, Method::PUT, "/v1/log", &Log { filter }, |log: &Log| format!("logs {}", log.filter)).await
 }
 
 /// Sends a request and prints the answer: as a sentence, or as JSON.
@@ -177,10 +175,10 @@ async fn send<T: View + DeserializeOwned>(
     show: &Show,
     method: Method,
     path: &str,
-    document_sent: Option<&impl Serialize>,
+    request: &impl Serialize,
     sentence: impl FnOnce(&T) -> String,
 ) -> Outcome {
-    let answer: T = client(show)?.send(method, path, document_sent).await?;
+    let answer: T = show.at.client()?.send(method, path, request).await?;
     print_view(show.format, answer, |_, answer| sentence(answer) + "\n")
 }
 

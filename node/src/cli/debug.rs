@@ -12,7 +12,7 @@ use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
 
 use super::{
-    args::{Format, NodeSelector, Show},
+    args::NodeSelector,
     doctor,
     render::amount,
     show::{document, print},
@@ -73,11 +73,10 @@ fn write_failed(file: &Path, error: &io::Error) -> Failure {
 
 /// Collects the bundle's files as pairs of name and content. If a request fails, its file contains the error.
 async fn collect(at: &NodeSelector) -> Outcome<Vec<(String, String)>> {
-    let client = Client::new(at.path())?;
-    let show = Show { at: at.clone(), format: Format::Json };
+    let client = at.client()?;
     let mut parts = vec![
         ("version.json".to_owned(), pretty(&json!({ "client": env!("CARGO_PKG_VERSION") }))),
-        ("doctor.json".to_owned(), document(doctor::examine(&show).await?)),
+        ("doctor.json".to_owned(), document(doctor::examine(&client).await?)),
         ("limits.txt".to_owned(), process::limits()),
     ];
     for (name, path) in [

@@ -2,11 +2,7 @@
 
 use hyper::Method;
 
-use super::{
-    args::Show,
-    render::table::pairs,
-    show::{client, print_view},
-};
+use super::{args::Show, render::table::pairs, show::print_view};
 use crate::{
     client::{Outcome, percent_encode},
     views::problems::ProblemList,
@@ -36,7 +32,7 @@ pub(crate) async fn dismiss(Args { kind, subject, show }: Args) -> Outcome {
     if let Some(subject) = subject {
         path += &format!("?subject={}", percent_encode(&subject));
     }
-    let dismissed: ProblemList = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
+    let dismissed: ProblemList = show.at.client()?.call(Method::DELETE, &path).await?;
     print_view(show.format, dismissed, |style, dismissed| {
         let lines: Vec<_> = dismissed.problems.iter().map(|problem| ("dismissed", problem.text.clone())).collect();
         pairs(style, &lines)

@@ -6,7 +6,6 @@ use banyan_api::feed_problems::{FEED_MISHAP, FEED_STUCK, LINES_MISSING, LINES_RE
 use banyan_gossip::TrackName;
 use banyan_system::problems::Kind;
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use tokio::{sync::watch, time::sleep};
 
 use super::render::one_line;
@@ -140,7 +139,7 @@ async fn tell_lasting(client: Client, requests: watch::Sender<Requests>) {
 /// Holds a problem open for as long as one node runs.
 async fn hold(client: &Client, request: &str) {
     if let Ok(mut answer) = client.post_for_stream(request, Bytes::new()).await {
-        while let Some(Ok(_)) = answer.body.frame().await {}
+        while let Ok(Some(_)) = answer.chunk().await {}
     }
     sleep(RETRY_PAUSE).await;
 }

@@ -12,7 +12,6 @@ use banyan_proto::history::{Digest, Step};
 use banyan_runtime::{ending::sleep_until_deadline, logfile::Overlap};
 use banyan_system::platform::Signal;
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use hyper::Method;
 use tokio::{
     sync::mpsc,
@@ -107,12 +106,9 @@ enum Chunks {
 
 impl Chunks {
     /// Cancel-safe.
-    async fn next(&mut self, client: &Client) -> Outcome<Bytes> {
+    async fn next(&mut self) -> Outcome<Bytes> {
         let chunk = match self {
-            Self::Own(stream) => stream.body.frame().await.map(|frame| match frame {
-                Ok(frame) => Ok(frame.into_data().unwrap_or_default()),
-                Err(error) => Err(client.connection_lost(&error)),
-            }),
+            Self::Own(stream) => stream.chunk().await.transpose(),
             Self::Shared(chunks) => chunks.recv().await,
         };
         chunk.unwrap_or_else(|| Err(Failure::new(Exit::Unreachable, "the node is shutting down", "start it again")))
@@ -295,7 +291,7 @@ impl Follower<'_> {
             let deadline = self.deadline();
             let chunk = tokio::select! {
                 biased;
-                chunk = chunks.next(self.client) => chunk?,
+                chunk = chunks.next() => chunk?,
                 () = self.notices.say_when_due() => continue,
                 () = self.output.failed() => return Ok(()),
                 () = sleep_until_deadline(deadline) => return Err(nothing_came()),

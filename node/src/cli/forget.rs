@@ -6,7 +6,7 @@ use hyper::Method;
 use super::{
     args::Show,
     render::{short, style::Style, table::pairs},
-    show::{client, print_view},
+    show::print_view,
 };
 use crate::{client::Outcome, views::peers::PeerName};
 
@@ -30,7 +30,7 @@ EXIT CODES:
   3 no such peer is known, 7 the peer is running";
 
 pub(crate) async fn forget(Args { peers, show }: Args) -> Outcome {
-    let forgotten = client(&show)?.send(Method::POST, "/v1/forget", Some(&ForgetRequest { peers })).await?;
+    let forgotten = show.at.client()?.send(Method::POST, "/v1/forget", &ForgetRequest { peers }).await?;
     print_view(show.format, forgotten, text)
 }
 

@@ -6,7 +6,6 @@ use std::ffi::OsString;
 
 use banyan_topics::Filter;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use http_body_util::BodyExt;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::Client;
@@ -189,8 +188,8 @@ pub(super) fn check_filters(client: &Client, filters: &[Filter]) -> AbortOnDropH
 pub(super) async fn check_track(client: &Client, track: &str) {
     const MESSAGE: &[u8] = br#""kind":"message""#;
     let Ok(mut heard) = client.stream(&format!("/v1/topics?filter={track}&since=10m&once")).await else { return };
-    while let Some(Ok(frame)) = heard.body.frame().await {
-        if frame.data_ref().is_some_and(|lines| lines.windows(MESSAGE.len()).any(|part| part == MESSAGE)) {
+    while let Ok(Some(lines)) = heard.chunk().await {
+        if lines.windows(MESSAGE.len()).any(|part| part == MESSAGE) {
             return eprintln!("hint: {track} is a topic, which `banyan listen {track}` reads");
         }
     }

@@ -19,7 +19,7 @@ use super::{
         self,
         style::{Paint, Style},
     },
-    show::{client, items, print, print_view},
+    show::{items, print, print_view},
     watch::{Read, read},
 };
 use crate::{
@@ -114,17 +114,17 @@ pub(crate) async fn key(Key { action }: Key) -> Outcome {
         Action::Install { file, show } => {
             let key = read_key(&file)?;
             let request = InstallRequest { key: key.to_text() };
-            let keys: KeysView = client(&show)?.send(Method::POST, "/v1/keys", Some(&request)).await?;
+            let keys: KeysView = show.at.client()?.send(Method::POST, "/v1/keys", &request).await?;
             print_view(show.format, keys, table)
         }
         Action::Use(Named { key, show }) => {
             let path = format!("/v1/keys/{key}/use");
-            let keys: KeysView = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
+            let keys: KeysView = show.at.client()?.call(Method::POST, &path).await?;
             print_view(show.format, keys, table)
         }
         Action::Remove(Named { key, show }) => {
             let path = format!("/v1/keys/{key}");
-            let keys: KeysView = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
+            let keys: KeysView = show.at.client()?.call(Method::DELETE, &path).await?;
             print_view(show.format, keys, table)
         }
     }
@@ -136,7 +136,7 @@ pub(crate) async fn invite(Invite { expires, uses, show, action }: Invite) -> Ou
     let (method, path, show) = match action {
         None => {
             let request = InviteRequest { expires_s: expires.as_secs(), uses };
-            let invitation: InviteView = client(&show)?.send(Method::POST, PATH, Some(&request)).await?;
+            let invitation: InviteView = show.at.client()?.send(Method::POST, PATH, &request).await?;
             return print_view(show.format, invitation, |_, invitation| format!("{}\n", invitation.token));
         }
         Some(InviteAction::List(show)) => (Method::GET, PATH.to_owned(), show),
@@ -145,7 +145,7 @@ pub(crate) async fn invite(Invite { expires, uses, show, action }: Invite) -> Ou
             (Method::DELETE, format!("{PATH}/{}", invite_id_text(id)), show)
         }
     };
-    let list: InvitationList = client(&show)?.send(method, &path, None::<&()>).await?;
+    let list: InvitationList = show.at.client()?.call(method, &path).await?;
     print_view(show.format, list, invitations)
 }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::render::{self, one_line, style::Style};
 use crate::{
-    client::{Client, Exit, Outcome},
+    client::{Client, Outcome},
     views::{Status, lag::Lag, why::Why},
 };
 
@@ -28,10 +28,7 @@ pub(super) fn path(track: &str) -> String {
 
 /// Fetches the lag of the members of `track`. The result is empty if the track is gone.
 pub(super) async fn lag(client: &Client, track: &str) -> Outcome<Lag> {
-    match client.view(&path(track)).await {
-        Err(failure) if failure.exit == Exit::NotFound => Ok(Lag::default()),
-        answer => answer,
-    }
+    client.view_or_default(&path(track)).await
 }
 
 /// The section about lag for the explanation at `why_path`: of this node in a track, or of a peer in its tracks.

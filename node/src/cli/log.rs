@@ -65,7 +65,7 @@ pub(super) fn start(filter: Option<&str>, format: LogFormat) -> Outcome<LogContr
         LogFormat::Text => registry.with(log).try_init(),
         LogFormat::Json => registry.with(log.json()).try_init(),
     };
-    started.map_err(|error| Failure::internal(format!("cannot log: {error}"), "this is a bug; please report it"))?;
+    started.map_err(|error| Failure::bug(format!("cannot log: {error}")))?;
     Ok(Arc::new(move |filter| handle.reload(parse(filter)?).map_err(|error| error.to_string())))
 }
 

@@ -14,7 +14,7 @@ use tokio::{process::Command, time::timeout};
 
 use super::{args::NodeSelector, show::print};
 use crate::{
-    client::{Client, Exit, Failure, Outcome},
+    client::{Exit, Failure, Outcome},
     views::open::{OpenRequest, Opened},
 };
 
@@ -39,7 +39,7 @@ pub(crate) async fn open(OpenArgs { at, print }: OpenArgs) -> Outcome {
 /// Asks the node at `route` for a page, prints its URL with `query`, and opens it in a browser.
 pub(super) async fn open_page(at: &NodeSelector, route: &str, query: &str, only_print: bool) -> Outcome {
     let request = OpenRequest { uid: Some(users::own()) };
-    let opened: Outcome<Opened> = Client::new(at.path())?.send(Method::POST, route, Some(&request)).await;
+    let opened: Outcome<Opened> = at.client()?.send(Method::POST, route, &request).await;
     let Opened { url, expires_s } = opened.map_err(with_hint)?;
     let url = url.replacen('#', &format!("{query}#"), 1);
     print(&format!("{url}\n"))?;
@@ -57,12 +57,9 @@ pub(super) async fn open_page(at: &NodeSelector, route: &str, query: &str, only_
     Ok(())
 }
 
-fn with_hint(mut failure: Failure) -> Failure {
-    if failure.exit == Exit::Unreachable {
-        let hint = "start a node with `banyan run`, leave it running, and try again in another terminal";
-        failure.view.hint = Some(hint.to_owned());
-    }
-    failure
+fn with_hint(failure: Failure) -> Failure {
+    let hint = "start a node with `banyan run`, leave it running, and try again in another terminal";
+    if failure.exit == Exit::Unreachable { failure.with_hint(hint) } else { failure }
 }
 
 /// Starts a browser at `url`, and returns whether that appears to have succeeded.

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     Keep,
     client::{
-        Client, Failure, Outcome,
+        Failure, Outcome,
         reconnect::{News, Tell},
         runs::{Plan, mode_name, run_until_ended},
         source::Source,
@@ -128,7 +128,7 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
 /// Publishes a source until it ends. A signal pauses an endless track; otherwise, and after a read error, subscribers are told
 /// that the track is incomplete. A failed program or camera is restarted, and each run is a new publication.
 pub(crate) async fn publish(args: Publish) -> Outcome {
-    let client = Client::new(args.at.path())?;
+    let client = args.at.client()?;
     let source = args.play.apply(Source::new(args.source.as_ref(), &args.program)?)?;
     let track = &args.track;
     let mode = args.mode(&source);

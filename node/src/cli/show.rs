@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Since,
-    client::{Client, Exit, Failure, Outcome, events},
+    client::{Client, Failure, Outcome, cannot_print, events},
     views::{Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, lag::Lag, sites::Sites},
 };
 
@@ -95,7 +95,7 @@ const EVENTS_EXAMPLES: &str = "EXAMPLES:
   banyan events --format jsonl | jq -c 'select(.data.event == \"repaired\").data'";
 
 pub(crate) async fn status(args: Read) -> Outcome {
-    client(&args.show)?.expect_running().await?;
+    args.show.at.client()?.expect_running().await?;
     let lines = |status: &Status| items(Status::SCHEMA, std::slice::from_ref(status));
     let loads = async |client: &Client| {
         Ok(uplink::loads(client, None).await? + &render::sites::sites(Style::of_stdout(), &sites(client, None).await?))
@@ -106,10 +106,7 @@ pub(crate) async fn status(args: Read) -> Outcome {
 
 /// Fetches the sites of the mesh, or of `track`. The result is empty if the track is gone.
 pub(super) async fn sites(client: &Client, track: Option<&str>) -> Outcome<Sites> {
-    match client.view(&track.map_or("/v1/sites".to_owned(), |track| format!("/v1/tracks/{track}/sites"))).await {
-        Err(failure) if failure.exit == Exit::NotFound => Ok(Sites::default()),
-        answer => answer,
-    }
+    client.view_or_default(&track.map_or("/v1/sites".to_owned(), |track| format!("/v1/tracks/{track}/sites"))).await
 }
 
 /// The labels of a node and of its peers.
@@ -140,7 +137,7 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
             let hint = "leave out --offload, --lag and --watch";
             return Err(Failure::usage("a graph shows only a snapshot of the tree", hint));
         }
-        let tree: TreeView = Client::new(at.path())?.view(&path).await?;
+        let tree: TreeView = at.client()?.view(&path).await?;
         return print(&if format == TreeFormat::Dot { graph::dot(&tree) } else { graph::mermaid(&tree) });
     };
     let args = Read { show: Show { at, format: plain }, watch };
@@ -167,7 +164,7 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
 }
 
 pub(crate) async fn events(args: Events) -> Outcome {
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     let mut events = events::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
     let style = Style::of_stdout();
     let mut text = if args.show.format == Format::Table { Some(context(&client).await?) } else { None };
@@ -195,10 +192,6 @@ pub(super) fn print_view<T: View>(format: Format, view: T, table: impl FnOnce(St
     }
 }
 
-pub(super) fn client(args: &Show) -> Outcome<Client> {
-    Client::new(args.at.path())
-}
-
 /// Formats `view` as one pretty-printed JSON document.
 pub(crate) fn document(view: impl View) -> String {
     printable_json(&serde_json::to_string_pretty(&view.enveloped()).expect("views have text keys and finite numbers"))
@@ -220,9 +213,6 @@ pub(crate) fn print(text: &str) -> Outcome {
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
-        Err(error) => {
-            let message = format!("cannot write to standard output: {error}");
-            Err(Failure::internal(message, "what was written is incomplete"))
-        }
+        Err(error) => Err(cannot_print(&error)),
     }
 }

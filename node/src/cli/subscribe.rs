@@ -10,7 +10,6 @@ use banyan_api::{
 use banyan_gossip::{Label, TrackName};
 use banyan_system::platform::console;
 use clap::Args;
-use http_body_util::BodyExt;
 use tokio::{sync::oneshot, task::yield_now};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -149,7 +148,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
                 "give one track, without a trailing slash",
             ));
         };
-        let client = Client::new(args.at.path())?;
+        let client = args.at.client()?;
         let hint = waiting::print_hint(client.clone(), track.to_string());
         return cast::cast(&client, track, args.timeout, target, hint).await;
     }
@@ -160,7 +159,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
             "put the program after --, where it acknowledges each line; or write a file with --output",
         ));
     }
-    let client = Client::new(args.at.path())?;
+    let client = args.at.client()?;
     let track = match &args.track {
         Wanted::Below(prefix) => return collect::collect(&args, &client, prefix).await,
         Wanted::One(track) if args.follows() => return follow::follow(&args, &client, track).await,
@@ -169,9 +168,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     // The connection's task hands over one chunk at a time. Waking another task is free, but waking the main future takes two
     // system calls.
     let writing = banyan_system::spawn(async move { write_track(&args, &client, &track).await });
-    writing.await.unwrap_or_else(|error| {
-        Err(Failure::internal(format!("the subscription failed: {error}"), "this is a bug; please report it"))
-    })
+    writing.await.unwrap_or_else(|error| Err(Failure::bug(format!("the subscription failed: {error}"))))
 }
 
 /// Writes a track to standard output until it ends.
@@ -183,11 +180,10 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
         client.stream_confirmed(&path(args, track), confirmation, Progress::new(output.progress())).await?;
     let mut notices = Notices::new(track.clone());
     let mut records = RecordReader::default();
-    let mut trailers = None;
     while output.is_gathering() || output.flush().await {
-        let frame = tokio::select! {
+        let chunk = tokio::select! {
             biased;
-            frame = stream.body.frame() => frame,
+            chunk = stream.chunk() => chunk,
             () = notices.say_when_due() => continue,
             () = output.failed() => break,
             // No further chunk has arrived.
@@ -196,15 +192,12 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
                 continue;
             }
         };
-        let Some(frame) = frame else { break };
-        if frame.is_err() && output.is_gathering() && output.flush().await {
+        if chunk.is_err() && output.is_gathering() && output.flush().await {
             output.written().await;
         }
-        match frame.map_err(|error| client.connection_lost(&error))?.into_data() {
-            Ok(chunk) => records.push(chunk),
-            Err(frame) => trailers = frame.into_trailers().ok(),
-        }
         waiting.abort();
+        let Some(chunk) = chunk? else { break };
+        records.push(chunk);
         while let Some(record) = records.next_record().map_err(|_| client.not_understood())? {
             match record {
                 Record::Object { id, payload } => output.write(id, payload).await,
@@ -224,12 +217,11 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
     }
     let _ = written.send(());
     stream.closed().await;
-    let trailers = trailers.unwrap_or_default();
-    let skipped = late_start(&trailers);
+    let skipped = late_start(&stream.trailers);
     if skipped > 0 {
         eprintln!("warning: the track began before this subscription, which lacks its first {skipped} objects");
     }
-    subscription_outcome(&trailers)
+    subscription_outcome(&stream.trailers)
 }
 
 /// The value of `from` in a query.

@@ -55,7 +55,7 @@ fn check(text: &str) -> Result<String, String> {
 }
 
 pub(crate) async fn wait(args: Args) -> Outcome {
-    let client = Client::new(args.at.path())?;
+    let client = args.at.client()?;
     let Some(limit) = args.timeout else { return poll(&client, &args.condition, None).await };
     let polling = poll(&client, &args.condition, Some(Instant::now() + limit));
     // The node enforces the deadline, unless it is frozen.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{
     args::{Format, Show},
     render::style::Style,
-    show::{client, document, print},
+    show::{document, print},
 };
 use crate::{
     client::{Client, Outcome},
@@ -75,7 +75,7 @@ async fn show<T: View + DeserializeOwned + Clone, M>(
     table: impl Fn(Style, &T, &M) -> String,
     lines: impl Fn(&T) -> String,
 ) -> Outcome {
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     let look = async || {
         let mut view: T = client.view(path).await?;
         cut(&mut view);

@@ -17,7 +17,6 @@ use banyan_gossip::TrackName;
 use banyan_proto::history::Step;
 use banyan_system::lock;
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use tokio::{
     sync::{mpsc, watch},
     time::sleep,
@@ -186,9 +185,8 @@ impl Search {
         self.tell(News::Connected).await;
         let mut records = RecordReader::default();
         loop {
-            let frame = response.body.frame().await;
-            let frame = frame.ok_or_else(|| self.client.connection_lost(&io::Error::other("it is shutting down")))?;
-            records.push(frame.map_err(|error| self.client.connection_lost(&error))?.into_data().unwrap_or_default());
+            let chunk = response.chunk().await?;
+            records.push(chunk.ok_or_else(|| self.client.connection_lost(&io::Error::other("it is shutting down")))?);
             while let Some(record) = records.next_record().map_err(|_| self.client.not_understood())? {
                 match record {
                     Record::Object { id: REPORTS, payload } => self.on_report(&connection, &payload).await?,

@@ -9,7 +9,6 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use http_body_util::BodyExt;
 use tokio::{
     net::UdpSocket,
     time::{Instant, sleep, timeout},
@@ -93,7 +92,7 @@ pub(crate) async fn cast(
     let stream = request_stream(client, track, limit).await?;
     waiting.abort();
     let send_one = async |datagram: Vec<u8>| socket.send_to(&datagram, target.address).await.map_err(unsent);
-    send(client, stream, limit, send_one).await
+    forward(stream, limit, send_one).await
 }
 
 /// Requests the track, retrying until it is published or `limit` expires.
@@ -112,47 +111,38 @@ async fn request_stream(client: &Client, track: &TrackName, limit: Option<Durati
     }
 }
 
-async fn send(
-    client: &Client,
+/// Passes `stream` to `send` in datagrams, until it ends or is silent for the duration `limit`.
+async fn forward(
     mut stream: Streamed,
     limit: Option<Duration>,
     send: impl AsyncFn(Vec<u8>) -> Outcome<usize>,
 ) -> Outcome {
     let (mut packets, mut since, mut sent) = (Packets::default(), Instant::now(), 0);
     loop {
-        let frame = match timeout(FILL_TIMEOUT, stream.body.frame()).await {
-            Ok(Some(frame)) => frame.map_err(|error| client.connection_lost(&error))?,
-            Ok(None) => return subscription_outcome(&Default::default()),
-            Err(_) => {
-                if let Some(datagram) = packets.flush_padded() {
-                    send(datagram).await?;
-                }
-                if limit.is_some_and(|limit| since.elapsed() >= limit) {
-                    return Err(nothing_came());
-                }
-                continue;
+        let Ok(chunk) = timeout(FILL_TIMEOUT, stream.chunk()).await else {
+            if let Some(datagram) = packets.flush_padded() {
+                send(datagram).await?;
             }
+            if limit.is_some_and(|limit| since.elapsed() >= limit) {
+                return Err(nothing_came());
+            }
+            continue;
         };
-        match frame.into_data() {
-            Ok(chunk) => {
-                since = Instant::now();
-                packets.push(&chunk);
-                while let Some(datagram) = packets.next() {
-                    send(datagram).await?;
-                    sent += 1;
-                    if sent % BURST_DATAGRAMS == 0 {
-                        sleep(BURST_PAUSE).await;
-                    }
-                }
-            }
-            Err(frame) => {
-                if let Some(datagram) = packets.flush_padded() {
-                    send(datagram).await?;
-                }
-                return subscription_outcome(&frame.into_trailers().unwrap_or_default());
+        let Some(chunk) = chunk? else { break };
+        since = Instant::now();
+        packets.push(&chunk);
+        while let Some(datagram) = packets.next() {
+            send(datagram).await?;
+            sent += 1;
+            if sent % BURST_DATAGRAMS == 0 {
+                sleep(BURST_PAUSE).await;
             }
         }
     }
+    if let Some(datagram) = packets.flush_padded() {
+        send(datagram).await?;
+    }
+    subscription_outcome(&stream.trailers)
 }
 
 /// A buffer that groups the packets of an MPEG-TS stream into datagrams.

@@ -8,9 +8,9 @@ use banyan_proto::history::{Digest, Step};
 use banyan_system::platform::local;
 use bytes::Bytes;
 use futures::stream;
-use http_body_util::{BodyExt, Empty, Full, LengthLimitError, Limited, StreamBody, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
-    Method, Request, Response,
+    Method, Request,
     body::{Frame, Incoming},
     client::conn::http1,
     header::{self, HeaderMap, HeaderValue},
@@ -51,15 +51,30 @@ pub(crate) struct Client {
 /// A streaming response. Dropping it closes its connection.
 #[derive(Debug)]
 pub(crate) struct Streamed {
-    pub(crate) body: Incoming,
+    pub(super) client: Client,
     pub(super) headers: HeaderMap,
+    pub(super) body: Incoming,
+    /// Empty until [`Streamed::chunk`] has reached the end of the body.
+    pub(crate) trailers: HeaderMap,
     connection: AbortOnDropHandle<()>,
 }
 
 impl Streamed {
+    /// The next bytes of the body; `None` at its end. Cancel-safe.
+    pub(crate) async fn chunk(&mut self) -> Outcome<Option<Bytes>> {
+        let Some(frame) = self.body.frame().await else { return Ok(None) };
+        match frame.map_err(|error| self.client.connection_lost(&error))?.into_data() {
+            Ok(chunk) => Ok(Some(chunk)),
+            Err(frame) => {
+                self.trailers = frame.into_trailers().unwrap_or_default();
+                Ok(None)
+            }
+        }
+    }
+
     /// Waits until the rest of the request is sent and the connection closes, for at most `CONFIRM_TIMEOUT`.
-    pub(crate) async fn closed(self) {
-        let _ = timeout(CONFIRM_TIMEOUT, self.connection).await;
+    pub(crate) async fn closed(&mut self) {
+        let _ = timeout(CONFIRM_TIMEOUT, &mut self.connection).await;
     }
 }
 
@@ -97,7 +112,15 @@ impl Client {
 
     /// Sends a GET request for `path`, and parses the response as the view `T`.
     pub(crate) async fn view<T: View + DeserializeOwned>(&self, path: &str) -> Outcome<T> {
-        self.send(Method::GET, path, None::<&()>).await
+        self.call(Method::GET, path).await
+    }
+
+    /// As [`Client::view`], but the view of something that does not exist is empty.
+    pub(crate) async fn view_or_default<T: View + DeserializeOwned + Default>(&self, path: &str) -> Outcome<T> {
+        match self.view(path).await {
+            Err(failure) if failure.exit == Exit::NotFound => Ok(T::default()),
+            answer => answer,
+        }
     }
 
     /// Fetches the tracks that the node already knows. This sends no query to the mesh, so many machines can call it at once.
@@ -116,55 +139,41 @@ impl Client {
 
     /// As [`Client::view`], but the node answers from what it knows already.
     pub(crate) async fn known<T: View + DeserializeOwned>(&self, path: &str) -> Outcome<T> {
-        let mut request = request(Method::GET, path, empty());
-        request.headers_mut().insert(header::CACHE_CONTROL, header::HeaderValue::from_static("only-if-cached"));
-        let answer = async {
-            let (response, _connection) = self.request(request).await?;
-            self.read_view(response).await
-        };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
+        let mut request = request(Method::GET, path, full(Bytes::new()));
+        request.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("only-if-cached"));
+        self.within(ANSWER_TIMEOUT, self.fetch_view(request)).await
     }
 
     /// Requests a document and returns it unparsed.
     pub(crate) async fn document(&self, path: &str) -> Outcome<serde_json::Value> {
-        let answer = async {
-            let (response, _connection) = self.request(request(Method::GET, path, empty())).await?;
-            if !response.status().is_success() {
-                return Err(self.read_error(response).await);
-            }
-            serde_json::from_slice(&self.read(response).await?).map_err(|_| self.not_understood())
-        };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
+        let bytes = self.within(ANSWER_TIMEOUT, self.fetch(request(Method::GET, path, full(Bytes::new())))).await?;
+        serde_json::from_slice(&bytes).map_err(|_| self.not_understood())
     }
 
-    /// Sends a request with an optional JSON body, and parses the response as the view `T`.
+    /// Sends a request without a body, and parses the response as the view `T`.
+    pub(crate) async fn call<T: View + DeserializeOwned>(&self, method: Method, path: &str) -> Outcome<T> {
+        self.within(ANSWER_TIMEOUT, self.fetch_view(request(method, path, full(Bytes::new())))).await
+    }
+
+    /// As [`Client::call`], with a JSON body.
     pub(crate) async fn send<T: View + DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        document: Option<&impl Serialize>,
+        document: &impl Serialize,
     ) -> Outcome<T> {
-        let document = document.map(|document| serde_json::to_vec(document).expect("documents have text keys"));
-        let body = full(document.unwrap_or_default().into());
-        let answer = async {
-            let (response, _connection) = self.request(request(method, path, body)).await?;
-            self.read_view(response).await
-        };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
+        let body = serde_json::to_vec(document).expect("documents have text keys");
+        self.within(ANSWER_TIMEOUT, self.fetch_view(request(method, path, full(body.into())))).await
     }
 
-    /// Posts `body`, and parses the response as the view `T`. `patience` is added to the usual timeout.
+    /// Posts `body`, and parses the response as the view `T`. `extra` is added to the usual timeout.
     pub(crate) async fn post<T: View + DeserializeOwned>(
         &self,
         path: &str,
         body: Bytes,
-        patience: Duration,
+        extra: Duration,
     ) -> Outcome<T> {
-        let answer = async {
-            let (response, _connection) = self.request(request(Method::POST, path, full(body))).await?;
-            self.read_view(response).await
-        };
-        timeout(ANSWER_TIMEOUT + patience, answer).await.unwrap_or_else(|_| Err(self.timed_out()))
+        self.within(ANSWER_TIMEOUT + extra, self.fetch_view(request(Method::POST, path, full(body)))).await
     }
 
     /// Posts `body`, and returns the streaming response.
@@ -202,14 +211,16 @@ impl Client {
         )
     }
 
-    fn timed_out(&self) -> Failure {
-        let message = format!("the node on {} did not answer within 30 s", self.socket.display());
-        Failure::new(Exit::Timeout, message, "is its machine overloaded? try again")
+    async fn within<T>(&self, limit: Duration, answer: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        timeout(limit, answer).await.unwrap_or_else(|_| {
+            let message = format!("the node on {} did not answer within 30 s", self.socket.display());
+            Err(Failure::new(Exit::Timeout, message, "is its machine overloaded? try again"))
+        })
     }
 
     /// Sends a GET request for `path`, and returns the streaming response.
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Streamed> {
-        self.open_stream(request(Method::GET, path, empty())).await
+        self.open_stream(request(Method::GET, path, full(Bytes::new()))).await
     }
 
     /// Subscribes to a track. Delivery is acknowledged to the publisher only after `confirmation` is sent.
@@ -263,30 +274,17 @@ impl Client {
         self.open_stream(request).await
     }
 
-    pub(super) async fn open_stream(&self, request: Request<RequestBody>) -> Outcome<Streamed> {
-        let (response, connection) = self.request(request).await?;
-        if !response.status().is_success() {
-            return Err(self.read_error(response).await);
-        }
-        let (head, body) = response.into_parts();
-        Ok(Streamed { body, headers: head.headers, connection })
-    }
-
     /// Reads a body that is the view `T`, or an error that came too late for the response's status.
     pub(crate) async fn read_late_answer<T: View + DeserializeOwned>(&self, mut stream: Streamed) -> Outcome<T> {
         let mut bytes = Vec::new();
-        while let Some(frame) = stream.body.frame().await {
-            let chunk = frame.map_err(|error| self.connection_lost(&error))?.into_data().unwrap_or_default();
+        while let Some(chunk) = stream.chunk().await? {
             // Drop the heartbeat spaces, which may precede the response for years.
             bytes.extend_from_slice(if bytes.is_empty() { chunk.trim_ascii_start() } else { &chunk });
             if bytes.len() > VIEW_BYTES_MAX {
                 return Err(self.not_understood());
             }
         }
-        match serde_json::from_slice::<Envelope<T>>(&bytes) {
-            Ok(envelope) if envelope.schema == T::SCHEMA => Ok(envelope.data),
-            _ => Err(self.parse_error(&bytes)),
-        }
+        parse_view(&bytes).ok_or_else(|| self.parse_error(&bytes))
     }
 
     /// The error for a lost connection to the node.
@@ -295,10 +293,8 @@ impl Client {
         Failure::new(Exit::Unreachable, message, "start it again with `banyan run`")
     }
 
-    pub(super) async fn request(
-        &self,
-        request: Request<RequestBody>,
-    ) -> Outcome<(Response<Incoming>, AbortOnDropHandle<()>)> {
+    /// Sends `request` on a new connection. An error status becomes the failure that its body describes.
+    pub(super) async fn open_stream(&self, request: Request<RequestBody>) -> Outcome<Streamed> {
         let stream = local::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
         let mut http = http1::Builder::new();
         http.max_buf_size(READ_BYTES_MAX);
@@ -309,25 +305,21 @@ impl Client {
             let _ = connection.await;
         }));
         let response = sender.send_request(request).await.map_err(|error| self.connection_lost(&error))?;
-        Ok((response, connection))
+        let (head, body) = response.into_parts();
+        if !head.status.is_success() {
+            return Err(self.parse_error(&self.read(body).await?));
+        }
+        Ok(Streamed { client: self.clone(), headers: head.headers, body, trailers: HeaderMap::new(), connection })
     }
 
-    pub(super) async fn read_view<T: View + DeserializeOwned>(&self, response: Response<Incoming>) -> Outcome<T> {
-        if !response.status().is_success() {
-            return Err(self.read_error(response).await);
-        }
-        let bytes = self.read(response).await?;
-        match serde_json::from_slice::<Envelope<T>>(&bytes) {
-            Ok(envelope) if envelope.schema == T::SCHEMA => Ok(envelope.data),
-            _ => Err(self.not_understood()),
-        }
+    /// Sends `request`, and reads the whole response.
+    async fn fetch(&self, request: Request<RequestBody>) -> Outcome<Bytes> {
+        let stream = self.open_stream(request).await?;
+        self.read(stream.body).await
     }
 
-    async fn read_error(&self, response: Response<Incoming>) -> Failure {
-        match self.read(response).await {
-            Ok(bytes) => self.parse_error(&bytes),
-            Err(failure) => failure,
-        }
+    pub(super) async fn fetch_view<T: View + DeserializeOwned>(&self, request: Request<RequestBody>) -> Outcome<T> {
+        parse_view(&self.fetch(request).await?).ok_or_else(|| self.not_understood())
     }
 
     fn parse_error(&self, bytes: &[u8]) -> Failure {
@@ -337,8 +329,8 @@ impl Client {
         }
     }
 
-    async fn read(&self, response: Response<Incoming>) -> Outcome<Bytes> {
-        match Limited::new(response.into_body(), VIEW_BYTES_MAX).collect().await {
+    async fn read(&self, body: Incoming) -> Outcome<Bytes> {
+        match Limited::new(body, VIEW_BYTES_MAX).collect().await {
             Ok(body) => Ok(body.to_bytes()),
             Err(error) if error.is::<LengthLimitError>() => Err(self.not_understood()),
             Err(error) => Err(self.connection_lost(&*error)),
@@ -365,16 +357,18 @@ impl Client {
 
     pub(crate) fn not_understood(&self) -> Failure {
         let message = format!("the response on {} is not from a compatible Banyan node", self.socket.display());
-        Failure::internal(message, "use the same version of banyan for both")
+        Failure::incompatible(message)
     }
+}
+
+/// The view in a JSON document; `None` if the document has another schema.
+pub(super) fn parse_view<T: View + DeserializeOwned>(json: &[u8]) -> Option<T> {
+    let envelope: Envelope<T> = serde_json::from_slice(json).ok()?;
+    (envelope.schema == T::SCHEMA).then_some(envelope.data)
 }
 
 fn full(body: Bytes) -> RequestBody {
     Full::new(body).map_err(|never| match never {}).boxed_unsync()
-}
-
-fn empty() -> RequestBody {
-    Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
 pub(super) fn request(method: Method, path: &str, body: RequestBody) -> Request<RequestBody> {

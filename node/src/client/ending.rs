@@ -54,10 +54,7 @@ pub(crate) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
         "shutdown" => partial("the node shut down before the track ended", "start it again with `banyan run`"),
         "timeout" if missing > 0 => partial("no object arrived in time", "wait longer with --timeout"),
         "timeout" => Err(nothing_came()),
-        _ => Err(Failure::internal(
-            "the node did not say how the track ended",
-            "use the same version of banyan for both",
-        )),
+        _ => Err(Failure::incompatible("the node did not say how the track ended")),
     }
 }
 

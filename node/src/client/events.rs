@@ -1,7 +1,6 @@
 //! Reads server-sent events.
 
 use bytes::{Buf, BytesMut};
-use http_body_util::BodyExt;
 
 use super::{Client, Failure, Outcome, Streamed};
 use crate::{
@@ -15,7 +14,6 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 /// A client of a node's event stream.
 #[derive(Debug)]
 pub(crate) struct Events {
-    client: Client,
     stream: Streamed,
     lines: Lines,
 }
@@ -34,7 +32,7 @@ impl Events {
             Since::Oldest => "since=all&".to_owned(),
         };
         let stream = client.stream(&format!("/v1/events?{since}follow={follow}")).await?;
-        Ok(Self { client: client.clone(), stream, lines: Lines::default() })
+        Ok(Self { stream, lines: Lines::default() })
     }
 
     /// The next event; `None` when the node has shut down. Cancel-safe.
@@ -47,11 +45,8 @@ impl Events {
                     return Ok(Some(event.data));
                 }
             }
-            match self.stream.body.frame().await {
-                Some(Ok(frame)) => self.lines.push(&frame.into_data().unwrap_or_default())?,
-                Some(Err(error)) => return Err(self.client.connection_lost(&error)),
-                None => return Ok(None),
-            }
+            let Some(chunk) = self.stream.chunk().await? else { return Ok(None) };
+            self.lines.push(&chunk)?;
         }
     }
 }
@@ -63,8 +58,7 @@ struct Lines(BytesMut);
 impl Lines {
     fn push(&mut self, chunk: &[u8]) -> Outcome {
         if self.0.len() > LINE_BYTES_MAX {
-            let hint = "use the same version of banyan for both";
-            return Err(Failure::internal("the node sends a line that does not end", hint));
+            return Err(Failure::incompatible("the node sends a line that does not end"));
         }
         self.0.extend_from_slice(chunk);
         Ok(())

@@ -1,5 +1,7 @@
 //! The error type of requests and commands, and their exit codes.
 
+use std::{io, path::Path};
+
 use banyan_proto::history::Fault;
 
 use crate::views::ErrorView;
@@ -62,6 +64,28 @@ impl Failure {
         Self::new(Exit::Internal, message, hint)
     }
 
+    /// A failure that should be impossible.
+    pub(crate) fn bug(message: impl Into<String>) -> Self {
+        Self::internal(message, "this is a bug; please report it")
+    }
+
+    /// A response that this version of the program cannot understand.
+    pub(crate) fn incompatible(message: impl Into<String>) -> Self {
+        Self::internal(message, "use the same version of banyan for both")
+    }
+
+    /// The same failure with another hint.
+    pub(crate) fn with_hint(mut self, hint: &str) -> Self {
+        self.view.hint = Some(hint.to_owned());
+        self
+    }
+
+    /// The same failure, with `context` and a colon before its message.
+    pub(crate) fn context(mut self, context: &str) -> Self {
+        self.view.message = format!("{context}: {}", self.view.message);
+        self
+    }
+
     /// What the failure means to a publisher that may try again.
     pub(crate) fn fault(&self) -> Fault {
         Fault::of_code(&self.view.code)
@@ -89,12 +113,17 @@ impl From<ErrorView> for Failure {
     }
 }
 
+/// The failure of a write to standard output.
+pub(crate) fn cannot_print(error: &io::Error) -> Failure {
+    Failure::internal(format!("cannot write to standard output: {error}"), "what was written is incomplete")
+}
+
 /// The failure for a path that cannot be used as `what`.
-pub(crate) fn cannot_use(path: &std::path::Path, what: &str, error: &std::io::Error) -> Failure {
+pub(crate) fn cannot_use(path: &Path, what: &str, error: &io::Error) -> Failure {
     let exit = match error.kind() {
-        std::io::ErrorKind::NotFound => Exit::NotFound,
-        std::io::ErrorKind::PermissionDenied | std::io::ErrorKind::ReadOnlyFilesystem => Exit::Denied,
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Exit::Internal,
+        io::ErrorKind::NotFound => Exit::NotFound,
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Exit::Denied,
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::Internal,
         _ => Exit::Usage,
     };
     Failure::new(

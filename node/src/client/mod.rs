@@ -36,7 +36,7 @@ pub(crate) mod source;
 
 pub(crate) use self::{
     connection::{Client, Progress, Streamed, percent_encode},
-    failure::{Exit, Failure, Outcome, cannot_use},
+    failure::{Exit, Failure, Outcome, cannot_print, cannot_use},
     lines::Lines,
     publication::{BodySender, Publication, end_trailer},
 };

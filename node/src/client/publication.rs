@@ -31,7 +31,7 @@ pub(crate) type BodySender = mpsc::Sender<io::Result<Frame<Bytes>>>;
 #[derive(Debug)]
 pub(crate) struct Publication {
     /// Used as a signal: the token is cancelled as soon as the node has accepted the publication.
-    pub(crate) accepted: CancellationToken,
+    accepted: CancellationToken,
     ends: Ends,
     answer: JoinHandle<Outcome<Published>>,
 }
@@ -101,11 +101,23 @@ impl Publication {
         self.ends.stopped.is_cancelled()
     }
 
+    /// Waits until the node has accepted the publication.
+    pub(crate) async fn accepted(&mut self) -> Outcome {
+        let accepted = self.accepted.clone();
+        tokio::select! {
+            () = accepted.cancelled() => Ok(()),
+            failure = self.failure() => Err(failure),
+        }
+    }
+
+    /// Waits for a response while chunks are still to come, when any response is a failure. Cancel-safe.
+    pub(crate) async fn failure(&mut self) -> Failure {
+        self.answer().await.err().unwrap_or_else(|| Failure::bug("the publication ended before the stream did"))
+    }
+
     /// Waits for the node's response, which arrives when the chunks have ended or the node rejects them. Cancel-safe.
     pub(crate) async fn answer(&mut self) -> Outcome<Published> {
-        (&mut self.answer).await.unwrap_or_else(|error| {
-            Err(Failure::internal(format!("the publication failed: {error}"), "this is a bug; please report it"))
-        })
+        (&mut self.answer).await.unwrap_or_else(|error| Err(Failure::bug(format!("the publication failed: {error}"))))
     }
 }
 
@@ -165,10 +177,7 @@ impl Client {
         let gate = accepted.clone();
         hyper::ext::on_informational(&mut request, move |_| gate.cancel());
         let client = self.clone();
-        let answer = banyan_system::spawn(async move {
-            let (response, _connection) = client.request(request).await?;
-            client.read_view(response).await
-        });
+        let answer = banyan_system::spawn(async move { client.fetch_view(request).await });
         Publication { accepted, ends, answer }
     }
 }

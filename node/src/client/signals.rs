@@ -19,10 +19,7 @@ impl Signals {
     }
 
     fn new(listening: std::io::Result<platform::signals::Signals>) -> Outcome<Self> {
-        listening.map(Self).map_err(|error| {
-            let message = format!("cannot listen for signals: {error}");
-            Failure::internal(message, "this is a bug; please report it")
-        })
+        listening.map(Self).map_err(|error| Failure::bug(format!("cannot listen for signals: {error}")))
     }
 
     /// Waits for the next signal. Cancel-safe.

@@ -135,7 +135,7 @@ impl Mesh {
             tokio::select! {
                 tally = self.receivers.join_next() => match tally {
                     Some(tally) => total.merge(&tally.map_err(|error| {
-                        Failure::internal(format!("a receiver failed: {error}"), "this is a bug; please report it")
+                        Failure::bug(format!("a receiver failed: {error}"))
                     })?),
                     None => break,
                 },

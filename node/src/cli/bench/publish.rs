@@ -15,7 +15,7 @@ use super::{
     show,
 };
 use crate::{
-    client::{Client, Exit, Failure, Outcome, runs::mode_name, signals::Signals},
+    client::{Exit, Failure, Outcome, runs::mode_name, signals::Signals},
     views::reports::{BenchResults, Publish},
 };
 
@@ -27,24 +27,22 @@ const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) async fn publish(args: args::Publish) -> Outcome {
     let args::Publish { track, at, load, format } = args;
     load.check()?;
-    let client = Client::new(at.path())?;
+    let client = at.client()?;
     let mut signals = Signals::listen()?;
     let (chunks, queue) = mpsc::channel(2);
     let mode = mode_name(load.mode);
     let mut publication = client.publish(format!("/v1/tracks/{track}/publish?framing=length&mode={mode}"), queue);
-    let accepted = publication.accepted.clone();
     tokio::select! {
-        accepted = timeout(ACCEPT_TIMEOUT, accepted.cancelled()) => accepted.map_err(|_| {
+        accepted = timeout(ACCEPT_TIMEOUT, publication.accepted()) => accepted.map_err(|_| {
             Failure::new(Exit::Timeout, "the node did not accept the track in time", "is its machine overloaded? try again")
-        })?,
-        answer = publication.answer() => return Err(answer.err().unwrap_or_else(ended_early)),
+        })??,
         () = signals.next() => return Err(interrupted("before anything was published", "let it start")),
     }
 
     let start = Instant::now();
     let fed = feed(Feed::start(&load, Clock::new()), &chunks);
     let is_interrupted = tokio::select! {
-        answer = publication.answer() => return Err(answer.err().unwrap_or_else(ended_early)),
+        failure = publication.failure() => return Err(failure),
         () = fed => false,
         () = signals.next() => true,
     };
@@ -90,8 +88,4 @@ async fn feed(mut feed: Feed, chunks: &mpsc::Sender<Bytes>) {
 
 fn interrupted(when: &str, hint: &str) -> Failure {
     Failure::new(Exit::Partial, format!("interrupted {when}"), hint)
-}
-
-fn ended_early() -> Failure {
-    Failure::internal("the publication ended before the stream did", "this is a bug; please report it")
 }

@@ -3,14 +3,11 @@
 use std::time::Duration;
 
 use banyan_api::framing::ObjectReader;
-use bytes::Bytes;
-use http_body_util::BodyExt;
-use hyper::HeaderMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{args, check_delivery, feed::Clock, report::delivery_of, show, tally::Tally};
 use crate::{
-    client::{Client, Exit, Failure, Outcome, Streamed, ending, signals::Signals},
+    client::{Exit, Failure, Outcome, ending, signals::Signals},
     views::reports::{BenchResults, Subscribe},
 };
 
@@ -20,14 +17,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Why receiving ended.
 enum Ended {
     /// The node ended the stream. The trailers give the reason.
-    Stream(HeaderMap),
+    Stream,
     Time,
     Signal,
 }
 
 pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let args::Subscribe { track, at, seconds, timeout, format } = args;
-    let client = Client::new(at.path())?;
+    let client = at.client()?;
     let mut signals = Signals::listen()?;
     let give_up = Instant::now() + timeout;
     let wait = timeout.as_secs_f64();
@@ -39,28 +36,24 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let mut deadline = None;
     let ended = loop {
         let chunk = tokio::select! {
-            chunk = next_chunk(&mut stream, &client) => chunk?,
+            chunk = stream.chunk() => chunk?,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => break Ended::Time,
             () = signals.next() => break Ended::Signal,
         };
-        let chunk = match chunk {
-            Ok(chunk) => chunk,
-            // The track ended before this subscription began: wait for a new publication.
-            Err(trailers)
-                if tally.objects == 0
-                    && ending::subscription_outcome(&trailers).is_ok()
-                    && Instant::now() < give_up =>
+        let Some(chunk) = chunk else {
+            if tally.objects > 0 || ending::subscription_outcome(&stream.trailers).is_err() || Instant::now() >= give_up
             {
-                sleep(RETRY_INTERVAL).await;
-                stream = client.stream(&path).await?;
-                continue;
+                break Ended::Stream;
             }
-            Err(trailers) => break Ended::Stream(trailers),
+            // The track ended before this subscription began: wait for a new publication.
+            sleep(RETRY_INTERVAL).await;
+            stream = client.stream(&path).await?;
+            continue;
         };
         objects.push(&chunk);
-        while let Some((_, object)) = objects.next_object().map_err(|error| {
-            Failure::internal(format!("the node sends {error}"), "use the same version of banyan for both")
-        })? {
+        while let Some((_, object)) =
+            objects.next_object().map_err(|error| Failure::incompatible(format!("the node sends {error}")))?
+        {
             if !tally.record(clock.now_ns(), &object) {
                 let message = format!("track {track} carries other objects than those of `banyan bench publish`");
                 return Err(Failure::usage(message, "choose a separate track, or use `banyan subscribe`"));
@@ -69,12 +62,12 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
         }
     };
 
-    let end_ns = if matches!(ended, Ended::Stream(_)) { tally.last_ns } else { clock.now_ns() };
+    let end_ns = if matches!(ended, Ended::Stream) { tally.last_ns } else { clock.now_ns() };
     let (interrupted, outcome) = match ended {
-        Ended::Stream(trailers) => {
+        Ended::Stream => {
             // Losses at the end of a track leave no gap in the sequence numbers, so use the node's count too.
-            tally.lost = tally.lost.max(ending::missing_objects(&trailers));
-            (false, ending::subscription_outcome(&trailers))
+            tally.lost = tally.lost.max(ending::missing_objects(&stream.trailers));
+            (false, ending::subscription_outcome(&stream.trailers))
         }
         Ended::Time => (false, Ok(())),
         Ended::Signal => (true, Ok(())),
@@ -96,13 +89,4 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     show(format, interrupted, BenchResults::Subscribe(found))?;
     outcome?;
     check_delivery(tally.lost, tally.doubled)
-}
-
-/// The next bytes of the stream, or its trailers at its end. Cancel-safe.
-async fn next_chunk(stream: &mut Streamed, client: &Client) -> Outcome<Result<Bytes, HeaderMap>> {
-    match stream.body.frame().await {
-        Some(Ok(frame)) => Ok(frame.into_data().map_err(|frame| frame.into_trailers().unwrap_or_default())),
-        Some(Err(error)) => Err(client.connection_lost(&error)),
-        None => Ok(Err(HeaderMap::new())),
-    }
 }

@@ -107,10 +107,7 @@ fn check(args: &Check) -> Outcome {
     let layer = file::read(&args.file)?;
     let (run, mut settings) = settings::resolve(&Flags::default(), &settings::Layer::new(), &layer)?;
     let file = args.file.display().to_string();
-    check_run(&run).map_err(|mut failure| {
-        failure.view.message = format!("{file}: {}", failure.view.message);
-        failure
-    })?;
+    check_run(&run).map_err(|failure| failure.context(&file))?;
     settings.retain(|setting| setting.origin == "file");
     match args.format {
         Format::Table => print(&format!(

@@ -136,12 +136,9 @@ impl Setting {
             return Ok(());
         }
         let words = [OsString::from("banyan"), "run".into()].into_iter().chain(self.words(&values));
-        strict_parser().try_get_matches_from(words).map_err(|error| {
-            let mut failure = usage::failure(&error);
-            if let Some(place) = place {
-                failure.view.message = format!("{place}: {}", failure.view.message);
-            }
-            failure
+        strict_parser().try_get_matches_from(words).map_err(|error| match place {
+            Some(place) => usage::failure(&error).context(place),
+            None => usage::failure(&error),
         })?;
         layer.insert(self.key, values);
         Ok(())

@@ -117,10 +117,8 @@ impl Cluster {
         }
         command.env("BANYAN_KEY", self.key.to_text());
         let process = command.spawn().map_err(failed)?;
-        let client = Client::new(at(".sock")).map_err(|mut failure| {
-            failure.view.hint = Some("set TMPDIR to a folder with a shorter path".to_owned());
-            failure
-        })?;
+        let client = Client::new(at(".sock"))
+            .map_err(|failure| failure.with_hint("set TMPDIR to a folder with a shorter path"))?;
         let (log, peer_id) = (at(".log"), String::new());
         self.members.push(Member { name, client, peer_id, alive: true, process, log });
         Ok(())

@@ -104,14 +104,10 @@ impl<'a> Show<'a> {
         let (chunks, queue) = mpsc::channel(4);
         let path = format!("/v1/tracks/{TRACK}/publish?framing=length&mode=reliable");
         let mut publication = self.cluster.members[PUBLISHER].client.publish(path, queue);
-        let accepted = publication.accepted.clone();
-        tokio::select! {
-            () = accepted.cancelled() => Ok((chunks, publication)),
-            answer = publication.answer() => Err(answer.err().unwrap_or_else(ended_early)),
-            () = sleep(ATTACH_TIMEOUT) => {
-                Err(Failure::new(Exit::Timeout, "the publishing node did not answer", "use fewer --nodes on a slow machine"))
-            }
-        }
+        timeout(ATTACH_TIMEOUT, publication.accepted()).await.map_err(|_| {
+            Failure::new(Exit::Timeout, "the publishing node did not answer", "use fewer --nodes on a slow machine")
+        })??;
+        Ok((chunks, publication))
     }
 
     async fn tree(&self) -> Outcome<TreeView> {
@@ -166,7 +162,7 @@ impl<'a> Show<'a> {
             let kill_at = start + share * (kills + 1);
             tokio::select! {
                 sent = &mut feeding => return sent,
-                answer = publication.answer() => return Err(answer.err().unwrap_or_else(ended_early)),
+                failure = publication.failure() => return Err(failure),
                 (index, event) = watch.next() => self.on_event(index, &event),
                 _ = looks.tick() => self.show_progress(*counted.borrow(), total),
                 () = sleep_until(kill_at), if kills < u32::from(self.args.kill) => {
@@ -305,8 +301,4 @@ impl<'a> Show<'a> {
 fn counts_agree(tree: &TreeView) -> bool {
     let named = |id: &str| tree.nodes.iter().filter(|node| node.parent.as_deref() == Some(id)).count();
     tree.nodes.iter().all(|node| usize::from(node.children) == named(&node.peer_id))
-}
-
-fn ended_early() -> Failure {
-    Failure::internal("the publication ended before the stream did", "this is a bug; please report it")
 }

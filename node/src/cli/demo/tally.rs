@@ -7,7 +7,6 @@ use std::{
 
 use banyan_api::framing::ObjectReader;
 use banyan_system::lock;
-use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -82,9 +81,8 @@ impl Receiver {
 async fn receive(mut stream: Streamed, tally: Arc<Mutex<Tally>>) {
     let mut reader = ObjectReader::default();
     // An error ends the stream too. That is expected for a killed node; for other nodes the digest reveals any loss.
-    while let Some(Ok(frame)) = stream.body.frame().await {
-        let Some(chunk) = frame.data_ref() else { continue };
-        reader.push(chunk);
+    while let Ok(Some(chunk)) = stream.chunk().await {
+        reader.push(&chunk);
         let mut tally = lock(&tally);
         while let Ok(Some((id, payload))) = reader.next_object() {
             tally.record(Instant::now(), id, &payload);

@@ -8,10 +8,10 @@ use banyan_system::text::is_unprintable;
 use super::{
     args::{Format, Show},
     render::style::{Paint, Style},
-    show::{client, document, items, print},
+    show::{document, items, print},
 };
 use crate::{
-    client::{Exit, Failure, Outcome},
+    client::{Client, Exit, Failure, Outcome},
     views::checkup::{Checkup, Finding, Level},
 };
 
@@ -39,7 +39,7 @@ EXIT CODES:
   10 the node does not answer, or reports an error: data is missing, or something is down";
 
 pub(crate) async fn doctor(args: Args) -> Outcome {
-    let checkup = examine(&args.show).await?;
+    let checkup = examine(&args.show.at.client()?).await?;
     let level = checkup.level;
     match args.show.format {
         Format::Table => print(&table(Style::of_stdout(), &checkup))?,
@@ -56,8 +56,7 @@ pub(crate) async fn doctor(args: Args) -> Outcome {
 }
 
 /// Runs all checks. A node that does not answer is a failure.
-pub(crate) async fn examine(show: &Show) -> Outcome<Checkup> {
-    let client = client(show)?;
+pub(crate) async fn examine(client: &Client) -> Outcome<Checkup> {
     let node = async {
         client.expect_running().await?;
         client.view::<Checkup>("/v1/doctor").await

@@ -15,7 +15,7 @@ use hyper::Method;
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Remove, Root, Start};
 use super::{
     render::library as render,
-    show::{client, items, print_view},
+    show::{items, print_view},
     watch::{read, read_part},
 };
 use crate::{
@@ -53,15 +53,15 @@ pub(crate) async fn library(Library { action, read }: Library) -> Outcome {
         }
         Some(Action::Jobs(args)) => jobs(args).await,
         Some(Action::Explain(Job { id, show })) => {
-            let explanation: ExplainView = client(&show)?.view(&format!("/v1/library/jobs/{id}/explain")).await?;
+            let explanation: ExplainView = show.at.client()?.view(&format!("/v1/library/jobs/{id}/explain")).await?;
             print_view(show.format, explanation, render::explanation)
         }
         Some(Action::Cancel(Job { id, show })) => {
             let path = format!("/v1/library/jobs/{id}/cancel");
-            let job: JobView = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
+            let job: JobView = show.at.client()?.call(Method::POST, &path).await?;
             print_view(show.format, job, render::job)
         }
-        Some(Action::Watch(show)) => watch::watch(&client(&show)?, show.format).await,
+        Some(Action::Watch(show)) => watch::watch(&show.at.client()?, show.format).await,
     }
 }
 
@@ -81,7 +81,7 @@ async fn list(List { name, read }: List) -> Outcome {
 }
 
 async fn package(Package { package, show }: Package) -> Outcome {
-    let package = find_package(&client(&show)?, package.as_str()).await?;
+    let package = find_package(&show.at.client()?, package.as_str()).await?;
     print_view(show.format, package, render::package)
 }
 
@@ -91,7 +91,7 @@ async fn send_folder_request(method: Method, what: &str, Root { path, show }: Ro
         Failure::usage(format!("{} is not a path: {error}", path.display()), "give an existing folder")
     })?;
     let library: LibraryView =
-        client(&show)?.send(method, &format!("/v1/library/{what}"), Some(&RootRequest { path })).await?;
+        show.at.client()?.send(method, &format!("/v1/library/{what}"), &RootRequest { path }).await?;
     print_view(show.format, library, render::roots)
 }
 
@@ -120,9 +120,9 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
         to: None,
         activate_when: None,
     });
-    let client = client(&show)?;
+    let client = show.at.client()?;
     let path = format!("/v1/library/{verb}");
-    let job = match client.send::<JobView>(Method::POST, &path, Some(&request)).await {
+    let job = match client.send::<JobView>(Method::POST, &path, &request).await {
         Ok(job) => job,
         Err(refusal) if refusal.view.code == "busy" && !detach && matches!(verb, "get" | "install" | "update") => {
             let Some(job) = running_job(&client, verb, &request.package).await else { return Err(refusal) };
@@ -132,7 +132,7 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
             if !is_to_install || is_installed(&client, &request.package).await? {
                 return wait::report_result(job, show.format);
             }
-            client.send::<JobView>(Method::POST, &path, Some(&request)).await?
+            client.send::<JobView>(Method::POST, &path, &request).await?
         }
         Err(failure) => return Err(failure),
     };

@@ -32,7 +32,7 @@ use crate::{
     cli::{
         args::{Format, Show},
         render::{library::deliveries, one_line},
-        show::{client, print, print_view},
+        show::{print, print_view},
     },
     client::{Client, Exit, Failure, Outcome, dialogue, signals::Signals},
     views::{
@@ -149,7 +149,7 @@ pub(crate) async fn send(args: Send) -> Outcome {
             "add --detach",
         ));
     }
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     let mut lists = Lists::default();
     if !args.forget.is_empty() {
         let names = dialogue::retire(&client, targets::read(&args.forget, &mut lists)?).await?;
@@ -217,7 +217,7 @@ async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes
             }
             (Err(_), begun) => {
                 if let Some(id) = begun {
-                    let job = client.send(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
+                    let job = client.call(Method::POST, &format!("/v1/library/jobs/{id}/cancel")).await?;
                     if let Ok(Ok(job)) =
                         tokio::time::timeout(CANCEL_TIME, wait::follow(client, job, Format::Json)).await
                     {

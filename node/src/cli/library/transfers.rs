@@ -10,7 +10,7 @@ use crate::{
     cli::{
         args::Show,
         render::library::transfers as render,
-        show::{client, items, print_view},
+        show::{items, print_view},
         watch::{Read, read},
     },
     client::{Exit, Failure, Outcome, percent_encode},
@@ -74,9 +74,9 @@ fn route_of(name: &str) -> String {
 }
 
 async fn withdraw(Withdraw { name, delete, show }: Withdraw) -> Outcome {
-    let (client, started) = (client(&show)?, Instant::now());
+    let (client, started) = (show.at.client()?, Instant::now());
     let request = WithdrawRequest { name, delete };
-    let mut view: TransfersView = client.send(Method::POST, "/v1/library/withdraw", Some(&request)).await?;
+    let mut view: TransfersView = client.send(Method::POST, "/v1/library/withdraw", &request).await?;
     while count(&view, &["deleting"]) > 0 && started.elapsed() < DELETE_TIME.0 {
         sleep(DELETE_TIME.1).await;
         view = client.view(&route_of(&request.name)).await?;

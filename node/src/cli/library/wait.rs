@@ -80,9 +80,7 @@ pub(super) fn report_result(job: JobView, format: Format) -> Outcome {
             "its changes were undone; run the command again to retry",
         )),
         (_, Some(error)) => Err(error.into()),
-        (state, None) => {
-            Err(Failure::internal(format!("job {} is {state}", job.id), "use the same version of banyan for both"))
-        }
+        (state, None) => Err(Failure::incompatible(format!("job {} is {state}", job.id))),
     }
 }
 

@@ -10,7 +10,7 @@ use banyan_system::{lock, platform::console};
 use crate::{
     cli::position::PositionFile,
     client::{
-        Failure, Outcome,
+        Failure, Outcome, cannot_print,
         output::{Batch, Reports, Target, Writes},
     },
 };
@@ -29,7 +29,7 @@ pub(in crate::cli) struct StdoutTarget {
 impl StdoutTarget {
     /// `is_shared`: whether other tracks go to the same stream.
     pub(in crate::cli) fn new(position: Option<PositionFile>, is_shared: bool) -> Outcome<Self> {
-        let output = console::output().map_err(|error| cannot_write(&error))?;
+        let output = console::output().map_err(|error| cannot_print(&error))?;
         Ok(Self { output: Box::new(output), position, is_shared, is_regular_file: console::is_output_regular_file() })
     }
 
@@ -92,11 +92,7 @@ impl Target for StdoutTarget {
                 format!("cannot write the output or its position: {error}"),
                 "the next run resumes at the saved position; with --output, the command waits when the disk is full",
             )),
-            Err(error) => Err(cannot_write(&error)),
+            Err(error) => Err(cannot_print(&error)),
         }
     }
-}
-
-fn cannot_write(error: &io::Error) -> Failure {
-    Failure::internal(format!("cannot write to standard output: {error}"), "what was written is incomplete")
 }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{
     args::{Format, Show},
     render::{self, style::Style},
-    show::{client, context, items, print},
+    show::{context, items, print},
     watch::{Read, read_part, read_with},
 };
 use crate::{
@@ -108,7 +108,7 @@ async fn detail(args: One) -> Outcome {
 }
 
 async fn ping(args: Ping) -> Outcome {
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     let path = format!("/v1/peers/{}/ping", percent_encode(&args.peer));
     for nth in 0..args.count {
         if nth > 0 {

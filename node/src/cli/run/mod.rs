@@ -183,11 +183,7 @@ async fn bind_monitoring(args: &Run) -> Outcome<Option<Monitoring>> {
     let Some(address) = args.metrics else { return Ok(None) };
     match Monitoring::bind(address, &args.http_host).await {
         Ok(port) => Ok(Some(port)),
-        Err(error) => {
-            let mut failure = Failure::from(error);
-            failure.view.hint = Some("choose another --metrics address".to_owned());
-            Err(failure)
-        }
+        Err(error) => Err(Failure::from(error).with_hint("choose another --metrics address")),
     }
 }
 

@@ -15,18 +15,12 @@ use crate::client::{Failure, Outcome};
 pub(super) fn bind_socket(args: &Run) -> Outcome<Socket> {
     let path = args.at.own_path();
     let Some(group) = group(args)? else { return Ok(Socket::bind(&path)?) };
-    local::bind_for_group(&path, group).map_err(|error| {
-        let is_denied =
-            matches!(&error, SocketError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied);
-        let mut failure = Failure::from(error);
-        if is_denied {
-            failure.view.hint = Some(
-                "the node's user must be in the --socket-group, and must be able to write to the folder of \
-                     --socket"
-                    .to_owned(),
-            );
+    let hint = "the node's user must be in the --socket-group, and must be able to write to the folder of --socket";
+    local::bind_for_group(&path, group).map_err(|error| match &error {
+        SocketError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied => {
+            Failure::from(error).with_hint(hint)
         }
-        failure
+        _ => error.into(),
     })
 }
 

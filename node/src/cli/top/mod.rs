@@ -60,7 +60,7 @@ pub(super) async fn top(args: Args) -> Outcome {
     if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         return Err(Failure::usage("top needs a terminal", "use `banyan status`, `tree` or `events` in pipes"));
     }
-    let client = Client::new(args.at.path())?;
+    let client = args.at.client()?;
     let track = args.track.map(|track| track.to_string());
     // Nothing is drawn before a node has answered.
     let first = fetch_snapshot(&client, track.as_deref()).await?;

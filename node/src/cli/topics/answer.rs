@@ -47,9 +47,9 @@ standard error. It is killed when the request times out; processes that it has s
 Any node of the mesh may ask, unless a rule says otherwise: see `banyan run --help`.";
 
 pub(crate) async fn answer(args: Args) -> Outcome {
-    let client = Client::new(args.at.path())?;
+    let client = args.at.client()?;
     let path = format!("/v1/questions/{}", percent_encode(args.name.as_str()));
-    let mut lines = Lines::new(client.clone(), client.stream(&path).await?);
+    let mut lines = Lines::new(client.stream(&path).await?);
     let (jobs, mut signals) = (tokio::sync::Semaphore::new(args.jobs.into()), Signals::listen()?);
     let mut open = FuturesUnordered::new();
     loop {

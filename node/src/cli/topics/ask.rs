@@ -9,7 +9,7 @@ use super::{bytes_of, escaped, finish, name, payload};
 use crate::{
     cli::{
         args::{Format, Show},
-        show::{client, items},
+        show::items,
     },
     client::{Exit, Failure, Lines, Outcome, percent_encode, pipe::Stdout},
     views::{View, topics::AnswerView},
@@ -47,13 +47,12 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan ask snapshot --to cam-3 --raw > picture.jpg";
 
 pub(crate) async fn ask(args: Args) -> Outcome {
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     let to: String = args.to.iter().map(|to| format!("&to={}", percent_encode(to))).collect();
     let path =
         format!("/v1/questions/{}?timeout={}ms{to}", percent_encode(args.name.as_str()), args.timeout.as_millis());
     let payload = payload(args.payload.unwrap_or_default()).await?;
-    let mut lines =
-        Lines::new(client.clone(), client.in_time(args.timeout, client.post_for_stream(&path, payload)).await?);
+    let mut lines = Lines::new(client.in_time(args.timeout, client.post_for_stream(&path, payload)).await?);
     let (stdout, mut silent, mut nodes) = (Stdout::new(), Vec::new(), 0);
     let ended = loop {
         let answer: AnswerView = match client.in_time(args.timeout, lines.next()).await {

@@ -7,7 +7,7 @@ use hyper::Method;
 use crate::{
     cli::{
         render::table::table,
-        show::{client, items},
+        show::items,
         watch::{Read, read},
     },
     client::{Outcome, percent_encode},
@@ -31,7 +31,7 @@ pub(crate) struct Clients {
 pub(in crate::cli) async fn list(Clients { remove, read: args }: Clients) -> Outcome {
     for id in remove {
         let path = format!("/v1/clients/{}", percent_encode(&id));
-        client(&args.show)?.send::<ClientsView>(Method::DELETE, &path, None::<&()>).await?;
+        args.show.at.client()?.call::<ClientsView>(Method::DELETE, &path).await?;
     }
     let render = |style, view: &ClientsView| {
         if view.clients.is_empty() {

@@ -10,7 +10,7 @@ use super::{bytes_of, escaped, finish, name, warn};
 use crate::{
     cli::{
         args::{Format, Show},
-        show::{client, items},
+        show::items,
     },
     client::{Client, Exit, Failure, Lines, Outcome, percent_encode, pipe::Stdout, signals::Signals},
     views::{View, peers::PeerName, topics::Heard},
@@ -82,7 +82,7 @@ struct ListenState<'a> {
 }
 
 pub(crate) async fn listen(args: Args) -> Outcome {
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     let _hints = crate::cli::hints::check_filters(&client, &args.filters);
     let since = args.since.unwrap_or_default();
     let (started, path) = (Instant::now(), path(&args.filters, since));
@@ -90,7 +90,7 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         Some(wait) => client.in_time(wait, client.stream(&path)).await?,
         None => client.stream(&path).await?,
     };
-    let mut lines = Lines::new(client.clone(), stream);
+    let mut lines = Lines::new(stream);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
     let mut hearing = ListenState {
         args: &args,
@@ -273,7 +273,7 @@ impl ListenState<'_> {
     /// Names the writers that were lost in the last `time`. The node waits for them, and would have reported a gap only later.
     async fn check_writers(&mut self, client: &Client, time: Duration) {
         let path = path(&self.args.filters, time) + "&lost";
-        let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
+        let answer = async { Lines::new(client.stream(&path).await?).next().await };
         match timeout(END_TIMEOUT, answer).await {
             Ok(Ok(Heard::Synced { unreached, .. })) => {
                 if let Some(names) = self.note_doubt(&unreached) {

@@ -24,7 +24,7 @@ use super::{
     watch::{Read, read},
 };
 use crate::{
-    client::{Failure, Outcome, pipe},
+    client::{Failure, Outcome, cannot_print, pipe},
     views::{
         View,
         peers::PeerName,
@@ -133,10 +133,7 @@ fn warn(text: &str) {
 /// Flushes and closes the command's output. A broken pipe is not an error.
 async fn finish(stdout: pipe::Stdout) -> Outcome {
     match stdout.finish().await {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::internal(
-            format!("cannot write to standard output: {error}"),
-            "what was written is incomplete",
-        )),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(cannot_print(&error)),
         _ => Ok(()),
     }
 }

@@ -12,10 +12,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{name, payload, too_large, unreadable};
 use crate::{
-    cli::{
-        args::Show,
-        show::{client, print_view},
-    },
+    cli::{args::Show, show::print_view},
     client::{Client, Failure, Outcome, percent_encode, pipe},
     views::topics::Written,
 };
@@ -54,7 +51,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan put sensors/kitchen/temperature --remove";
 
 pub(crate) async fn put(mut args: Args) -> Outcome {
-    let client = client(&args.show)?;
+    let client = args.show.at.client()?;
     if args.lines {
         return put_lines(&client, &args).await;
     }

@@ -7,7 +7,6 @@ use std::{
 
 use banyan_runtime::logfile::{DiskFile, History};
 use banyan_system::spawn_blocking;
-use http_body_util::BodyExt;
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{Log, News, READ_ATTEMPTS};
@@ -39,15 +38,15 @@ impl Log {
         let mut questions = self.client.converse(&path, body).await?;
         let (mut cursors, mut question) = (Vec::new(), Vec::new());
         loop {
-            let frame = tokio::select! {
-                frame = questions.body.frame() => frame,
+            let chunk = tokio::select! {
+                chunk = questions.chunk() => chunk,
                 () = sleep(IDLE_MAX), if !cursors.is_empty() => {
                     cursors.clear();
                     continue;
                 }
             };
-            let Some(Ok(frame)) = frame else { return Ok(()) };
-            question.extend(frame.into_data().unwrap_or_default());
+            let Ok(Some(chunk)) = chunk else { return Ok(()) };
+            question.extend(chunk);
             if question.pop_if(|byte| *byte == b'\n').is_none() {
                 continue;
             }

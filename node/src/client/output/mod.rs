@@ -430,9 +430,7 @@ impl Output {
     /// normal way to stop.
     pub(crate) async fn finish(self) -> Outcome<bool> {
         drop(self.orders);
-        self.outcome
-            .await
-            .unwrap_or_else(|_| Err(Failure::internal("writing has failed", "this is a bug; please report it")))
+        self.outcome.await.unwrap_or_else(|_| Err(Failure::bug("writing has failed")))
     }
 }
 
