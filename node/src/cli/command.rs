@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use super::{
-    bench, config, control, debug, demo, doctor, key, library, open, peers, program, publish::Publish, repairs,
-    run::Run, show, subscribe::Subscribe, top, topics, wait, watch::Read, why,
+    args::Show, bench, config, control, debug, demo, doctor, key, library, open, peers, program, publish::Publish,
+    repairs, run::Run, show, subscribe::Subscribe, top, topics, wait, watch::Read, why,
 };
 
 /// Send files, live streams and messages to many machines, through nodes that find each other.
@@ -65,29 +65,35 @@ pub(crate) enum Command {
     /// Dismiss a problem that does not clear by itself.
     Dismiss(super::dismiss::Args),
     /// Collect diagnostics for a bug report.
-    Debug(debug::Debug),
+    #[command(subcommand)]
+    Debug(debug::Command),
     /// Explain the state of a peer, or this node's place in a track's tree.
     Why(why::Args),
     /// List this node's recoveries from a lost parent, with causes and timings.
     Repairs(repairs::Args),
     /// Manage the mesh keys, which decide who can join.
-    Key(key::Key),
+    #[command(subcommand)]
+    Key(key::Action),
     /// Print a token with which another machine joins: `banyan run --join TOKEN`.
     Invite(key::Invite),
     /// Broadcast a custom event to every node in the mesh.
-    Event(control::EventArgs),
+    #[command(subcommand)]
+    Event(control::EventAction),
     /// Set or remove this node's tags, which every node can see.
-    Tags(control::TagsArgs),
+    #[command(subcommand)]
+    Tags(control::TagsAction),
     /// Change how many nodes this node relays to.
     Capacity(control::CapacityArgs),
     /// Join a mesh by an invitation, or connect to a node by its address.
     Join(control::JoinArgs),
     /// Leave the mesh and shut the node down gracefully.
-    Leave(control::LeaveArgs),
+    #[command(after_help = control::LEAVE_EXAMPLES)]
+    Leave(Show),
     /// Tell all nodes that a machine is gone for good.
     Forget(super::forget::Args),
     /// Change the running node's log level.
-    Log(control::LogArgs),
+    #[command(subcommand)]
+    Log(control::LogAction),
     /// Show the settings, or check or create a configuration file.
     #[command(subcommand)]
     Config(config::ConfigCommand),

@@ -21,13 +21,6 @@ use crate::{
 };
 
 #[derive(Debug, Args)]
-#[command(after_help = LEAVE_EXAMPLES)]
-pub(crate) struct LeaveArgs {
-    #[command(flatten)]
-    show: Show,
-}
-
-#[derive(Debug, Args)]
 #[command(after_help = CAPACITY_EXAMPLES)]
 pub(crate) struct CapacityArgs {
     /// The maximum number of children to relay to, across all tracks; 0 never relays
@@ -36,15 +29,9 @@ pub(crate) struct CapacityArgs {
     show: Show,
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = TAGS_EXAMPLES)]
-pub(crate) struct TagsArgs {
-    #[command(subcommand)]
-    action: TagsAction,
-}
-
 #[derive(Debug, Subcommand)]
-enum TagsAction {
+#[command(after_help = TAGS_EXAMPLES)]
+pub(crate) enum TagsAction {
     /// Add these tags to the node, or change them
     #[command(after_help = TAGS_EXAMPLES)]
     Set {
@@ -65,15 +52,9 @@ enum TagsAction {
     },
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = EVENT_EXAMPLES)]
-pub(crate) struct EventArgs {
-    #[command(subcommand)]
-    action: EventAction,
-}
-
 #[derive(Debug, Subcommand)]
-enum EventAction {
+#[command(after_help = EVENT_EXAMPLES)]
+pub(crate) enum EventAction {
     /// Broadcast an event, which each node reports once
     #[command(after_help = EVENT_EXAMPLES)]
     Send {
@@ -97,15 +78,9 @@ pub(crate) struct JoinArgs {
     show: Show,
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = LOG_EXAMPLES)]
-pub(crate) struct LogArgs {
-    #[command(subcommand)]
-    action: LogAction,
-}
-
 #[derive(Debug, Subcommand)]
-enum LogAction {
+#[command(after_help = LOG_EXAMPLES)]
+pub(crate) enum LogAction {
     /// Change the running node's log level or filter; the change is not saved
     #[command(after_help = LOG_EXAMPLES)]
     Level {
@@ -116,10 +91,10 @@ enum LogAction {
     },
 }
 
-pub(crate) async fn leave(args: LeaveArgs) -> Outcome {
+pub(crate) async fn leave(show: Show) -> Outcome {
     // The node's services stop first, and its handover alone can take most of the usual timeout.
-    let left: Left = args.show.at.client()?.post("/v1/leave", Bytes::new(), Duration::from_secs(30)).await?;
-    print_view(args.show.format, left, |_, left| format!("{} has left the mesh\n", short(&left.peer_id)))
+    let left: Left = show.at.client()?.post("/v1/leave", Bytes::new(), Duration::from_secs(30)).await?;
+    print_view(show.format, left, |_, left| format!("{} has left the mesh\n", short(&left.peer_id)))
 }
 
 pub(crate) async fn capacity(args: CapacityArgs) -> Outcome {
@@ -130,8 +105,8 @@ pub(crate) async fn capacity(args: CapacityArgs) -> Outcome {
     .await
 }
 
-pub(crate) async fn tags(args: TagsArgs) -> Outcome {
-    let (request, show) = match args.action {
+pub(crate) async fn tags(action: TagsAction) -> Outcome {
+    let (request, show) = match action {
         TagsAction::Set { tags, show } => (TagsRequest { set: tags.into_iter().collect(), unset: Vec::new() }, show),
         TagsAction::Unset { keys, show } => (TagsRequest { set: BTreeMap::new(), unset: keys }, show),
     };
@@ -142,8 +117,8 @@ pub(crate) async fn tags(args: TagsArgs) -> Outcome {
     .await
 }
 
-pub(crate) async fn event(args: EventArgs) -> Outcome {
-    let EventAction::Send { name, payload, show } = args.action;
+pub(crate) async fn event(action: EventAction) -> Outcome {
+    let EventAction::Send { name, payload, show } = action;
     let request = TellRequest { name, payload };
     send(&show, Method::POST, "/v1/events", &request, |told: &Told| format!("sent as event {}", told.id)).await
 }
@@ -165,8 +140,8 @@ pub(crate) async fn join(args: JoinArgs) -> Outcome {
         .await
 }
 
-pub(crate) async fn log(args: LogArgs) -> Outcome {
-    let LogAction::Level { filter, show } = args.action;
+pub(crate) async fn log(action: LogAction) -> Outcome {
+    let LogAction::Level { filter, show } = action;
     send(&show, Method::PUT, "/v1/log", &Log { filter }, |log: &Log| format!("logs {}", log.filter)).await
 }
 
@@ -190,7 +165,7 @@ pub(crate) fn parse_tag(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-const LEAVE_EXAMPLES: &str = "EXAMPLES:
+pub(super) const LEAVE_EXAMPLES: &str = "EXAMPLES:
   banyan leave                                    hand over the children, and shut down gracefully
   banyan leave --mesh lab";
 

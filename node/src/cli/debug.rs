@@ -23,22 +23,16 @@ use crate::{
     views::{Tracks, View, log::LogLines},
 };
 
-#[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
-pub(crate) struct Debug {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+#[command(after_help = EXAMPLES)]
+pub(crate) enum Command {
     /// Write a .tar.gz with the node's state, log and resource limits. It contains no keys.
     #[command(after_help = EXAMPLES)]
     Bundle(Bundle),
 }
 
 #[derive(Debug, Args)]
-struct Bundle {
+pub(crate) struct Bundle {
     /// The file to write [default: banyan-debug-SECONDS.tar.gz in the current folder]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -52,8 +46,7 @@ const EXAMPLES: &str = "EXAMPLES:
 /// Maximum number of track trees in a bundle.
 const TREES_MAX: usize = 64;
 
-pub(crate) async fn debug(args: Debug) -> Outcome {
-    let Command::Bundle(args) = args.command;
+pub(crate) async fn debug(Command::Bundle(args): Command) -> Outcome {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let file = args.file.clone().unwrap_or_else(|| format!("banyan-debug-{seconds}.tar.gz").into());
     let parts = collect(&args.at).await?;

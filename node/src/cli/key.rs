@@ -32,15 +32,9 @@ use crate::{
     },
 };
 
-#[derive(Debug, Args)]
-#[command(after_help = KEY_EXAMPLES)]
-pub(crate) struct Key {
-    #[command(subcommand)]
-    action: Action,
-}
-
 #[derive(Debug, Subcommand)]
-enum Action {
+#[command(after_help = KEY_EXAMPLES)]
+pub(crate) enum Action {
     /// Generate a mesh key, and print it or write it to a file that only you can read
     New {
         /// The file to create; it must not exist yet
@@ -64,7 +58,7 @@ enum Action {
 }
 
 #[derive(Debug, Args)]
-struct Named {
+pub(crate) struct Named {
     /// The key's fingerprint, as `banyan key list` shows it
     #[arg(value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
     key: Fingerprint,
@@ -105,7 +99,7 @@ enum InviteAction {
 }
 
 /// Carries out `banyan key`.
-pub(crate) async fn key(Key { action }: Key) -> Outcome {
+pub(crate) async fn key(action: Action) -> Outcome {
     match action {
         Action::New { file } => generate_key(file.as_deref()),
         Action::List(how) => {
