@@ -4,13 +4,9 @@ use std::collections::BTreeSet;
 
 use banyan_gossip::TrackName;
 use banyan_video::ingest::permanent::PermanentSource;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::args::Secret;
-use crate::{
-    Node,
-    client::{Failure, Outcome, source::Source},
-};
+use crate::client::{Failure, Outcome, source::Source};
 
 const HINT: &str = "write \"cam/door = rtsp://HOST/PATH\" or \"cam/yard = udp://0.0.0.0:5000\"";
 
@@ -37,16 +33,6 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
         Ok(feed)
     };
     settings.iter().map(&mut read).collect()
-}
-
-/// Publishes all `feeds` until `stop` is cancelled, and then pauses their tracks.
-pub(super) async fn publish(node: Node, feeds: Vec<PermanentSource>, stop: CancellationToken) {
-    let tasks = TaskTracker::new();
-    for feed in feeds {
-        tasks.spawn(feed.publish_until(node.clone(), stop.clone()));
-    }
-    tasks.close();
-    tasks.wait().await;
 }
 
 #[cfg(all(test, feature = "video"))]

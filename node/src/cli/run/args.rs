@@ -156,7 +156,7 @@ pub(crate) struct Run {
     pub(crate) metrics: Option<SocketAddr>,
     /// Serve MQTT clients on this address, by TCP and WebSocket; they read and write the topics of the whole mesh: 127.0.0.1:1883
     #[cfg(feature = "mqtt")]
-    #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt, help_heading = MQTT)]
+    #[arg(long, value_name = "IP:PORT", value_parser = super::mqtt::parse_mqtt, help_heading = MQTT)]
     pub(crate) mqtt: Option<SocketAddr>,
     /// A password for all MQTT clients; any user name works. Set it in the environment or a file [default: none,
     /// and only the node's user is served]
@@ -165,7 +165,7 @@ pub(crate) struct Run {
     pub(crate) mqtt_password: Option<Secret>,
     #[cfg(feature = "mqtt")]
     #[command(flatten, next_help_heading = MQTT)]
-    pub(crate) mqtt_more: super::topics::MqttArgs,
+    pub(crate) mqtt_more: super::mqtt::MqttArgs,
     #[command(flatten, next_help_heading = "Topics")]
     pub(crate) topics: super::topics::TopicArgs,
     #[command(flatten, next_help_heading = "Log files")]
@@ -227,11 +227,6 @@ fn parse_uplink(text: &str) -> Result<NonZeroU64, &'static str> {
 
 fn parse_site(text: &str) -> Result<String, String> {
     banyan_runtime::core::check_site(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
-}
-
-#[cfg(feature = "mqtt")]
-pub(super) fn parse_mqtt(text: &str) -> Result<SocketAddr, &'static str> {
-    parse_http(text).map_err(|_| "write 127.0.0.1:1883, or 0.0.0.0:1883 for other machines too")
 }
 
 /// Parses a label. If dots or spaces make it invalid, the error suggests a similar valid label.

@@ -3,6 +3,8 @@
 pub(crate) mod args;
 mod greeting;
 mod logs;
+#[cfg(feature = "mqtt")]
+mod mqtt;
 mod reload;
 mod rights;
 mod services;
@@ -92,7 +94,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let http = http.map(|http| http.audience(audience.clone()));
     let rtmp = video::bind_rtmp(&args).await?;
     #[cfg(feature = "mqtt")]
-    let mqtt = topics::bind_mqtt(&args).await?;
+    let mqtt = mqtt::bind_mqtt(&args).await?;
     #[cfg(feature = "mqtt")]
     let broker = mqtt.as_ref().map(Mqtt::address);
     #[cfg(not(feature = "mqtt"))]
@@ -130,7 +132,10 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if let Some(mqtt) = mqtt {
         feeding.start(&node, mqtt);
     }
-    let feeds = banyan_system::spawn(cameras::publish(node.clone(), feeds, feeding.stopping.clone()));
+    let cameras = Services::default();
+    for feed in feeds {
+        cameras.tasks.spawn(feed.publish_until(node.clone(), cameras.stopping.clone()));
+    }
     let orphaned = CancellationToken::new();
     if args.exit_with_stdin {
         watch_stdin(orphaned.clone());
@@ -161,7 +166,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     tokio::select! {
         left = async {
             feeding.stopping.cancel();
-            let _ = feeds.await;
+            cameras.stop().await;
             node.video().end_shows().await;
             video.stop().await;
             feeding.stop().await;

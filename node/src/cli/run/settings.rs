@@ -1,11 +1,19 @@
 //! Building a node from its settings.
 
-use std::{env, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    env,
+    path::{Path, PathBuf},
+};
 
 use banyan_api::socket;
 use banyan_gossip::{Label, RelayPolicy};
 use banyan_library::{catalog::AllowList, push::Accept};
-use banyan_system::platform::{folders, network::host_name};
+use banyan_system::platform::{
+    files::{canonical, identity},
+    folders,
+    network::host_name,
+};
 use banyan_tree::Rules;
 
 use super::args::{Relay, Run};
@@ -23,22 +31,20 @@ pub(in crate::cli) fn check(args: &Run) -> Outcome {
     super::rights::tokens(args)?;
     cameras::parse_feeds(&args.video.source)?;
     #[cfg(feature = "mqtt")]
-    super::topics::mqtt_settings(args)?;
+    super::mqtt::mqtt_settings(args)?;
     args.library_on_arrival.as_deref().map_or(Ok(()), check_program)?;
     Ok(builder(args)?.check()?)
 }
 
 /// Fails unless `program` can be run. A bare name is looked for in `PATH`.
-fn check_program(program: &std::path::Path) -> Outcome {
+fn check_program(program: &Path) -> Outcome {
     let mut places = vec![program.to_owned()];
     if program.parent() == Some("".as_ref()) {
-        let folders = std::env::var_os("PATH").unwrap_or_default();
-        places = std::env::split_paths(&folders).map(|folder| folder.join(program)).collect();
+        let folders = env::var_os("PATH").unwrap_or_default();
+        places = env::split_paths(&folders).map(|folder| folder.join(program)).collect();
     }
-    let can_run = |place: &std::path::PathBuf| match place.metadata() {
-        Ok(found) => {
-            found.is_file() && (cfg!(windows) || banyan_system::platform::files::identity(&found).mode & 0o111 != 0)
-        }
+    let can_run = |place: &PathBuf| match place.metadata() {
+        Ok(found) => found.is_file() && (cfg!(windows) || identity(&found).mode & 0o111 != 0),
         Err(_) => cfg!(windows) && place.with_extension("exe").is_file(),
     };
     if places.iter().any(can_run) {
@@ -49,8 +55,7 @@ fn check_program(program: &std::path::Path) -> Outcome {
 }
 
 /// The absolute path of the inbox `folder`. It must lie in no library, where a file `version.ini` would share it.
-fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<std::path::PathBuf> {
-    use banyan_system::platform::files::canonical;
+fn inbox(folder: &Path, libraries: &[PathBuf]) -> Outcome<PathBuf> {
     let bad = |reason: &dyn std::fmt::Display| {
         Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "create a separate folder for it")
     };
@@ -62,11 +67,7 @@ fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<
 }
 
 /// The first of `folders` that is the folder `home`, or holds it.
-pub(super) fn holder_of<'a>(
-    home: &std::path::Path,
-    mut folders: impl Iterator<Item = &'a std::path::PathBuf>,
-) -> Option<&'a std::path::PathBuf> {
-    use banyan_system::platform::files::canonical;
+pub(super) fn holder_of<'a>(home: &Path, mut folders: impl Iterator<Item = &'a PathBuf>) -> Option<&'a PathBuf> {
     let home = canonical(home).ok()?;
     folders.find(|folder| canonical(folder).is_ok_and(|folder| home.starts_with(folder)))
 }
@@ -88,11 +89,9 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     builder = builder.library_on_arrival(args.library_on_arrival.clone());
     builder =
         builder.library_inbox(args.library_inbox.as_deref().map(|folder| inbox(folder, &args.library)).transpose()?);
+    builder = builder.learn_sites(!args.no_site_learning).probes(!args.no_probes);
     builder = args.site.iter().fold(builder, |builder, name| builder.site(name));
-    builder = args
-        .uplink
-        .into_iter()
-        .fold(builder.learn_sites(!args.no_site_learning).probes(!args.no_probes), Builder::uplink);
+    builder = args.uplink.into_iter().fold(builder, Builder::uplink);
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));
     builder = args.advertise.iter().fold(builder, |builder, address| builder.advertise(address));
     builder = args.library.iter().fold(builder, |builder, path| builder.library(path));
@@ -134,7 +133,7 @@ pub(super) fn rules(args: &Run) -> Outcome<Rules> {
 }
 
 /// The node's tags: the user's, and the one by which nodes with seats (room for other nodes' viewers) find each other.
-pub(super) fn tags(args: &Run) -> std::collections::BTreeMap<String, String> {
+pub(super) fn tags(args: &Run) -> BTreeMap<String, String> {
     let tags = args.tag.iter().cloned();
     let tags = tags
         .chain(args.video.http_seats.map(|seats| (banyan_video::live::audience::TAG.to_owned(), seats.to_string())));
