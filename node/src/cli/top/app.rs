@@ -154,24 +154,21 @@ impl App {
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: Input) -> Flow {
+        let track = self.track.clone();
         match input {
-            Input::Key(key) => self.on_key(key),
+            Input::Key(key) if self.is_quit(key) => return Flow::Quit,
+            Input::Key(key) => self.on_key(key.code),
             Input::Snapshot(snapshot) => self.on_snapshot(now, *snapshot),
-            Input::Event(event) => {
-                self.on_event(&event);
-                Flow::Stay
-            }
-            Input::Trouble(trouble) => {
-                self.trouble = Some(trouble);
-                Flow::Stay
-            }
-            Input::Tick => Flow::Stay,
+            Input::Event(event) => self.on_event(&event),
+            Input::Trouble(trouble) => self.trouble = Some(trouble),
+            Input::Tick => {}
         }
+        if self.track == track { Flow::Stay } else { Flow::Track }
     }
 
     // --- Snapshots and events --------------------------------------------------------------------
 
-    fn on_snapshot(&mut self, now: Instant, mut snapshot: Snapshot) -> Flow {
+    fn on_snapshot(&mut self, now: Instant, mut snapshot: Snapshot) {
         self.trouble = None;
         let rank = |state: &str| ["suspect", "alive", "dead"].iter().position(|known| *known == state).unwrap_or(3);
         sort::by_cached_key(&mut snapshot.peers.peers, |peer| {
@@ -189,28 +186,24 @@ impl App {
         self.snapshot = Some(if stale { Snapshot { tree: None, offload: None, ..snapshot } } else { snapshot });
         self.moved.retain(|_, at| now.saturating_duration_since(*at) < MOVE_HIGHLIGHT);
         self.lay_out();
-        match self.track {
-            Some(_) => Flow::Stay,
-            None => self.select_default_track(),
+        if self.track.is_none() {
+            self.select_default_track();
         }
     }
 
-    fn select_default_track(&mut self) -> Flow {
-        let tracks = self.tracks();
-        let live = |track: &&Track| track.state == "live";
-        let first = tracks.iter().filter(live).find(|track| track.here.is_some());
-        let first = first.or_else(|| tracks.iter().find(live)).or(tracks.first());
-        match first.map(|track| track.track.clone()) {
-            Some(track) => self.select_track(track),
-            None => Flow::Stay,
-        }
+    fn select_default_track(&mut self) {
+        let is_live = |track: &Track| track.state == "live";
+        let here = self.tracks().iter().position(|track| is_live(track) && track.here.is_some());
+        self.select_track(here.or(self.tracks().iter().position(is_live)).unwrap_or(0));
     }
 
-    fn select_track(&mut self, track: String) -> Flow {
-        if self.track() == Some(&track) {
-            return Flow::Stay;
+    /// Shows the tree of the track with this index, if there is one.
+    fn select_track(&mut self, index: usize) {
+        let Some(Track { track, .. }) = self.tracks().get(index) else { return };
+        if self.track() == Some(track) {
+            return;
         }
-        self.track = Some(track);
+        self.track = Some(track.clone());
         self.folded.clear();
         self.moved.clear();
         self.marked[Pane::Tree as usize] = 0;
@@ -218,7 +211,6 @@ impl App {
             (snapshot.tree, snapshot.offload) = (None, None);
         }
         self.lay_out();
-        Flow::Track
     }
 
     /// Rebuilds the rows of the tree, keeping the same peer selected.
@@ -329,39 +321,38 @@ impl App {
 
     // --- Keys ------------------------------------------------------------------------------------
 
-    fn on_key(&mut self, key: KeyEvent) -> Flow {
-        let control = key.modifiers.contains(KeyModifiers::CONTROL);
-        match (key.code, self.overlay.clone()) {
-            (KeyCode::Char('c'), _) if control => Flow::Quit,
-            (KeyCode::Char('q'), None) => Flow::Quit,
-            (code, Some(Overlay::Pick(marked))) => self.on_pick_key(code, marked),
-            (KeyCode::Esc | KeyCode::Enter | KeyCode::Char('q' | '?' | 'i' | ' '), Some(_)) => self.set_overlay(None),
-            (_, Some(_)) => Flow::Stay,
-            (code, None) => self.on_pane_key(code),
+    fn is_quit(&self, key: KeyEvent) -> bool {
+        match key.code {
+            KeyCode::Char('c') => key.modifiers.contains(KeyModifiers::CONTROL),
+            KeyCode::Char('q') => self.overlay.is_none(),
+            _ => false,
         }
     }
 
-    fn set_overlay(&mut self, overlay: Option<Overlay>) -> Flow {
-        self.overlay = overlay;
-        Flow::Stay
+    fn on_key(&mut self, code: KeyCode) {
+        match (code, &self.overlay) {
+            (_, None) => self.on_pane_key(code),
+            (_, Some(Overlay::Pick(marked))) => self.on_pick_key(code, *marked),
+            (KeyCode::Esc | KeyCode::Enter | KeyCode::Char('q' | '?' | 'i' | ' '), Some(_)) => self.overlay = None,
+            (_, Some(_)) => {}
+        }
     }
 
-    fn on_pick_key(&mut self, code: KeyCode, marked: usize) -> Flow {
+    fn on_pick_key(&mut self, code: KeyCode, marked: usize) {
         let last = self.tracks().len().saturating_sub(1);
         match code {
-            KeyCode::Up | KeyCode::Char('k') => self.set_overlay(Some(Overlay::Pick(marked.saturating_sub(1)))),
-            KeyCode::Down | KeyCode::Char('j') => self.set_overlay(Some(Overlay::Pick((marked + 1).min(last)))),
+            KeyCode::Up | KeyCode::Char('k') => self.overlay = Some(Overlay::Pick(marked.saturating_sub(1))),
+            KeyCode::Down | KeyCode::Char('j') => self.overlay = Some(Overlay::Pick((marked + 1).min(last))),
             KeyCode::Enter => {
                 self.overlay = None;
-                let track = self.tracks().get(marked).map(|track| track.track.clone());
-                track.map_or(Flow::Stay, |track| self.select_track(track))
+                self.select_track(marked);
             }
-            KeyCode::Esc | KeyCode::Char('q' | 't') => self.set_overlay(None),
-            _ => Flow::Stay,
+            KeyCode::Esc | KeyCode::Char('q' | 't') => self.overlay = None,
+            _ => {}
         }
     }
 
-    fn on_pane_key(&mut self, code: KeyCode) -> Flow {
+    fn on_pane_key(&mut self, code: KeyCode) {
         const PAGE: isize = 10;
         match code {
             KeyCode::Tab => self.cycle_focus(1),
@@ -376,74 +367,67 @@ impl App {
             KeyCode::Right | KeyCode::Char('l') if self.focus == Pane::Tree => self.descend(),
             KeyCode::Char('t') => {
                 let at = self.tracks().iter().position(|track| Some(&*track.track) == self.track());
-                self.set_overlay(Some(Overlay::Pick(at.unwrap_or_default())))
+                self.overlay = Some(Overlay::Pick(at.unwrap_or_default()));
             }
-            KeyCode::Char('?') => self.set_overlay(Some(Overlay::Help)),
+            KeyCode::Char('?') => self.overlay = Some(Overlay::Help),
             KeyCode::Enter | KeyCode::Char(' ') => self.enter(),
             KeyCode::Char('i') => self.inspect(),
-            _ => Flow::Stay,
+            _ => {}
         }
     }
 
-    fn cycle_focus(&mut self, by: usize) -> Flow {
+    fn cycle_focus(&mut self, by: usize) {
         let panes = [Pane::Tree, Pane::Tracks, Pane::Peers, Pane::Events];
         self.focus = panes[(self.focus as usize + by) % panes.len()];
-        Flow::Stay
     }
 
-    fn move_selection(&mut self, by: isize) -> Flow {
+    fn move_selection(&mut self, by: isize) {
         let last = self.len(self.focus).saturating_sub(1);
         let marked = &mut self.marked[self.focus as usize];
         *marked = marked.saturating_add_signed(by).min(last);
-        Flow::Stay
     }
 
     /// Folds the selected subtree, or moves to the parent if it is already folded.
-    fn ascend(&mut self) -> Flow {
-        let Some(row) = self.row().cloned() else { return Flow::Stay };
+    fn ascend(&mut self) {
+        let Some(row) = self.row().cloned() else { return };
         if row.kids > 0 && !self.folded.contains(&row.peer) {
             return self.toggle_fold(&row.peer);
         }
         if let Some(at) = self.rows.iter().position(|other| Some(&other.peer) == row.parent.as_ref()) {
             self.marked[Pane::Tree as usize] = at;
         }
-        Flow::Stay
     }
 
     /// Unfolds the selected subtree, or moves to its first child.
-    fn descend(&mut self) -> Flow {
-        let Some(row) = self.row().cloned() else { return Flow::Stay };
+    fn descend(&mut self) {
+        let Some(row) = self.row().cloned() else { return };
         if self.folded.contains(&row.peer) {
-            self.toggle_fold(&row.peer)
+            self.toggle_fold(&row.peer);
         } else {
-            self.move_selection(isize::from(row.kids > 0))
+            self.move_selection(isize::from(row.kids > 0));
         }
     }
 
-    fn toggle_fold(&mut self, peer: &str) -> Flow {
+    fn toggle_fold(&mut self, peer: &str) {
         if !self.folded.remove(peer) {
             self.folded.insert(peer.to_owned());
         }
         self.lay_out();
-        Flow::Stay
     }
 
-    fn enter(&mut self) -> Flow {
+    fn enter(&mut self) {
         match self.focus {
             Pane::Tree => match self.row().cloned() {
                 Some(row) if row.kids > 0 => self.toggle_fold(&row.peer),
                 _ => self.inspect(),
             },
-            Pane::Tracks => {
-                let track = self.tracks().get(self.marked[Pane::Tracks as usize]).map(|track| track.track.clone());
-                track.map_or(Flow::Stay, |track| self.select_track(track))
-            }
+            Pane::Tracks => self.select_track(self.marked[Pane::Tracks as usize]),
             Pane::Peers => self.inspect(),
-            Pane::Events => Flow::Stay,
+            Pane::Events => {}
         }
     }
 
-    fn inspect(&mut self) -> Flow {
+    fn inspect(&mut self) {
         let peer = match self.focus {
             Pane::Peers => self.peers().get(self.marked[Pane::Peers as usize]).map(|peer| peer.peer_id.clone()),
             _ => self.row().map(|row| row.peer.clone()),
@@ -451,6 +435,5 @@ impl App {
         if let Some(peer) = peer {
             self.overlay = Some(Overlay::Peer(peer));
         }
-        Flow::Stay
     }
 }

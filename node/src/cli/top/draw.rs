@@ -6,7 +6,7 @@ use banyan_system::text::is_unprintable;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
-    style::{Color, Modifier, Style},
+    style::{Color, Style},
     text::{Line, Span},
     widgets::{Block, Borders, Clear, Padding, Paragraph, Sparkline, Wrap},
 };
@@ -121,14 +121,14 @@ impl Canvas<'_, '_> {
 
     fn dim(&self) -> Style {
         // Do not dim text when colours are off: it may be unreadable.
-        if self.app.colours { Style::new().add_modifier(Modifier::DIM) } else { Style::new() }
+        if self.app.colours { Style::new().dim() } else { Style::new() }
     }
 
     /// Draws a pane's `title`, followed by the summary `told`. Returns the area below that line.
     fn pane(&mut self, area: Rect, pane: Option<Pane>, title: &str, told: &str) -> Rect {
         let focused = pane.is_some_and(|pane| pane == self.app.focus);
-        let bold = Style::new().add_modifier(Modifier::BOLD);
-        let style = if focused { self.colour(Color::Green).add_modifier(Modifier::BOLD) } else { bold };
+        let bold = Style::new().bold();
+        let style = if focused { self.colour(Color::Green).bold() } else { bold };
         let mark = if focused { "▸ " } else { " " };
         let mut title = vec![Span::styled(format!("{mark}{title} "), style)];
         if !told.is_empty() {
@@ -151,7 +151,7 @@ impl Canvas<'_, '_> {
         for at in top..len.min(top + height) {
             let mut line = line(self, at);
             if at == marked && self.app.focus == pane {
-                line = line.patch_style(Style::new().add_modifier(Modifier::REVERSED));
+                line = line.patch_style(Style::new().reversed());
             }
             let y = area.y + u16::try_from(at - top).expect("it is below the height");
             self.frame.render_widget(line, Rect { y, height: 1, ..area });
@@ -178,7 +178,7 @@ impl Canvas<'_, '_> {
         for problem in &problems[..shown] {
             let (mark, style) = self.level(problem);
             let text = problem.text.replace(is_unprintable, "?");
-            lines.push(Line::styled(format!(" {mark} {text}"), style.add_modifier(Modifier::BOLD)));
+            lines.push(Line::styled(format!(" {mark} {text}"), style.bold()));
             if 2 * problems.len() <= height && !problem.remedy.is_empty() {
                 let remedy = problem.remedy.replace(is_unprintable, "?");
                 let age = age(Duration::from_secs(problem.since_s));
@@ -192,7 +192,7 @@ impl Canvas<'_, '_> {
     }
 
     fn video(&mut self, area: Rect, summary: &str) {
-        let title = Span::styled("   video ", Style::new().add_modifier(Modifier::BOLD));
+        let title = Span::styled("   video ", Style::new().bold());
         self.frame.render_widget(Line::from(vec![title, Span::styled(format!("  {summary}"), self.dim())]), area);
     }
 
@@ -200,7 +200,7 @@ impl Canvas<'_, '_> {
         let TopicsView { written, received, gaps, listeners, mqtt_clients, asked, answered, .. } = view;
         let values = view.stored_values + view.cached_values;
         let line = Line::from(vec![
-            Span::styled("   topics", Style::new().add_modifier(Modifier::BOLD)),
+            Span::styled("   topics", Style::new().bold()),
             Span::styled(format!("  {written} out · {received} in · {gaps} gaps"), self.dim()),
             Span::styled(
                 format!(
@@ -229,12 +229,12 @@ impl Canvas<'_, '_> {
         );
         let line = match &self.app.trouble {
             Some(trouble) => {
-                let style = self.colour(Color::Red).add_modifier(Modifier::BOLD);
+                let style = self.colour(Color::Red).bold();
                 vec![Span::styled(format!(" {trouble}; trying again"), style)]
             }
             None => vec![
                 Span::styled(format!(" {mark} "), level),
-                Span::styled(name, Style::new().add_modifier(Modifier::BOLD)),
+                Span::styled(name, Style::new().bold()),
                 Span::styled(facts, self.dim()),
             ],
         };
@@ -316,7 +316,7 @@ impl Canvas<'_, '_> {
         let sites = self.app.snapshot.as_ref().map(|snapshot| &snapshot.sites);
         if let Some(site) = sites.and_then(|sites| render::sites::entered_site(sites, &row.peer, row.parent.as_deref()))
         {
-            line.push(Span::styled(format!(" [{site}]"), Style::new().add_modifier(Modifier::BOLD)));
+            line.push(Span::styled(format!(" [{site}]"), Style::new().bold()));
         }
         if self.app.has_moved(self.now, &row.peer) {
             line.push(Span::styled(" ← moved", self.colour(Color::Magenta)));
@@ -333,7 +333,7 @@ impl Canvas<'_, '_> {
         let Some(member) = self.lag_of(peer) else { return Span::default() };
         let Some(text) = member.distance().or_else(|| member.reason.clone()) else { return Span::default() };
         if member.holds_up {
-            Span::styled(format!(" holds up: {text}"), self.colour(Color::Red).add_modifier(Modifier::BOLD))
+            Span::styled(format!(" holds up: {text}"), self.colour(Color::Red).bold())
         } else if member.reason.is_some() {
             Span::styled(format!(" {text}"), self.colour(Color::Yellow))
         } else {
@@ -463,7 +463,7 @@ impl Canvas<'_, '_> {
         ];
         let mut line = vec![Span::raw(" ")];
         for (key, what) in keys {
-            line.push(Span::styled(key, Style::new().add_modifier(Modifier::BOLD)));
+            line.push(Span::styled(key, Style::new().bold()));
             line.push(Span::styled(format!(" {what}   "), self.dim()));
         }
         self.frame.render_widget(Line::from(line), area);
@@ -476,7 +476,7 @@ impl Canvas<'_, '_> {
         let width = width.min(area.width);
         let place =
             Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height };
-        let title = Span::styled(format!(" {title} "), Style::new().add_modifier(Modifier::BOLD));
+        let title = Span::styled(format!(" {title} "), Style::new().bold());
         let block = Block::bordered().border_style(self.colour(Color::Green)).title(title);
         let block = block.padding(Padding::horizontal(1));
         self.frame.render_widget(Clear, place);
@@ -499,7 +499,7 @@ impl Canvas<'_, '_> {
             ("3/8", "slots used/total; in the tree, by this track"),
             ("95 Mbit/s", "uplink bandwidth, once it is measured"),
         ];
-        let bold = Style::new().add_modifier(Modifier::BOLD);
+        let bold = Style::new().bold();
         let line = |(key, what): (&'static str, &'static str)| {
             Line::from(vec![Span::styled(format!("{key:<16}"), bold), Span::raw(what)])
         };
@@ -511,7 +511,7 @@ impl Canvas<'_, '_> {
         let top = (marked + 1).saturating_sub(height);
         let tracks = self.app.tracks().iter().enumerate().skip(top).take(height);
         let line = |(at, track): (usize, &crate::views::Track)| {
-            let style = if at == marked { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() };
+            let style = if at == marked { Style::new().reversed() } else { Style::new() };
             Line::styled(format!("{} · {} · {} members", track.track, track.state, track.members), style)
         };
         let mut lines: Vec<Line<'static>> = tracks.map(line).collect();
