@@ -20,7 +20,7 @@ const TEXT_CHARS_MAX: usize = 600;
 type Requests = BTreeMap<TrackName, String>;
 
 /// The problem reporter of one command. Clones share it, and no call blocks.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct ProblemReporter {
     lasting: watch::Sender<Requests>,
     /// The warnings of missing or repeated lines (mishaps) that no node has received yet.
@@ -34,13 +34,7 @@ pub(super) struct ProblemReporter {
 impl ProblemReporter {
     /// A reporter to the node of `client`, also after restarts of that node, for as long as the command runs.
     pub(super) fn new(client: &Client) -> Self {
-        let troubles = Self {
-            lasting: watch::Sender::default(),
-            mishaps: watch::Sender::default(),
-            had_mishap: watch::Sender::default(),
-            losses: watch::Sender::default(),
-            had_loss: watch::Sender::default(),
-        };
+        let troubles = Self::default();
         banyan_system::spawn(tell_lasting(client.clone(), troubles.lasting.clone()));
         banyan_system::spawn(tell_once(client.clone(), troubles.mishaps.clone()));
         banyan_system::spawn(tell_once(client.clone(), troubles.losses.clone()));

@@ -19,14 +19,13 @@ use super::{
         self,
         style::{Paint, Style},
     },
-    show::{items, print, print_view},
+    show::{json_line, print, print_view},
     watch::{Read, read},
 };
 use crate::{
     admission::{Fingerprint, InviteId, Keyring, MeshKey, Token},
     client::{Exit, Failure, Outcome},
     views::{
-        View,
         keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysView, OtherKey},
         peers::PeerName,
     },
@@ -102,9 +101,7 @@ enum InviteAction {
 pub(crate) async fn key(action: Action) -> Outcome {
     match action {
         Action::New { file } => generate_key(file.as_deref()),
-        Action::List(how) => {
-            read(&how, "/v1/keys", table, |keys| items(KeysView::SCHEMA, std::slice::from_ref(keys))).await
-        }
+        Action::List(how) => read(&how, "/v1/keys", table, json_line).await,
         Action::Install { file, show } => {
             let key = read_key(&file)?;
             let request = InstallRequest { key: key.to_text() };
@@ -202,7 +199,7 @@ fn table(style: Style, keys: &KeysView) -> String {
         text += &format!("stored in {path}\n");
     }
     for other in &keys.other_keys {
-        text += &(style.line(&[(Paint::Bold, other_key(other))]) + "\n");
+        text += &style.whole_line(Paint::Bold, other_key(other));
     }
     text += &format!(
         "open invitations: {}; refused connections: {}; connections dropped by the rate limit: {}\n",
@@ -226,11 +223,11 @@ fn name(peer: &PeerName) -> String {
 fn invitations(style: Style, list: &InvitationList) -> String {
     let mut text = match list.invitations.is_empty() {
         true => "this node has no open invitation\n".to_owned(),
-        false => style.line(&[(Paint::Bold, format!("{:16}  USES LEFT  EXPIRES IN", "ID"))]) + "\n",
+        false => style.whole_line(Paint::Bold, format!("{:16}  USES LEFT  EXPIRES IN", "ID")),
     };
     for invitation in &list.invitations {
         let line = format!("{}  {:<9}  {}", invitation.id, invitation.uses, render::seconds(invitation.expires_s));
-        text += &(style.line(&[(Paint::Plain, line)]) + "\n");
+        text += &style.whole_line(Paint::Plain, line);
     }
     text
 }

@@ -9,11 +9,11 @@ use clap_mangen::Man;
 
 use super::{
     args::Format,
-    show::{document, items, print},
+    show::{print, print_view},
 };
 use crate::{
     client::{Failure, Outcome},
-    views::{View, control::Version},
+    views::control::Version,
 };
 
 /// Version of the local HTTP API: the `v1` of its paths and schemas.
@@ -80,11 +80,9 @@ fn write_failed(error: &io::Error) -> Failure {
 pub(crate) fn version(args: VersionArgs) -> Outcome {
     let version =
         Version { version: env!("CARGO_PKG_VERSION").to_owned(), protocol: PROTOCOL_VERSION, api: API_VERSION };
-    match args.format {
-        Format::Table => print(&format!("banyan {}, protocol {}\n", version.version, version.protocol)),
-        Format::Json => print(&document(version)),
-        Format::Jsonl => print(&items(Version::SCHEMA, &[version])),
-    }
+    print_view(args.format, version, |_, version| {
+        format!("banyan {}, protocol {}\n", version.version, version.protocol)
+    })
 }
 
 const COMPLETIONS_EXAMPLES: &str = "EXAMPLES:

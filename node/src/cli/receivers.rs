@@ -74,8 +74,7 @@ impl Receivers {
         let objects = published.objects;
         let row =
             |it: &Receiver| vec![it.name().to_owned(), format!("{} of {objects}", it.objects), it.state.to_string()];
-        let rows: Vec<_> = receivers.iter().map(row).collect();
-        eprint!("{}", table(Style::PLAIN, &["RECEIVER", "CONFIRMED OBJECTS", "STATE"], &rows));
+        eprint!("{}", table(Style::PLAIN, &["RECEIVER", "CONFIRMED OBJECTS", "STATE"], receivers.iter().map(row)));
         shortfall.map_or(Ok(()), |message| {
             Err(Failure::new(Exit::Partial, message, "restart the incomplete subscribers, and then publish it again"))
         })

@@ -96,12 +96,11 @@ const EVENTS_EXAMPLES: &str = "EXAMPLES:
 
 pub(crate) async fn status(args: Read) -> Outcome {
     args.show.at.client()?.expect_running().await?;
-    let lines = |status: &Status| items(Status::SCHEMA, std::slice::from_ref(status));
     let loads = async |client: &Client| {
         Ok(uplink::loads(client, None).await? + &render::sites::sites(Style::of_stdout(), &sites(client, None).await?))
     };
     let table = |style, status: &Status, loads: &String| render::views::status(style, status) + loads;
-    read_with(&args, "/v1/status", loads, table, lines).await
+    read_with(&args, "/v1/status", loads, table, json_line).await
 }
 
 /// Fetches the sites of the mesh, or of `track`. The result is empty if the track is gone.
@@ -175,7 +174,7 @@ pub(crate) async fn events(args: Events) -> Outcome {
                     labels.add(peer_id, label);
                 }
                 let line = render::events::event(&event, labels, clock);
-                print(&format!("{}\n", style.line(&[(render::style::Paint::Plain, line)])))?;
+                print(&style.whole_line(render::style::Paint::Plain, line))?;
             }
             None => print(&(json(&event.enveloped()) + "\n"))?,
         }
@@ -188,7 +187,7 @@ pub(super) fn print_view<T: View>(format: Format, view: T, table: impl FnOnce(St
     match format {
         Format::Table => print(&table(Style::of_stdout(), &view)),
         Format::Json => print(&document(view)),
-        Format::Jsonl => print(&items(T::SCHEMA, &[view])),
+        Format::Jsonl => print(&json_line(&view)),
     }
 }
 
@@ -196,6 +195,11 @@ pub(super) fn print_view<T: View>(format: Format, view: T, table: impl FnOnce(St
 pub(crate) fn document(view: impl View) -> String {
     printable_json(&serde_json::to_string_pretty(&view.enveloped()).expect("views have text keys and finite numbers"))
         + "\n"
+}
+
+/// Formats `view` as one line of JSON.
+pub(crate) fn json_line<T: View>(view: &T) -> String {
+    items(T::SCHEMA, std::slice::from_ref(view))
 }
 
 /// Formats `items` as JSON lines, each in an envelope that names `schema`.

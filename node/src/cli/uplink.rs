@@ -52,9 +52,8 @@ pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<
             names(moved.map(|(_, child)| labels.name(child)).collect()),
         ]
     };
-    let rows: Vec<_> = heavy.into_iter().take(TRACKS_MAX).map(row).collect();
     let head = ["TRACK", "RATE PER CHILD", "CHILDREN", "MAX CHILDREN", "REDIRECTED"];
-    Ok(format!("\n{}", table(Style::of_stdout(), &head, &rows)))
+    Ok(format!("\n{}", table(Style::of_stdout(), &head, heavy.into_iter().take(TRACKS_MAX).map(row))))
 }
 
 /// Whether the track is published at full speed: it reports no rate, yet its number of children is limited.

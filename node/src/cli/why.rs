@@ -2,12 +2,12 @@
 
 use super::{
     lag, render,
-    show::{context, items, sites},
+    show::{context, json_line, sites},
     watch::{Read, read_with},
 };
 use crate::{
     client::{Client, Outcome, percent_encode},
-    views::{View, why::Why},
+    views::why::Why,
 };
 
 #[derive(Debug, clap::Args)]
@@ -31,12 +31,11 @@ VERDICTS:
   unwilling, silent, full, too_deep, not_attached, other_publication, below (a descendant)";
 
 pub(crate) async fn why(args: Args) -> Outcome {
-    let lines = |why: &Why| items(Why::SCHEMA, std::slice::from_ref(why));
     let path = format!("/v1/why/{}", percent_encode(&args.what));
     let more = async |client: &Client| {
         Ok((context(client).await?, sites(client, None).await?, lag::explanation(client, &path).await?))
     };
     let table =
         |style, why: &Why, (context, sites, lag): &(_, _, String)| render::why::why(style, why, context, sites) + lag;
-    read_with(&args.read, &path, more, table, lines).await
+    read_with(&args.read, &path, more, table, json_line).await
 }

@@ -99,8 +99,8 @@ fn settings_table(style: Style, config: &Config, origin: bool) -> String {
         };
         vec![setting.key.clone(), values, origin]
     };
-    let rows: Vec<_> = config.settings.iter().map(row).collect();
-    if origin { table(style, &["KEY", "VALUE", "ORIGIN"], &rows) } else { table(style, &["KEY", "VALUE"], &rows) }
+    let headings: &[&str] = if origin { &["KEY", "VALUE", "ORIGIN"] } else { &["KEY", "VALUE"] };
+    table(style, headings, config.settings.iter().map(row))
 }
 
 fn check(args: &Check) -> Outcome {

@@ -98,14 +98,8 @@ impl Feed {
             None if sent.objects == self.objects => return Ok(None),
             None => fastrand::Rng::with_seed(sent.objects).fill(&mut payload),
             Some(file) => {
-                let mut length = 0;
-                while length < payload.len() {
-                    match file.read(&mut payload[length..]).await? {
-                        0 => break,
-                        more => length += more,
-                    }
-                }
-                payload.truncate(length);
+                payload.clear();
+                file.take(self.object_bytes as u64).read_to_end(&mut payload).await?;
             }
         }
         if payload.is_empty() {

@@ -27,7 +27,7 @@ pub(super) struct Narrator {
 impl Narrator {
     pub(super) fn new(format: ReportFormat) -> Self {
         let to_stderr = format == ReportFormat::Json;
-        let style = if to_stderr { Style { colours: false, width: None } } else { Style::of_stdout() };
+        let style = if to_stderr { Style::PLAIN } else { Style::of_stdout() };
         Self { to_stderr, style, has_progress_line: false, last_progress: None, start: Instant::now() }
     }
 

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_system::lock;
 use tokio::{sync::mpsc, time::interval};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -92,7 +93,7 @@ impl Sampler {
                 turns.tick().await;
                 // Killed nodes do not answer.
                 if let Ok(tree) = client.view::<TreeView>(&path).await {
-                    shared.lock().expect("comparing does not panic").record(&tree);
+                    lock(&shared).record(&tree);
                 }
             }
         });
@@ -100,6 +101,6 @@ impl Sampler {
     }
 
     pub(super) fn extremes(&self) -> Extremes {
-        *self.extremes.lock().expect("comparing does not panic")
+        *lock(&self.extremes)
     }
 }

@@ -108,8 +108,7 @@ pub(crate) fn table(style: Style, checkup: &Checkup) -> String {
         text += &style.line(&[(paint, word.to_owned()), (Paint::Bold, check), (Paint::Plain, clean(&finding.seen))]);
         text.push('\n');
         if let Some(next) = &finding.next {
-            text += &style.line(&[(Paint::Cyan, format!("{:18}→ {}", "", clean(next)))]);
-            text.push('\n');
+            text += &style.whole_line(Paint::Cyan, format!("{:18}→ {}", "", clean(next)));
         }
     }
     text

@@ -15,7 +15,7 @@ use hyper::Method;
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Remove, Root, Start};
 use super::{
     render::library as render,
-    show::{items, print_view},
+    show::{items, json_line, print_view},
     watch::{read, read_part},
 };
 use crate::{
@@ -96,11 +96,10 @@ async fn send_folder_request(method: Method, what: &str, Root { path, show }: Ro
 }
 
 async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
-    let line = |report: &JobView| items(JobView::SCHEMA, std::slice::from_ref(report));
     let table = |style, report: &JobView| render::job(style, report) + &render::changes(report);
     let lines = |jobs: &JobsView| items(JobView::SCHEMA, &jobs.jobs);
     match id {
-        Some(id) => read(&how, &format!("/v1/library/jobs/{id}"), table, line).await,
+        Some(id) => read(&how, &format!("/v1/library/jobs/{id}"), table, json_line).await,
         None => read(&how, "/v1/library/jobs", render::jobs, lines).await,
     }
 }
@@ -137,7 +136,7 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
         Err(failure) => return Err(failure),
     };
     if !detach {
-        return wait::wait(&client, job, show.format).await;
+        return wait::report_result(wait::ended(&client, job, show.format).await?, show.format);
     }
     print_view(show.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
 }
@@ -146,7 +145,7 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
 async fn running_job(client: &Client, kind: &str, selector: &str) -> Option<JobView> {
     let id = find_package(client, selector).await.ok()?.version.package;
     let JobsView { jobs, .. } = client.view::<JobsView>("/v1/library/jobs").await.ok()?;
-    let job = jobs.into_iter().find(|job| wait::is_running(job) && job.package.as_ref() == Some(&id))?;
+    let job = jobs.into_iter().find(|job| render::is_running(job) && job.package.as_ref() == Some(&id))?;
     let is_same = match kind {
         // A restart of the node makes `get --install` a job of the kind `install`.
         "get" => job.kind == "get" || job.kind == "install",

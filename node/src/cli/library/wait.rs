@@ -14,11 +14,11 @@ use super::bar::Bar;
 use crate::{
     cli::{
         args::Format,
-        render::library::{outcome, progress, task},
-        show::{document, items, print},
+        render::library::{is_running, outcome, progress, task},
+        show::{json_line, print, print_view},
     },
     client::{Client, Exit, Failure, Outcome, signals::Signals},
-    views::{View, library::JobView},
+    views::library::JobView,
 };
 
 /// The shortest interval between polls of a job.
@@ -28,16 +28,11 @@ const POLL_DIVISOR: u32 = 32;
 /// The maximum interval between polls of a job.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Interval between progress lines when the output is not a terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two lines of JSON.
-const JSON_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until a job has ended. A signal stops the waiting, but the job keeps running.
-pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outcome {
-    report_result(ended(client, job, format).await?, format)
-}
-
-/// As [`wait`], but returns the ended job instead of reporting it.
+/// Waits until a job has ended, and returns it. A signal stops the waiting, but the job keeps running.
 pub(super) async fn ended(client: &Client, job: JobView, format: Format) -> Outcome<JobView> {
     let (mut signals, id) = (Signals::listen()?, job.id);
     tokio::select! {
@@ -58,22 +53,10 @@ pub(super) async fn follow(client: &Client, mut job: JobView, format: Format) ->
     Ok(job)
 }
 
-/// Whether a job has not ended yet: it is running or waiting.
-pub(super) fn is_running(job: &JobView) -> bool {
-    matches!(job.state.as_str(), "running" | "waiting")
-}
-
 /// Prints the result of a job that has succeeded, or returns the error of a failed or cancelled job.
 pub(super) fn report_result(job: JobView, format: Format) -> Outcome {
     match (job.state.as_str(), job.error) {
-        ("done", _) => {
-            let job = JobView { error: None, ..job };
-            match format {
-                Format::Table => print(&(outcome(&job) + "\n")),
-                Format::Json => print(&document(job)),
-                Format::Jsonl => print(&items(JobView::SCHEMA, &[job])),
-            }
-        }
+        ("done", _) => print_view(format, JobView { error: None, ..job }, |_, job| outcome(job) + "\n"),
         ("cancelled", _) => Err(Failure::new(
             Exit::Partial,
             format!("job {} was cancelled", job.id),
@@ -123,7 +106,7 @@ impl Report {
             }
             Self::JsonLines(timer) => {
                 if timer.is_due(job, Instant::now()) {
-                    return print(&items(JobView::SCHEMA, &[job.clone().brief()]));
+                    return print(&json_line(&job.clone().brief()));
                 }
             }
             Self::Nothing => {}

@@ -7,32 +7,25 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     bar::Bar,
-    wait::{LineTimer, columns, is_running},
+    wait::{JSON_INTERVAL, LINE_INTERVAL, LineTimer, columns},
 };
 use crate::{
     cli::{
         args::Format,
         render::{
-            library::{outcome, progress, task},
+            library::{is_running, outcome, progress, task},
             one_line,
         },
-        show::{items, print},
+        show::{json_line, print},
     },
     client::{Client, Outcome, signals::Signals},
-    views::{
-        View,
-        library::{JobView, JobsView},
-    },
+    views::library::{JobView, JobsView},
 };
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of progress bars on the screen.
 const BARS_MAX: usize = 16;
-/// The interval between a job's progress lines when there is no terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval between a job's JSON progress lines.
-const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Follows jobs until a signal comes or the node is gone. Jobs that ended earlier are not shown.
 pub(super) async fn watch(client: &Client, format: Format) -> Outcome {
@@ -119,7 +112,7 @@ impl Screen {
     fn line(&self, job: &JobView, text: &str) -> Outcome {
         let line = match self.format {
             Format::Table => one_line(&format!("job {}: {}: {text}", job.id, task(job))) + "\n",
-            Format::Json | Format::Jsonl => items(JobView::SCHEMA, std::slice::from_ref(job)),
+            Format::Json | Format::Jsonl => json_line(job),
         };
         self.bars.suspend(|| print(&line))
     }

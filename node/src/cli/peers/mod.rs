@@ -10,12 +10,12 @@ use tokio::time::sleep;
 use super::{
     args::{Format, Show},
     render::{self, style::Style},
-    show::{context, items, print},
+    show::{context, items, json_line, print},
     watch::{Read, read_part, read_with},
 };
 use crate::{
     client::{Outcome, percent_encode},
-    views::{self, View, checkup, why::PeerDetail},
+    views::{self, checkup},
 };
 
 #[derive(Debug, Args)]
@@ -103,8 +103,8 @@ pub(crate) async fn peers(args: Peers) -> Outcome {
 }
 
 async fn detail(args: One) -> Outcome {
-    let lines = |peer: &PeerDetail| items(PeerDetail::SCHEMA, std::slice::from_ref(peer));
-    read_with(&args.read, &format!("/v1/peers/{}", percent_encode(&args.peer)), context, render::why::peer, lines).await
+    read_with(&args.read, &format!("/v1/peers/{}", percent_encode(&args.peer)), context, render::why::peer, json_line)
+        .await
 }
 
 async fn ping(args: Ping) -> Outcome {
@@ -117,7 +117,7 @@ async fn ping(args: Ping) -> Outcome {
         let ping: checkup::Ping = client.view(&path).await?;
         match args.show.format {
             Format::Table => print(&render::why::ping(Style::of_stdout(), &ping))?,
-            Format::Json | Format::Jsonl => print(&items(checkup::Ping::SCHEMA, &[ping]))?,
+            Format::Json | Format::Jsonl => print(&json_line(&ping))?,
         }
     }
     Ok(())

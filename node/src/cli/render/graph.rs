@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use banyan_system::text::is_unprintable;
 
-use super::short;
+use super::peer_name;
 use crate::views::{TreeNode, TreeView};
 
 /// Renders the tree in Graphviz's DOT language.
@@ -17,7 +17,7 @@ pub(crate) fn dot(view: &TreeView) -> String {
             "volunteer" => ", style=\"rounded,dotted\"",
             _ => "",
         };
-        let label = quoted(&format!("{}\n{}", display_name(node), facts(node)));
+        let label = quoted(&format!("{}\n{}", peer_name(&node.label, &node.peer_id), facts(node)));
         let _ = writeln!(text, "  {} [label={label}{look}];", quoted(&node.peer_id));
     }
     for node in &view.nodes {
@@ -34,7 +34,7 @@ pub(crate) fn mermaid(view: &TreeView) -> String {
         (0..).zip(&view.nodes).map(|(index, node)| (&*node.peer_id, format!("n{index}"))).collect();
     let mut text = "flowchart TD\n".to_owned();
     for node in &view.nodes {
-        let label = escape_mermaid(&format!("{} · {}", display_name(node), facts(node)));
+        let label = escape_mermaid(&format!("{} · {}", peer_name(&node.label, &node.peer_id), facts(node)));
         let _ = writeln!(text, "  {}[\"{label}\"]", names[&*node.peer_id]);
     }
     for node in &view.nodes {
@@ -43,10 +43,6 @@ pub(crate) fn mermaid(view: &TreeView) -> String {
         }
     }
     text
-}
-
-fn display_name(node: &TreeNode) -> &str {
-    node.label.as_deref().unwrap_or_else(|| short(&node.peer_id))
 }
 
 fn facts(node: &TreeNode) -> String {

@@ -4,7 +4,7 @@ use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{
-    milliseconds, short,
+    milliseconds, peer_name,
     style::{Paint, Style},
     table::{pairs, table},
 };
@@ -14,10 +14,6 @@ use crate::views::lag::{Lag, LagState, MemberLag};
 const LISTED_MAX: usize = 8;
 /// The text for a publisher that was lost before its publication ended.
 const GONE: &str = "was lost before the end of its publication; no new objects will arrive";
-
-fn name(member: &MemberLag) -> &str {
-    member.label.as_deref().unwrap_or(short(&member.peer_id))
-}
 
 /// The words after a member's name in a drawn tree. `None` if its lag is unknown, and for an origin without subscribers.
 pub(crate) fn note(member: &MemberLag, is_origin: bool) -> Option<String> {
@@ -38,15 +34,15 @@ pub(crate) fn members(style: Style, lag: &Lag) -> String {
             None => "unknown".to_owned(),
         };
         vec![
-            name(member).to_owned(),
+            peer_name(&member.label, &member.peer_id).to_owned(),
             member.subscribers.map_or("-".to_owned(), |count| count.to_string()),
             member.behind_objects.map_or("-".to_owned(), |objects| objects.to_string()),
             member.behind_ms.map_or("-".to_owned(), |ms| milliseconds(ms as f64)),
             state,
         ]
     };
-    let rows: Vec<_> = worst_first(lag).iter().map(row).collect();
-    table(style, &["MEMBER", "SUBSCRIBERS", "OBJECTS BEHIND", "TIME BEHIND", "STATE"], &rows) + &followers(style, lag)
+    table(style, &["MEMBER", "SUBSCRIBERS", "OBJECTS BEHIND", "TIME BEHIND", "STATE"], worst_first(lag).iter().map(row))
+        + &followers(style, lag)
 }
 
 /// A table of the durable subscribers that have a name, if there are any.
@@ -62,7 +58,7 @@ fn followers(style: Style, lag: &Lag) -> String {
     if rows.is_empty() {
         String::new()
     } else {
-        format!("\n{}", table(style, &["FOLLOWER", "OBJECTS BEHIND", "STATE"], &rows))
+        format!("\n{}", table(style, &["FOLLOWER", "OBJECTS BEHIND", "STATE"], rows))
     }
 }
 
@@ -75,11 +71,10 @@ fn worst_first(lag: &Lag) -> Vec<&MemberLag> {
 /// A line for each member that holds up the track, or for a publisher that is gone.
 pub(crate) fn troubles(style: Style, lag: &Lag) -> String {
     if lag.publisher_is_gone {
-        return style.line(&[(Paint::Yellow, format!("the publisher {GONE}"))]) + "\n";
+        return style.whole_line(Paint::Yellow, format!("the publisher {GONE}"));
     }
-    let line = |holder: &MemberLag| {
-        style.line(&[(Paint::Yellow, holder.sentence(&lag.track).replace(is_unprintable, "?"))]) + "\n"
-    };
+    let line =
+        |holder: &MemberLag| style.whole_line(Paint::Yellow, holder.sentence(&lag.track).replace(is_unprintable, "?"));
     lag.holders().take(LISTED_MAX).map(line).collect()
 }
 

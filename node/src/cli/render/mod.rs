@@ -32,6 +32,11 @@ pub(crate) fn short(peer_id: &str) -> &str {
     &peer_id[start..]
 }
 
+/// A peer's label, or else its short id.
+pub(crate) fn peer_name<'a>(label: &'a Option<String>, peer_id: &'a str) -> &'a str {
+    label.as_deref().unwrap_or(short(peer_id))
+}
+
 /// The labels of peers, by their ids. A label that several peers have is followed by the short id.
 #[derive(Debug, Default)]
 pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);

@@ -1,7 +1,7 @@
 //! Renders each peer's share of a track's forwarded traffic.
 
 use super::{
-    amount, short,
+    amount, peer_name,
     style::{Paint, Style},
     table::table,
 };
@@ -20,7 +20,7 @@ pub(crate) fn offload(style: Style, view: &OffloadView) -> String {
     let row = |peer: &OffloadPeer| {
         let share = (view.bytes > 0).then(|| 100.0 * peer.bytes as f64 / view.bytes as f64);
         vec![
-            peer.label.clone().unwrap_or_else(|| short(&peer.peer_id).to_owned()),
+            peer_name(&peer.label, &peer.peer_id).to_owned(),
             peer.role.clone(),
             peer.children.to_string(),
             peer.objects.to_string(),
@@ -29,9 +29,8 @@ pub(crate) fn offload(style: Style, view: &OffloadView) -> String {
         ]
     };
     let feeding = view.peers.iter().filter(|peer| peer.children > 0 || peer.objects > 0);
-    let rows: Vec<_> = feeding.map(row).collect();
     let heading = style.line(&[(Paint::Bold, view.track.clone()), (Paint::Dim, heading)]);
-    format!("{heading}\n{}", table(style, &["PEER", "ROLE", "FEEDS", "OBJECTS", "BYTES", "SHARE"], &rows))
+    format!("{heading}\n{}", table(style, &["PEER", "ROLE", "FEEDS", "OBJECTS", "BYTES", "SHARE"], feeding.map(row)))
 }
 
 #[cfg(test)]

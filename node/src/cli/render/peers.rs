@@ -2,7 +2,7 @@
 
 use banyan_system::text::is_unprintable;
 
-use super::{milliseconds, seconds, short, slots, style::Style, table::table};
+use super::{milliseconds, peer_name, seconds, short, slots, style::Style, table::table};
 use crate::views::{Peer, Peers, Unreachable};
 
 const HEADINGS: [&str; 10] =
@@ -15,8 +15,7 @@ pub(crate) fn peers(style: Style, list: &Peers) -> String {
         let hint = "to join a mesh, run `banyan invite` on one of its machines, and `banyan join INVITATION` here\n";
         return format!("no other peer is known\n{}", if unreachable.is_empty() { hint } else { &unreachable });
     }
-    let rows: Vec<_> = list.peers.iter().map(row).collect();
-    table(style, &HEADINGS, &rows) + &unreachable
+    table(style, &HEADINGS, list.peers.iter().map(row)) + &unreachable
 }
 
 fn row(peer: &Peer) -> Vec<String> {
@@ -41,7 +40,7 @@ fn row(peer: &Peer) -> Vec<String> {
 }
 
 fn unreachable(peer: &Unreachable) -> String {
-    let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
+    let name = peer_name(&peer.label, &peer.peer_id);
     let address = peer.addresses.first().map_or("an unknown address", |address| address);
     format!("{name} was discovered, but cannot be reached at {address}: {}; see banyan doctor\n", peer.reason)
         .replace(|letter: char| is_unprintable(letter) && letter != '\n', "?")

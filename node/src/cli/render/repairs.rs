@@ -4,7 +4,7 @@ use banyan_gossip::sort;
 
 use super::{
     clock::Clock,
-    milliseconds, short,
+    milliseconds, peer_name,
     style::{Paint, Style},
     table::table,
 };
@@ -22,15 +22,12 @@ fn repairs_at(style: Style, view: &Repairs, clock: &Clock) -> String {
     if view.repairs.is_empty() {
         return "no parent was lost so far\n".to_owned();
     }
-    let rows: Vec<_> = view.repairs.iter().map(|repair| row(repair, clock)).collect();
+    let rows = view.repairs.iter().map(|repair| row(repair, clock));
     let headings = [
         "TIME", "TRACK", "CAUSE", "SEEN BY", "SILENT", "FROM", "TO", "TRIES", "ATTACHED", "PAUSE", "REPLAYED",
         "MISSING",
     ];
-    let mut text = table(style, &headings, &rows);
-    text.push_str(&style.line(&[(Paint::Dim, summary(view))]));
-    text.push('\n');
-    text
+    table(style, &headings, rows) + &style.whole_line(Paint::Dim, summary(view))
 }
 
 fn row(repair: &Repair, clock: &Clock) -> Vec<String> {
@@ -79,7 +76,7 @@ fn summary(view: &Repairs) -> String {
 
 /// A peer's display name: its label, or else its short id.
 pub(crate) fn display_name(peer: &PeerName) -> String {
-    peer.label.clone().unwrap_or_else(|| short(&peer.peer_id).to_owned())
+    peer_name(&peer.label, &peer.peer_id).to_owned()
 }
 
 #[cfg(test)]

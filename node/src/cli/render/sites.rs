@@ -3,7 +3,7 @@
 use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;
 
-use super::{bit_rate, short, style::Style, table::table};
+use super::{bit_rate, peer_name, style::Style, table::table};
 use crate::views::sites::{NarrowLink, Site, SiteLink, Sites};
 
 /// Maximum number of members named for each site, and of links listed.
@@ -19,17 +19,16 @@ pub(crate) fn sites(style: Style, sites: &Sites) -> String {
         let here = if sites.here.as_ref() == Some(&site.name) { " (here)" } else { "" };
         vec![format!("{}{here}", site.name), site.source.clone(), site.members.len().to_string(), members(site)]
     };
-    let rows: Vec<_> = sites.sites.iter().map(row).collect();
-    let mut text = format!("\n{}", table(style, &["SITE", "SOURCE", "NODES", "MEMBERS"], &rows));
+    let mut text = format!("\n{}", table(style, &["SITE", "SOURCE", "NODES", "MEMBERS"], sites.sites.iter().map(row)));
     let mut links: Vec<&SiteLink> = sites.links.iter().collect();
     sort::by_key(&mut links, |link| std::cmp::Reverse(link.bytes_per_s.unwrap_or(u64::MAX)));
     let row = |link: &&SiteLink| {
         let load = link.bytes_per_s.map_or("-".to_owned(), bit_rate);
         vec![format!("{} → {}", link.from, link.to), link.track.clone(), link.copies.to_string(), load]
     };
-    let rows: Vec<_> = links.iter().take(LINKS_MAX).map(row).collect();
-    if !rows.is_empty() {
-        text += &format!("\n{}", table(style, &["LINK", "TRACK", "COPIES", "LOAD"], &rows));
+    if !links.is_empty() {
+        let rows = links.iter().take(LINKS_MAX).map(row);
+        text += &format!("\n{}", table(style, &["LINK", "TRACK", "COPIES", "LOAD"], rows));
     }
     if links.len() > LINKS_MAX {
         text += &format!("and {} lighter ones\n", links.len() - LINKS_MAX);
@@ -38,8 +37,7 @@ pub(crate) fn sites(style: Style, sites: &Sites) -> String {
 }
 
 fn members(site: &Site) -> String {
-    let mut names: Vec<&str> =
-        site.members.iter().map(|it| it.label.as_deref().unwrap_or(short(&it.peer_id))).collect();
+    let mut names: Vec<&str> = site.members.iter().map(|it| peer_name(&it.label, &it.peer_id)).collect();
     sort::ascending(&mut names);
     let more = (names.len() > NAMES_MAX).then(|| format!(" and {} more", names.len() - NAMES_MAX));
     names.truncate(NAMES_MAX);

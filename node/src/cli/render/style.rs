@@ -62,6 +62,11 @@ impl Style {
         line
     }
 
+    /// As [`Style::line`] for one piece of text, and with a newline.
+    pub(crate) fn whole_line(self, paint: Paint, text: String) -> String {
+        self.line(&[(paint, text)]) + "\n"
+    }
+
     /// Wraps `text` in the escape codes for `paint`, if colours are enabled.
     pub(crate) fn paint(self, paint: Paint, text: &str) -> String {
         let code = match paint {

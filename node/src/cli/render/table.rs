@@ -6,9 +6,9 @@ use super::style::{Paint, Style};
 
 /// Renders `rows` under `headings`, with each column as wide as its content. Control characters, which peers may put into
 /// their labels or tags, are replaced.
-pub(crate) fn table(style: Style, headings: &[&str], rows: &[Vec<String>]) -> String {
+pub(crate) fn table(style: Style, headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let clean = |text: &String| text.replace(is_unprintable, "?");
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(clean).collect()).collect();
+    let rows: Vec<Vec<String>> = rows.into_iter().map(|row| row.iter().map(clean).collect()).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(String::as_str);
         cells.chain([headings[column]]).map(|cell| cell.chars().count()).max().unwrap_or_default()
@@ -16,7 +16,7 @@ pub(crate) fn table(style: Style, headings: &[&str], rows: &[Vec<String>]) -> St
     let widths: Vec<usize> = (0..headings.len()).map(width).collect();
     let line = |paint: Paint, cells: &[&str]| {
         let padded = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  "));
-        style.line(&[(paint, padded.collect())]) + "\n"
+        style.whole_line(paint, padded.collect())
     };
     let mut text = line(Paint::Bold, headings);
     for row in &rows {
@@ -42,8 +42,8 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_they_need_to_be() {
         let rows = [vec!["a".to_owned(), "1".to_owned()], vec!["évil\u{1b}[2J".to_owned(), "22".to_owned()]];
-        assert_eq!(table(Style::PLAIN, &["NAME", "N"], &rows), "NAME      N\na         1\névil?[2J  22\n");
-        assert_eq!(table(Style::PLAIN, &["NAME"], &[vec!["a\u{202e}txt.exe".to_owned()]]), "NAME\na?txt.exe\n");
+        assert_eq!(table(Style::PLAIN, &["NAME", "N"], rows), "NAME      N\na         1\névil?[2J  22\n");
+        assert_eq!(table(Style::PLAIN, &["NAME"], [vec!["a\u{202e}txt.exe".to_owned()]]), "NAME\na?txt.exe\n");
         assert_eq!(pairs(Style::PLAIN, &[("a", "1".to_owned()), ("long", "2".to_owned())]), "a     1\nlong  2\n");
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn status(style: Style, status: &Status) -> String {
             (Paint::Cyan, format!("{:NAME_COLUMNS$}{kind} for {} → {remedy}", "", seconds(*since_s))),
         ];
         for (paint, line) in lines {
-            text += &(style.line(&[(paint, line.replace(is_unprintable, "?"))]) + "\n");
+            text += &style.whole_line(paint, line.replace(is_unprintable, "?"));
         }
     }
     text
@@ -106,8 +106,8 @@ pub(crate) fn tracks(style: Style, tracks: &Tracks, labels: &Labels) -> String {
             here.map_or("-".to_owned(), |here| here.missing.to_string()),
         ]
     };
-    let rows: Vec<_> = tracks.tracks.iter().map(row).collect();
-    table(style, &["TRACK", "STATE", "ORIGIN", "MEMBERS", "HERE", "MODE", "NEXT ID", "MISSING"], &rows)
+    let rows = tracks.tracks.iter().map(row);
+    table(style, &["TRACK", "STATE", "ORIGIN", "MEMBERS", "HERE", "MODE", "NEXT ID", "MISSING"], rows)
 }
 
 /// A track's mode. Integrity is mentioned only if the track is unsigned.

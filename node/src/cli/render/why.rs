@@ -82,20 +82,16 @@ fn track(style: Style, why: &WhyTrack, context: &Context, sites: &Sites) -> Stri
     }
     let mut text = pairs(style, &lines);
     if !why.candidates.is_empty() {
-        let rows: Vec<_> = why.candidates.iter().map(|it| candidate(it, context, sites)).collect();
-        text.push('\n');
-        text.push_str(&table(style, &["CANDIDATE", "VERDICT", "DEPTH", "SLOTS", "RTT", "WHY"], &rows));
+        let rows = why.candidates.iter().map(|it| candidate(it, context, sites));
+        text += &format!("\n{}", table(style, &["CANDIDATE", "VERDICT", "DEPTH", "SLOTS", "RTT", "WHY"], rows));
         let rest = why.candidates_total - why.candidates.len().min(why.candidates_total);
         if rest > 0 {
-            text.push_str(&style.line(&[(Paint::Dim, format!("and {rest} more"))]));
-            text.push('\n');
+            text += &style.whole_line(Paint::Dim, format!("and {rest} more"));
         }
     }
     if !why.moves.is_empty() {
-        let rows: Vec<_> =
-            why.moves.iter().map(|past| vec![context.clock.ago(past.ago_ms), context.sentence(&past.event)]).collect();
-        text.push('\n');
-        text.push_str(&table(style, &["TIME", "WHAT HAPPENED"], &rows));
+        let rows = why.moves.iter().map(|past| vec![context.clock.ago(past.ago_ms), context.sentence(&past.event)]);
+        text += &format!("\n{}", table(style, &["TIME", "WHAT HAPPENED"], rows));
     }
     text
 }
@@ -196,18 +192,12 @@ fn peer_in(style: Style, peer: &PeerDetail, context: &Context, sites: &Sites) ->
     }
     let mut text = pairs(style, &lines);
     if !peer.tracks.is_empty() {
-        let rows: Vec<_> = peer.tracks.iter().map(|part| track_row(part, context)).collect();
-        text.push('\n');
-        text.push_str(&table(style, &["TRACK", "ROLE", "DEPTH", "PARENT", "CHILDREN", "TO THIS NODE"], &rows));
+        let rows = peer.tracks.iter().map(|part| track_row(part, context));
+        text += &format!("\n{}", table(style, &["TRACK", "ROLE", "DEPTH", "PARENT", "CHILDREN", "TO THIS NODE"], rows));
     }
     if !peer.events.is_empty() {
-        let rows: Vec<_> = peer
-            .events
-            .iter()
-            .map(|event| vec![context.clock.after_start(event.at_ms), context.sentence(&event.event)])
-            .collect();
-        text.push('\n');
-        text.push_str(&table(style, &["TIME", "WHAT HAPPENED"], &rows));
+        let rows = peer.events.iter().map(|it| vec![context.clock.after_start(it.at_ms), context.sentence(&it.event)]);
+        text += &format!("\n{}", table(style, &["TIME", "WHAT HAPPENED"], rows));
     }
     text
 }
@@ -276,7 +266,7 @@ pub(crate) fn ping(style: Style, ping: &Ping) -> String {
     let (rtt, clock) = (milliseconds(ping.rtt_ms), milliseconds(ping.clock_ahead_ms.abs()));
     let line =
         format!("{}: {rtt}{connected}; its clock is {clock} {way}; banyan {}", display_name(&ping.peer), ping.version);
-    style.line(&[(Paint::Plain, line.replace(is_unprintable, "?"))]) + "\n"
+    style.whole_line(Paint::Plain, line.replace(is_unprintable, "?"))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::{
     tree::{Row, name, rows},
 };
 use crate::{
-    cli::render::{Labels, clock::Clock, events::sentence_with, short},
+    cli::render::{Labels, clock::Clock, events::sentence_with, peer_name, short},
     views::{
         EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, lag::Lag, sites::Sites,
         topics::TopicsView,
@@ -172,7 +172,7 @@ impl App {
         self.trouble = None;
         let rank = |state: &str| ["suspect", "alive", "dead"].iter().position(|known| *known == state).unwrap_or(3);
         sort::by_cached_key(&mut snapshot.peers.peers, |peer| {
-            let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
+            let name = peer_name(&peer.label, &peer.peer_id);
             (rank(&peer.state), name.to_owned(), peer.peer_id.clone())
         });
         let peers = snapshot.peers.peers.iter().map(|peer| (&peer.peer_id, &peer.label));

@@ -13,7 +13,7 @@ use ratatui::{
 
 use super::app::{App, Kind, Overlay, Pane, Snapshot};
 use crate::{
-    cli::render::{self, bit_rate, milliseconds},
+    cli::render::{self, bit_rate, milliseconds, peer_name},
     views::{
         lag::MemberLag,
         problems::Problem,
@@ -217,7 +217,7 @@ impl Canvas<'_, '_> {
         // The worst problem comes first.
         let (mark, level) =
             status.problem_list.first().map_or(("●", self.colour(Color::Green)), |worst| self.level(worst));
-        let name = status.label.clone().unwrap_or_else(|| render::short(&status.peer_id).to_owned());
+        let name = peer_name(&status.label, &status.peer_id).to_owned();
         let facts = format!(
             "  mesh {} · {} peers · {} links · slots {} · up {} · {}",
             status.mesh,

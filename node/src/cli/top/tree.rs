@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use banyan_gossip::sort;
 
 use crate::{
-    cli::render::{short, sites::entered_site},
+    cli::render::{peer_name, sites::entered_site},
     views::{TreeNode, TreeView, sites::Sites},
 };
 
@@ -25,7 +25,7 @@ pub(super) struct Row {
 
 /// A peer's display name: its label, or else its short id.
 pub(super) fn name(node: &TreeNode) -> &str {
-    node.label.as_deref().unwrap_or(short(&node.peer_id))
+    peer_name(&node.label, &node.peer_id)
 }
 
 /// One row per peer, from the origin down. Detached subtrees, and peers whose parents seem to form a loop, come last.

@@ -9,10 +9,10 @@ use super::{bytes_of, escaped, finish, name, payload};
 use crate::{
     cli::{
         args::{Format, Show},
-        show::items,
+        show::json_line,
     },
     client::{Exit, Failure, Lines, Outcome, percent_encode, pipe::Stdout},
-    views::{View, topics::AnswerView},
+    views::topics::AnswerView,
 };
 
 /// Maximum number of nodes named in the error message.
@@ -67,7 +67,7 @@ pub(crate) async fn ask(args: Args) -> Outcome {
         let bytes = match args.show.format {
             _ if args.raw => bytes_of(answer.content),
             Format::Table => text(answer).into_bytes(),
-            Format::Json | Format::Jsonl => items(AnswerView::SCHEMA, &[answer]).into_bytes(),
+            Format::Json | Format::Jsonl => json_line(&answer).into_bytes(),
         };
         stdout.write(bytes.into()).await;
         if remaining == 0 {

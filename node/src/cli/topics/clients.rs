@@ -37,12 +37,8 @@ pub(in crate::cli) async fn list(Clients { remove, read: args }: Clients) -> Out
         if view.clients.is_empty() {
             return "no MQTT clients on this node\n".to_owned();
         }
-        let rows: Vec<_> = view.clients.iter().map(row).collect();
-        table(
-            style,
-            &["CLIENT", "STATE", "FOR", "USER", "ADDRESS", "BY", "MQTT", "SESSION", "FILTERS", "QUEUED"],
-            &rows,
-        )
+        let headings = ["CLIENT", "STATE", "FOR", "USER", "ADDRESS", "BY", "MQTT", "SESSION", "FILTERS", "QUEUED"];
+        table(style, &headings, view.clients.iter().map(row))
     };
     read(&args, "/v1/status/clients", render, |view| items(ClientView::SCHEMA, &view.clients)).await
 }

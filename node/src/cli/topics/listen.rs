@@ -10,10 +10,10 @@ use super::{bytes_of, escaped, finish, name, warn};
 use crate::{
     cli::{
         args::{Format, Show},
-        show::items,
+        show::json_line,
     },
     client::{Client, Exit, Failure, Lines, Outcome, percent_encode, pipe::Stdout, signals::Signals},
-    views::{View, peers::PeerName, topics::Heard},
+    views::{peers::PeerName, topics::Heard},
 };
 
 #[derive(Debug, clap::Args)]
@@ -194,7 +194,7 @@ impl ListenState<'_> {
         let is_counted = Some(self.messages) == self.args.count;
         let is_printed = self.args.show.format != Format::Table && !is_counted;
         if is_printed {
-            self.out.extend(items(Heard::SCHEMA, std::slice::from_ref(&heard)).bytes());
+            self.out.extend(json_line(&heard).bytes());
         }
         let is_synced = matches!(heard, Heard::Synced { .. });
         self.is_synced |= is_synced;

@@ -19,14 +19,13 @@ use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
 
 use super::{
-    render::{self, amount, table::pairs},
-    show::items,
+    render::{amount, peer_name, table::pairs},
+    show::json_line,
     watch::{Read, read},
 };
 use crate::{
     client::{Failure, Outcome, cannot_print, pipe},
     views::{
-        View,
         peers::PeerName,
         topics::{Payload, TopicsView},
     },
@@ -75,7 +74,7 @@ pub(super) async fn status(args: Read) -> Outcome {
         ];
         pairs(style, &rows)
     };
-    read(&args, "/v1/status/topics", table, |view| items(TopicsView::SCHEMA, std::slice::from_ref(view))).await
+    read(&args, "/v1/status/topics", table, json_line).await
 }
 
 /// A payload from the command line; `-` is all of standard input.
@@ -122,7 +121,7 @@ fn escaped(bytes: &[u8]) -> String {
 }
 
 fn name(node: &PeerName) -> String {
-    escaped(node.label.as_deref().unwrap_or_else(|| render::short(&node.peer_id)).as_bytes())
+    escaped(peer_name(&node.label, &node.peer_id).as_bytes())
 }
 
 fn warn(text: &str) {

@@ -8,7 +8,7 @@ use banyan_gossip::sort;
 use banyan_library::Subject;
 
 use super::{
-    amount, one_line, seconds, short,
+    amount, one_line, peer_name, seconds, short,
     style::{Paint, Style},
     table::{pairs, table},
 };
@@ -36,8 +36,7 @@ pub(crate) fn titles(style: Style, library: &LibraryView) -> String {
             local_state(title),
         ]
     };
-    let rows: Vec<_> = library.titles.iter().map(row).collect();
-    table(style, &["NAME", "VERSION", "SIZE", "PEERS", "HERE"], &rows) + &roots(style, library)
+    table(style, &["NAME", "VERSION", "SIZE", "PEERS", "HERE"], library.titles.iter().map(row)) + &roots(style, library)
 }
 
 /// The state of each version of `title` that this node has. Older versions are shown with their version number.
@@ -57,9 +56,9 @@ pub(crate) fn roots(style: Style, library: &LibraryView) -> String {
         let scanning = if root.scanning { ", being read" } else { "" };
         let read_only = root.read_only.as_ref().map(|reason| format!(", read-only ({reason})")).unwrap_or_default();
         let line = format!("{}: {}{read_only}{scanning}", root.path, count(root.packages, "package"));
-        text.push_str(&(style.line(&[(Paint::Dim, one_line(&line))]) + "\n"));
+        text.push_str(&style.whole_line(Paint::Dim, one_line(&line)));
         for problem in &root.problems {
-            text.push_str(&(style.line(&[(Paint::Yellow, format!("  {}", one_line(problem)))]) + "\n"));
+            text.push_str(&style.whole_line(Paint::Yellow, format!("  {}", one_line(problem))));
         }
     }
     text
@@ -84,7 +83,7 @@ pub(crate) fn versions(style: Style, titles: &[TitleView]) -> String {
     if rows.is_empty() {
         return "no such title is known\n".to_owned();
     }
-    table(style, &["NAME", "VERSION", "PACKAGE", "SIZE", "FILES", "PEERS", "HERE"], &rows)
+    table(style, &["NAME", "VERSION", "PACKAGE", "SIZE", "FILES", "PEERS", "HERE"], rows)
 }
 
 /// The details of a package.
@@ -126,8 +125,7 @@ pub(crate) fn jobs(style: Style, jobs: &JobsView) -> String {
             duration(job.took_s),
         ]
     };
-    let rows: Vec<_> = jobs.jobs.iter().map(row).collect();
-    table(style, &["JOB", "KIND", "PACKAGE", "STATE", "DONE", "RATE", "TO GO", "TOOK"], &rows)
+    table(style, &["JOB", "KIND", "PACKAGE", "STATE", "DONE", "RATE", "TO GO", "TOOK"], jobs.jobs.iter().map(row))
 }
 
 /// The details of a job, with a table of its sources or push targets.
@@ -161,16 +159,14 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     if !job.sources.is_empty() {
         let row = |source: &SourceView| {
             vec![
-                source.label.clone().unwrap_or_else(|| short(&source.peer_id).to_owned()),
+                peer_name(&source.label, &source.peer_id).to_owned(),
                 amount(source.bytes),
                 rate(source.rate),
                 if is_transfer(job) { delivery(source, None, is_dry_run(job)) } else { source.state.clone() },
             ]
         };
-        let rows: Vec<_> = job.sources.iter().map(row).collect();
-        text.push('\n');
         let who = if job.kind == "push" { "TARGET" } else { "SOURCE" };
-        text.push_str(&table(style, &[who, "BYTES", "RATE", "STATE"], &rows));
+        text += &format!("\n{}", table(style, &[who, "BYTES", "RATE", "STATE"], job.sources.iter().map(row)));
     }
     text
 }
@@ -178,16 +174,15 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
 /// The outcome of a transfer at each target, its changes, and the job's note.
 pub(crate) fn deliveries(style: Style, job: &JobView) -> String {
     let row = |(target, receiver): (&SourceView, &ReceiverView)| {
-        vec![receiver_name(receiver).to_owned(), delivery(target, receiver.path.as_deref(), job.dry_run)]
+        vec![
+            peer_name(&receiver.label, &receiver.peer_id).to_owned(),
+            delivery(target, receiver.path.as_deref(), job.dry_run),
+        ]
     };
     let mut rows: Vec<_> = job.sources.iter().zip(&job.receivers).map(row).collect();
     sort::ascending(&mut rows);
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
-    table(style, &["NODE", "OUTCOME"], &rows) + &changes(job) + &note
-}
-
-fn receiver_name(receiver: &ReceiverView) -> &str {
-    receiver.label.as_deref().unwrap_or(short(&receiver.peer_id))
+    table(style, &["NODE", "OUTCOME"], rows) + &changes(job) + &note
 }
 
 /// What a transfer has changed and left out. Receivers with the same changes share their lines.
@@ -195,7 +190,7 @@ pub(crate) fn changes(job: &JobView) -> String {
     let mut groups: BTreeMap<(FileCounts, &[ChangeView]), Vec<&str>> = BTreeMap::new();
     for receiver in &job.receivers {
         if let Some(files) = receiver.files {
-            groups.entry((files, &receiver.would)).or_default().push(receiver_name(receiver));
+            groups.entry((files, &receiver.would)).or_default().push(peer_name(&receiver.label, &receiver.peer_id));
         }
     }
     let mut lines = Vec::new();
@@ -248,7 +243,7 @@ fn subject(job: &JobView) -> Subject {
 /// Why a job is not faster.
 pub(crate) fn explanation(style: Style, explanation: &ExplainView) -> String {
     let ExplainView { id, text, hint, .. } = explanation;
-    let line = |paint, text: String| style.line(&[(paint, one_line(&text))]) + "\n";
+    let line = |paint, text: String| style.whole_line(paint, one_line(&text));
     let hint = hint.as_ref().map(|hint| line(Paint::Dim, format!("hint: {hint}"))).unwrap_or_default();
     line(Paint::Plain, format!("job {id}: {text}")) + &hint
 }
@@ -326,7 +321,8 @@ fn state(job: &JobView) -> String {
     if job.state == "running" && !job.phase.is_empty() { job.phase.clone() } else { job.state.clone() }
 }
 
-fn is_running(job: &JobView) -> bool {
+/// Whether a job has not ended yet: it is running or waiting.
+pub(crate) fn is_running(job: &JobView) -> bool {
     matches!(job.state.as_str(), "running" | "waiting")
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use banyan_system::text::some_of;
 
 use crate::{
-    cli::render::{amount, one_line, short, style::Style, table::table},
+    cli::render::{amount, one_line, peer_name, style::Style, table::table},
     views::transfers::{HolderView, TransferView, TransfersView},
 };
 
@@ -33,8 +33,7 @@ pub(crate) fn overview(style: Style, view: &TransfersView) -> String {
             others.collect::<Vec<_>>().join("; "),
         ]
     };
-    let rows: Vec<Vec<String>> = view.transfers.iter().map(row).collect();
-    table(style, &["PATH", "TO", "SIZE", "SENDER", "HAVE IT", "OTHERS"], &rows)
+    table(style, &["PATH", "TO", "SIZE", "SENDER", "HAVE IT", "OTHERS"], view.transfers.iter().map(row))
 }
 
 /// For each transfer, a heading and a line for each of its nodes.
@@ -52,17 +51,17 @@ pub(crate) fn in_full(style: Style, view: &TransfersView) -> String {
         };
         let rows: Vec<Vec<String>> =
             transfer.nodes.iter().map(|node| vec![name(node), state(transfer, node)]).collect();
-        if rows.is_empty() { heading } else { heading + &table(style, &["NODE", "STATE"], &rows) }
+        if rows.is_empty() { heading } else { heading + &table(style, &["NODE", "STATE"], rows) }
     };
     view.transfers.iter().map(section).collect::<Vec<_>>().join("\n")
 }
 
 fn name(node: &HolderView) -> String {
-    one_line(node.label.as_deref().unwrap_or(short(&node.peer_id)))
+    one_line(peer_name(&node.label, &node.peer_id))
 }
 
 fn sender(transfer: &TransferView) -> String {
-    one_line(transfer.sender_label.as_deref().unwrap_or(short(&transfer.sender)))
+    one_line(peer_name(&transfer.sender_label, &transfer.sender))
 }
 
 fn state(transfer: &TransferView, node: &HolderView) -> String {
