@@ -220,7 +220,7 @@ impl Shared<'_> {
                 let open = move || {
                     FileTarget::open(&output_path(&folder, &stem)?, position.as_deref(), &track, options, &troubles)
                 };
-                let (target, position) = pool.turn(Work::Sync).await.run(open).await?;
+                let (target, position) = pool.reserve(Work::Sync).await.run(open).await?;
                 (Output::pooled(args.layout(), target, pool)?, position)
             }
             None => {

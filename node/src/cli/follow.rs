@@ -186,7 +186,7 @@ impl<'a> Follower<'a> {
     /// Follows the track until the command ends, and returns the outcome.
     pub(super) async fn run(mut self, mut stops: Stops) -> Outcome {
         let reopener = self.output.reopener();
-        let (ended, patience) = tokio::select! {
+        let (ended, limit) = tokio::select! {
             ended = self.follow_nodes() => (ended, Duration::MAX),
             () = stops.next(Some(&reopener)) => (Ok(()), FLUSH_TIMEOUT),
         };
@@ -196,12 +196,12 @@ impl<'a> Follower<'a> {
         // With a position file, the next run learns what was published while the node was away.
         notices.is_in_doubt |=
             absence.is_away() && reached.is_some() && args.position.is_none() && args.output.is_none();
-        let valve = output.valve();
+        let gate = output.gate();
         let written = tokio::select! {
-            written = timeout(patience, output.finish()) => written.ok(),
-            () = stops.next(None), if patience == Duration::MAX => None,
+            written = timeout(limit, output.finish()) => written.ok(),
+            () = stops.next(None), if limit == Duration::MAX => None,
         };
-        let is_torn = written.transpose()?.is_none() && !valve.close(FLUSH_TIMEOUT).await;
+        let is_torn = written.transpose()?.is_none() && !gate.close(FLUSH_TIMEOUT).await;
         // The next run repairs its own output file, and resends to a program what that has not acknowledged.
         if is_torn && args.output.is_none() && args.program.is_empty() {
             let message = "the reader of the output has stalled, and the output may end within an object";

@@ -138,21 +138,21 @@ impl Target for FileTarget {
             eprintln!("{} has free space again", self.path.display());
         }
         if self.file.is_note_due() {
-            self.settle()?;
+            self.commit()?;
         }
         reports.written.send_replace(batch.objects);
         Ok(true)
     }
 
-    fn settles_after(&self, batch: &Batch) -> bool {
+    fn commits_after(&self, batch: &Batch) -> bool {
         self.file.is_note_due_after(batch.bytes.len())
     }
 
-    fn is_unsettled(&self) -> bool {
+    fn has_uncommitted(&self) -> bool {
         self.file.is_unnoted()
     }
 
-    fn settle(&mut self) -> io::Result<()> {
+    fn commit(&mut self) -> io::Result<()> {
         self.file.note()
     }
 

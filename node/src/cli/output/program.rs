@@ -21,19 +21,19 @@ use crate::{
 };
 
 /// No more objects are sent to a program while this many are unacknowledged.
-const UNANSWERED_MAX: u64 = 16_384;
+const UNACKED_MAX: u64 = 16_384;
 
-/// Feeds a program, and notes the position that its answers have reached.
+/// Feeds a program, and saves the position that its acknowledgements have reached.
 pub(in crate::cli) struct ProgramTarget {
     child: Child,
     input: Option<ChildStdin>,
-    answers: Arc<(Mutex<Answers>, Condvar)>,
+    acks: Arc<(Mutex<Acks>, Condvar)>,
 }
 
-struct Answers {
-    /// The number of [records](Batch::records) that the program was given, and that it has answered.
+struct Acks {
+    /// The number of [records](Batch::records) that the program was given, and that it has acknowledged.
     given: u64,
-    answered: u64,
+    acked: u64,
     /// The positions that are not reached yet.
     positions: VecDeque<Reached>,
     file: Option<PositionFile>,
@@ -41,9 +41,9 @@ struct Answers {
     end: Option<io::Result<()>>,
 }
 
-impl Answers {
+impl Acks {
     fn save(&mut self, reports: &Reports) -> io::Result<()> {
-        let count = self.positions.partition_point(|reached| reached.records <= self.answered);
+        let count = self.positions.partition_point(|reached| reached.records <= self.acked);
         let Some(reached) = self.positions.drain(..count).next_back() else { return Ok(()) };
         if let Some(file) = &mut self.file {
             file.save(reached.position)?;
@@ -60,16 +60,16 @@ impl ProgramTarget {
             let message = format!("cannot start {}: {error}", name.display());
             Failure::new(Exit::NotFound, message, "is it installed? its name and arguments follow --")
         })?;
-        let answers = Answers { given: 0, answered: 0, positions: VecDeque::new(), file, end: None };
-        Ok(Self { input: child.stdin.take(), child, answers: Arc::new((Mutex::new(answers), Condvar::new())) })
+        let acks = Acks { given: 0, acked: 0, positions: VecDeque::new(), file, end: None };
+        Ok(Self { input: child.stdin.take(), child, acks: Arc::new((Mutex::new(acks), Condvar::new())) })
     }
 
     /// Waits until fewer than `count` records are unacknowledged. Returns `false` if the program exits first.
     fn wait_for_fewer_than(&self, count: u64) -> bool {
-        let (answers, changed) = &*self.answers;
-        let answers = changed.wait_while(lock(answers), |it| it.given - it.answered >= count && it.end.is_none());
-        let answers = answers.unwrap_or_else(PoisonError::into_inner);
-        answers.given - answers.answered < count
+        let (acks, changed) = &*self.acks;
+        let acks = changed.wait_while(lock(acks), |it| it.given - it.acked >= count && it.end.is_none());
+        let acks = acks.unwrap_or_else(PoisonError::into_inner);
+        acks.given - acks.acked < count
     }
 }
 
@@ -80,33 +80,33 @@ impl Target for ProgramTarget {
 
     fn begin(&mut self, reports: &Reports) {
         let Some(output) = self.child.stdout.take() else { return };
-        let (answers, reports) = (Arc::clone(&self.answers), reports.clone());
+        let (acks, reports) = (Arc::clone(&self.acks), reports.clone());
         thread::spawn(move || {
-            let end = read_answers(output, &answers, &reports);
-            lock(&answers.0).end = Some(end);
-            answers.1.notify_all();
+            let end = read_acks(output, &acks, &reports);
+            lock(&acks.0).end = Some(end);
+            acks.1.notify_all();
             reports.ended.cancel();
         });
     }
 
     fn wait_for_room(&mut self) {
-        self.wait_for_fewer_than(UNANSWERED_MAX);
+        self.wait_for_fewer_than(UNACKED_MAX);
     }
 
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
-        let mut answers = lock(&self.answers.0);
-        if answers.end.is_some() {
+        let mut acks = lock(&self.acks.0);
+        if acks.end.is_some() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        answers.given = batch.records;
-        answers.positions.extend(&batch.positions);
-        answers.save(reports)?;
-        drop(answers);
+        acks.given = batch.records;
+        acks.positions.extend(&batch.positions);
+        acks.save(reports)?;
+        drop(acks);
         self.input.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&batch.bytes)?;
         Ok(true)
     }
 
-    fn settle(&mut self) -> io::Result<()> {
+    fn commit(&mut self) -> io::Result<()> {
         if self.wait_for_fewer_than(1) { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     }
 
@@ -115,7 +115,7 @@ impl Target for ProgramTarget {
         self.input = None;
         let status = self.child.wait();
         self.wait_for_fewer_than(1);
-        let saved = lock(&self.answers.0).end.take().unwrap_or(Ok(()));
+        let saved = lock(&self.acks.0).end.take().unwrap_or(Ok(()));
         match (saved.and(result), status) {
             (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => {
                 Err(Failure::internal(format!("cannot write to the program, or save its position: {error}"), HINT))
@@ -128,11 +128,7 @@ impl Target for ProgramTarget {
     }
 }
 
-fn read_answers(
-    mut output: ChildStdout,
-    (answers, changed): &(Mutex<Answers>, Condvar),
-    reports: &Reports,
-) -> io::Result<()> {
+fn read_acks(mut output: ChildStdout, (acks, changed): &(Mutex<Acks>, Condvar), reports: &Reports) -> io::Result<()> {
     let mut buffer = [0; 4096];
     loop {
         let count = match output.read(&mut buffer) {
@@ -141,9 +137,9 @@ fn read_answers(
             count => count?,
         };
         let lines = buffer[..count].iter().filter(|byte| **byte == b'\n').count() as u64;
-        let mut answers = lock(answers);
-        answers.answered = answers.given.min(answers.answered + lines);
-        answers.save(reports)?;
+        let mut acks = lock(acks);
+        acks.acked = acks.given.min(acks.acked + lines);
+        acks.save(reports)?;
         changed.notify_all();
     }
 }

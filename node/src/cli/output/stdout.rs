@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Held during a write, so that the lines of two tracks do not mix.
-static TURN: Mutex<()> = Mutex::new(());
+static STDOUT_LOCK: Mutex<()> = Mutex::new(());
 
 /// Writes to standard output, and notes the position after each write.
 pub(in crate::cli) struct StdoutTarget {
@@ -74,9 +74,9 @@ impl Target for StdoutTarget {
     }
 
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
-        let turn = lock(&TURN);
+        let guard = lock(&STDOUT_LOCK);
         self.write_whole(batch)?;
-        drop(turn);
+        drop(guard);
         if let (Some(file), Some(position)) = (&mut self.position, batch.position()) {
             file.save(position)?;
         }

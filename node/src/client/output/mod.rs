@@ -127,17 +127,17 @@ pub(crate) trait Target: Send + 'static {
     fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool>;
 
     /// Whether the write of this batch will also wait until it is durable.
-    fn settles_after(&self, _: &Batch) -> bool {
+    fn commits_after(&self, _: &Batch) -> bool {
         false
     }
 
-    /// Whether [`Target::settle`] should be called soon.
-    fn is_unsettled(&self) -> bool {
+    /// Whether [`Target::commit`] should be called soon.
+    fn has_uncommitted(&self) -> bool {
         false
     }
 
     /// Waits until all that was written is durable.
-    fn settle(&mut self) -> io::Result<()> {
+    fn commit(&mut self) -> io::Result<()> {
         Ok(())
     }
 
@@ -151,9 +151,9 @@ pub(crate) trait Target: Send + 'static {
 }
 
 #[derive(Debug)]
-enum Order {
+enum Command {
     Write(Batch),
-    Settle(oneshot::Sender<()>),
+    Commit(oneshot::Sender<()>),
     Overlap(u64, oneshot::Sender<Option<Overlap>>),
     Reopen,
 }
@@ -164,8 +164,8 @@ pub(crate) struct WriteGate(Arc<Mutex<bool>>);
 
 impl WriteGate {
     /// Prevents further writes. Returns `false` if a write is still under way after `patience`.
-    pub(crate) async fn close(&self, patience: Duration) -> bool {
-        let Ok(mut is_open) = timeout(patience, self.0.lock()).await else { return false };
+    pub(crate) async fn close(&self, limit: Duration) -> bool {
+        let Ok(mut is_open) = timeout(limit, self.0.lock()).await else { return false };
         *is_open = false;
         true
     }
@@ -173,13 +173,13 @@ impl WriteGate {
 
 /// Makes an output reopen its file.
 #[derive(Debug)]
-pub(crate) struct Reopener(mpsc::WeakSender<Order>);
+pub(crate) struct Reopener(mpsc::WeakSender<Command>);
 
 impl Reopener {
     pub(crate) fn reopen(&self) {
         // If the queue is full, the next write notices the rotation by itself.
-        if let Some(orders) = self.0.upgrade() {
-            let _ = orders.try_send(Order::Reopen);
+        if let Some(commands) = self.0.upgrade() {
+            let _ = commands.try_send(Command::Reopen);
         }
     }
 }
@@ -187,10 +187,10 @@ impl Reopener {
 /// Writes objects to a target.
 #[derive(Debug)]
 pub(crate) struct Output {
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<Command>,
     outcome: oneshot::Receiver<Outcome<bool>>,
     reports: Reports,
-    valve: WriteGate,
+    gate: WriteGate,
     layout: Layout,
     /// The framing of the current publication's source.
     source: Option<Framing>,
@@ -225,12 +225,13 @@ impl Output {
 
     fn start(layout: Layout, target: impl Target, pool: Option<&Pool>) -> Outcome<Self> {
         let writes = target.writes();
-        let (orders, queue) = mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
+        let (commands, queue) =
+            mpsc::channel(if writes == Writes::Vectored { VECTORED_QUEUED_MAX } else { QUEUED_MAX });
         let (finished, outcome) = oneshot::channel();
         let reports = Reports { written: watch::Sender::new(0), ended: CancellationToken::new() };
-        let valve = WriteGate(Arc::new(Mutex::new(true)));
+        let gate = WriteGate(Arc::new(Mutex::new(true)));
         let digest = target.digest();
-        let writer = Writer::new(target, reports.clone(), valve.clone(), pool.cloned());
+        let writer = Writer::new(target, reports.clone(), gate.clone(), pool.cloned());
         let run = async move { drop(finished.send(writer.run(queue).await)) };
         if pool.is_some() {
             banyan_system::spawn(run);
@@ -239,10 +240,10 @@ impl Output {
             thread::Builder::new().spawn(move || runtime.block_on(run)).map_err(|error| no_thread(&error))?;
         }
         Ok(Self {
-            orders,
+            commands,
             outcome,
             reports,
-            valve,
+            gate,
             layout,
             source: None,
             open_line: BytesMut::new(),
@@ -328,7 +329,7 @@ impl Output {
         } else if payload.len() > COPY_BYTES_MAX && self.writes == Writes::Any {
             self.flush().await;
             let batch = Batch { bytes: payload, objects: self.objects, ..Batch::default() };
-            self.has_failed |= self.orders.send(Order::Write(batch)).await.is_err();
+            self.has_failed |= self.commands.send(Command::Write(batch)).await.is_err();
         } else {
             self.batch.put_slice(&payload);
         }
@@ -362,14 +363,14 @@ impl Output {
         if matches!(self.layout, Layout::Framed(Framing::Bytes | Framing::Length)) || !self.flush().await {
             return None;
         }
-        self.orders.send(Order::Overlap(count, reply)).await.ok()?;
+        self.commands.send(Command::Overlap(count, reply)).await.ok()?;
         overlap.await.ok()?
     }
 
     /// Queues what was added. Returns `false` if writing has failed; [`Output::finish`] then returns the error. Cancel-safe.
     pub(crate) async fn flush(&mut self) -> bool {
         if !self.batch.is_empty() || !self.positions.is_empty() || self.queued < self.objects {
-            let Ok(room) = self.orders.reserve().await else {
+            let Ok(room) = self.commands.reserve().await else {
                 self.has_failed = true;
                 self.parts.clear();
                 self.batch.clear();
@@ -379,7 +380,7 @@ impl Output {
             (self.queued, self.parts_bytes) = (self.objects, 0);
             let positions = std::mem::take(&mut self.positions);
             let digest = self.digest.unwrap_or_default();
-            room.send(Order::Write(Batch {
+            room.send(Command::Write(Batch {
                 parts: std::mem::take(&mut self.parts),
                 bytes: self.batch.split().freeze(),
                 objects: self.objects,
@@ -398,8 +399,8 @@ impl Output {
 
     /// Waits until everything that was added is durable. Returns `false` if writing has failed.
     pub(crate) async fn drain(&mut self) -> bool {
-        let (waiter, settled) = oneshot::channel();
-        self.flush().await && self.orders.send(Order::Settle(waiter)).await.is_ok() && settled.await.is_ok()
+        let (waiter, committed) = oneshot::channel();
+        self.flush().await && self.commands.send(Command::Commit(waiter)).await.is_ok() && committed.await.is_ok()
     }
 
     /// Waits until everything that was queued is written, or writing has failed.
@@ -418,18 +419,18 @@ impl Output {
         (self.objects, self.reports.written.subscribe())
     }
 
-    pub(crate) fn valve(&self) -> WriteGate {
-        self.valve.clone()
+    pub(crate) fn gate(&self) -> WriteGate {
+        self.gate.clone()
     }
 
     pub(crate) fn reopener(&self) -> Reopener {
-        Reopener(self.orders.downgrade())
+        Reopener(self.commands.downgrade())
     }
 
     /// Waits until everything that was queued is written. Returns `false` if the reader has closed the pipe, which is a
     /// normal way to stop.
     pub(crate) async fn finish(self) -> Outcome<bool> {
-        drop(self.orders);
+        drop(self.commands);
         self.outcome.await.unwrap_or_else(|_| Err(Failure::bug("writing has failed")))
     }
 }
@@ -522,11 +523,11 @@ mod tests {
             Ok(true)
         }
 
-        fn is_unsettled(&self) -> bool {
+        fn has_uncommitted(&self) -> bool {
             true
         }
 
-        fn settle(&mut self) -> io::Result<()> {
+        fn commit(&mut self) -> io::Result<()> {
             self.0.try_send(()).map_err(io::Error::other)?;
             self.1.recv().map_err(io::Error::other)
         }
@@ -551,7 +552,7 @@ mod tests {
         }
         let (mut output, _release) = start();
         // Its own sync becomes due meanwhile.
-        let end = tokio::time::Instant::now() + writer::SETTLE_DELAY * 3 / 2;
+        let end = tokio::time::Instant::now() + writer::COMMIT_DELAY * 3 / 2;
         while tokio::time::Instant::now() < end {
             output.write(0, "line".into()).await;
             output.flush().await;
@@ -561,18 +562,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn valve_closes_only_between_two_writes_and_lets_no_later_one_pass() {
+    async fn gate_closes_only_between_two_writes_and_lets_no_later_one_pass() {
         let (told, mut writes) = mpsc::channel(2);
         let (release, released) = channel();
         let mut output = Output::new(Layout::Lines, Held(told, released)).expect("it starts");
-        let valve = output.valve();
+        let gate = output.gate();
         output.write(0, "1".into()).await;
         output.flush().await;
         assert_eq!(writes.recv().await, Some("1\n".into()));
-        assert!(!valve.close(Duration::ZERO).await, "the write is under way");
+        assert!(!gate.close(Duration::ZERO).await, "the write is under way");
         release.send(()).expect("the writer waits");
         drop(release);
-        assert!(valve.close(Duration::MAX).await);
+        assert!(gate.close(Duration::MAX).await);
         output.write(1, "2".into()).await;
         output.flush().await;
         assert_eq!(output.finish().await, Ok(true));

@@ -30,38 +30,38 @@ pub(crate) enum Work {
 /// The threads. Clones share them, and they end with the last clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool {
-    writes: Lane,
-    syncs: Lane,
+    writes: Workers,
+    syncs: Workers,
 }
 
 #[derive(Debug, Clone)]
-struct Lane {
+struct Workers {
     jobs: mpsc::Sender<Job>,
     /// Has a permit for each idle thread.
     idle: Arc<Semaphore>,
 }
 
-/// A permit for one call.
+/// An idle thread, reserved for one call.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct Reservation {
     jobs: mpsc::Sender<Job>,
     permit: OwnedSemaphorePermit,
 }
 
 impl Pool {
     pub(crate) fn start() -> io::Result<Self> {
-        Ok(Self { writes: Lane::start(WRITE_THREADS)?, syncs: Lane::start(SYNC_THREADS)? })
+        Ok(Self { writes: Workers::start(WRITE_THREADS)?, syncs: Workers::start(SYNC_THREADS)? })
     }
 
-    /// Waits for a thread. Turns are given in the order of the calls.
-    pub(crate) async fn turn(&self, work: Work) -> Turn {
-        let lane = if work == Work::Write { &self.writes } else { &self.syncs };
-        let permit = Arc::clone(&lane.idle).acquire_owned().await.expect("nobody closes the semaphore");
-        Turn { jobs: lane.jobs.clone(), permit }
+    /// Waits for a thread. Threads are granted in the order of the calls.
+    pub(crate) async fn reserve(&self, work: Work) -> Reservation {
+        let workers = if work == Work::Write { &self.writes } else { &self.syncs };
+        let permit = Arc::clone(&workers.idle).acquire_owned().await.expect("nobody closes the semaphore");
+        Reservation { jobs: workers.jobs.clone(), permit }
     }
 }
 
-impl Lane {
+impl Workers {
     fn start(threads: usize) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let queue = Arc::new(Mutex::new(queue));
@@ -78,7 +78,7 @@ impl Lane {
     }
 }
 
-impl Turn {
+impl Reservation {
     /// Makes the call. It runs to its end even if the result is no longer awaited.
     pub(crate) async fn run<T: Send + 'static>(self, call: impl FnOnce() -> T + Send + 'static) -> T {
         let (reply, result) = oneshot::channel();
