@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     feed_problems::ProblemReporter,
-    follow::{Follower, Stops},
+    follow::{Follower, StopSignals},
     output::{FileOptions, FileTarget, StdoutTarget, file_stem},
     position::PositionFile,
     reconnect::Absence,
@@ -57,14 +57,14 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
         make_private_dir(folder).map_err(|error| cannot_use(folder, "a folder", &error))?;
     }
     let end = CancellationToken::new();
-    let stops = Stops::new(args, &end)?;
+    let stops = StopSignals::new(args, &end)?;
     let (below, news) = Below::start(client, prefix);
     let shared = Shared {
         args,
         client,
         prefix,
         below,
-        troubles: ProblemReporter::new(client),
+        problems: ProblemReporter::new(client),
         pool: Pool::start().map_err(|error| no_thread(&error))?,
         first_names: args.output.as_deref().and_then(names_in),
         end,
@@ -82,7 +82,7 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
         Some(track) => {
             Err(Failure::new(Exit::Partial, format!("{track} was not followed"), "the warnings above say why"))
         }
-        None => shared.troubles.verdict(args.strict),
+        None => shared.problems.verdict(args.strict),
     }
 }
 
@@ -92,7 +92,7 @@ struct Shared<'a> {
     client: &'a Client,
     prefix: &'a TrackName,
     below: Below,
-    troubles: ProblemReporter,
+    problems: ProblemReporter,
     pool: Pool,
     /// The names in the output folder when the command began, if it could be listed.
     first_names: Option<BTreeSet<String>>,
@@ -124,7 +124,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Returns when a signal has come, or one durable subscriber has ended.
-    async fn run(&mut self, mut news: mpsc::Receiver<News>, mut stops: Stops) -> Outcome {
+    async fn run(&mut self, mut news: mpsc::Receiver<News>, mut stops: StopSignals) -> Outcome {
         let Shared { args, prefix, .. } = *self.shared;
         let mut remembered = remembered(args, prefix);
         let mut absence = Absence::default();
@@ -184,8 +184,8 @@ impl<'a> Collector<'a> {
         match opened {
             Ok(follower) => {
                 self.refused.remove(&track);
-                self.shared.troubles.end(&track);
-                self.followers.push(Box::pin(follower.run(Stops::new(self.shared.args, &self.shared.end)?)));
+                self.shared.problems.end(&track);
+                self.followers.push(Box::pin(follower.run(StopSignals::new(self.shared.args, &self.shared.end)?)));
             }
             // Two collectors in one folder would share the tracks between them by chance.
             Err(failure) if failure.exit == Exit::Conflict => return Err(failure),
@@ -201,7 +201,7 @@ impl<'a> Collector<'a> {
         self.retry_at.get_or_insert(Instant::now() + RETRY_PAUSE);
         if self.refused.len() < TRACKS_MAX && self.refused.insert(track.clone()) {
             let text = format!("{track} is paused for now: {}", failure.view.message);
-            self.shared.troubles.stuck(&track, &text, "check the folder and its disk; the track will be retried");
+            self.shared.problems.stuck(&track, &text, "check the folder and its disk; the track will be retried");
         }
     }
 }
@@ -209,27 +209,27 @@ impl<'a> Collector<'a> {
 impl Shared<'_> {
     /// Opens the files of `track`.
     async fn open(&self, track: &TrackName) -> Outcome<Follower<'_>> {
-        let Self { args, troubles, pool, .. } = self;
+        let Self { args, problems, pool, .. } = self;
         let stem = file_stem(track.as_str().trim_prefix(&format!("{}/", self.prefix)));
         let position = args.position.as_ref().map(|folder| folder.join(format!("{stem}.position")));
         let (output, position) = match args.output.clone() {
             Some(folder) => {
                 let mut options = FileOptions::of(args);
                 options.may_be_rotated = self.first_names.as_ref().is_none_or(|names| has_files_of(names, &stem));
-                let (track, troubles) = (track.clone(), troubles.clone());
+                let (track, problems) = (track.clone(), problems.clone());
                 let open = move || {
-                    FileTarget::open(&output_path(&folder, &stem)?, position.as_deref(), &track, options, &troubles)
+                    FileTarget::open(&output_path(&folder, &stem)?, position.as_deref(), &track, options, &problems)
                 };
                 let (target, position) = pool.reserve(Work::Sync).await.run(open).await?;
                 (Output::pooled(args.layout(), target, pool)?, position)
             }
             None => {
-                let (file, position) = PositionFile::open_if_named(position.as_deref(), track, troubles)?;
+                let (file, position) = PositionFile::open_if_named(position.as_deref(), track, problems)?;
                 let output = Output::pooled(Layout::Lines, StdoutTarget::new(file, true)?, pool)?;
                 (output.labelled(format!("{track} ")), position)
             }
         };
-        Ok(Follower::new(args, self.client, troubles, track.clone(), output, position).one_of(&self.below))
+        Ok(Follower::new(args, self.client, problems, track.clone(), output, position).one_of(&self.below))
     }
 }
 

@@ -22,11 +22,11 @@ type Requests = BTreeMap<TrackName, String>;
 /// The problem reporter of one command. Clones share it, and no call blocks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ProblemReporter {
-    lasting: watch::Sender<Requests>,
-    /// The warnings of missing or repeated lines (mishaps) that no node has received yet.
-    mishaps: watch::Sender<Requests>,
-    had_mishap: watch::Sender<bool>,
-    /// The same for losses, so that a later mishap of the track does not replace one.
+    ongoing: watch::Sender<Requests>,
+    /// The warnings of missing or repeated lines that no node has received yet.
+    warnings: watch::Sender<Requests>,
+    had_warning: watch::Sender<bool>,
+    /// The same for losses, so that a later warning of the track does not replace one.
     losses: watch::Sender<Requests>,
     had_loss: watch::Sender<bool>,
 }
@@ -34,16 +34,16 @@ pub(super) struct ProblemReporter {
 impl ProblemReporter {
     /// A reporter to the node of `client`, also after restarts of that node, for as long as the command runs.
     pub(super) fn new(client: &Client) -> Self {
-        let troubles = Self::default();
-        banyan_system::spawn(tell_lasting(client.clone(), troubles.lasting.clone()));
-        banyan_system::spawn(tell_once(client.clone(), troubles.mishaps.clone()));
-        banyan_system::spawn(tell_once(client.clone(), troubles.losses.clone()));
-        troubles
+        let problems = Self::default();
+        banyan_system::spawn(report_ongoing(client.clone(), problems.ongoing.clone()));
+        banyan_system::spawn(report_once(client.clone(), problems.warnings.clone()));
+        banyan_system::spawn(report_once(client.clone(), problems.losses.clone()));
+        problems
     }
 
     /// Reports that a file of `track` cannot be used, until [`ProblemReporter::end`]. The same text is printed only once.
     pub(super) fn stuck(&self, track: &TrackName, text: &str, remedy: &str) {
-        if enter(&self.lasting, track, request(track, FEED_STUCK, text, remedy)) {
+        if enter(&self.ongoing, track, request(track, FEED_STUCK, text, remedy)) {
             eprintln!("warning: {}", one_line(text));
         }
     }
@@ -51,19 +51,19 @@ impl ProblemReporter {
     /// Reports that the log of `track` is not there, until [`ProblemReporter::end`].
     pub(super) fn missing(&self, track: &TrackName, text: &str) {
         eprintln!("{}", one_line(text));
-        enter(&self.lasting, track, request(track, LOG_MISSING, text, "check the path"));
+        enter(&self.ongoing, track, request(track, LOG_MISSING, text, "check the path"));
     }
 
     /// Clears the ongoing problem of `track`.
     pub(super) fn end(&self, track: &TrackName) {
-        self.lasting.send_if_modified(|requests| requests.remove(track).is_some());
+        self.ongoing.send_if_modified(|requests| requests.remove(track).is_some());
     }
 
     /// Reports that lines of `track` may be missing, or may come twice.
-    pub(super) fn mishap(&self, track: &TrackName, text: &str) {
+    pub(super) fn warning(&self, track: &TrackName, text: &str) {
         eprintln!("warning: {}", one_line(text));
-        enter(&self.mishaps, track, request(track, FEED_MISHAP, text, MISHAP_REMEDY));
-        self.had_mishap.send_replace(true);
+        enter(&self.warnings, track, request(track, FEED_MISHAP, text, MISHAP_REMEDY));
+        self.had_warning.send_replace(true);
     }
 
     /// Reports that lines of `track` are missing for good.
@@ -84,7 +84,7 @@ impl ProblemReporter {
         if *self.had_loss.borrow() {
             return Err(Failure::new(Exit::Partial, "lines are missing", "the warnings above say where"));
         }
-        if is_strict && *self.had_mishap.borrow() {
+        if is_strict && *self.had_warning.borrow() {
             return Err(Failure::new(
                 Exit::Partial,
                 "lines may be missing or repeated",
@@ -117,7 +117,7 @@ async fn first(requests: &watch::Sender<Requests>) -> (TrackName, String) {
 }
 
 /// Holds one problem open at a time: a full disk stops all tracks of a collector, and each request takes a connection.
-async fn tell_lasting(client: Client, requests: watch::Sender<Requests>) {
+async fn report_ongoing(client: Client, requests: watch::Sender<Requests>) {
     loop {
         let (track, request) = first(&requests).await;
         let ended = async {
@@ -139,7 +139,7 @@ async fn hold(client: &Client, request: &str) {
 }
 
 /// Retries each request until a node has answered it.
-async fn tell_once(client: Client, requests: watch::Sender<Requests>) {
+async fn report_once(client: Client, requests: watch::Sender<Requests>) {
     loop {
         let (_, request) = first(&requests).await;
         let answer = client.post_for_stream(&request, Bytes::new()).await;

@@ -44,17 +44,17 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes a track to its output until a signal, the timeout, or the end of the output's reader.
 pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
-    let stops = Stops::new(args, &CancellationToken::new())?;
+    let stops = StopSignals::new(args, &CancellationToken::new())?;
     let layout = args.layout();
-    let troubles = ProblemReporter::new(client);
+    let problems = ProblemReporter::new(client);
     let (output, position) = match &args.output {
         Some(path) => {
             let (target, position) =
-                FileTarget::open(path, args.position.as_deref(), track, FileOptions::of(args), &troubles)?;
+                FileTarget::open(path, args.position.as_deref(), track, FileOptions::of(args), &problems)?;
             (Output::new(layout, target)?, position)
         }
         None => {
-            let (file, position) = PositionFile::open_if_named(args.position.as_deref(), track, &troubles)?;
+            let (file, position) = PositionFile::open_if_named(args.position.as_deref(), track, &problems)?;
             let output = match args.program.split_first() {
                 Some((name, arguments)) => Output::new(layout, ProgramTarget::start(name, arguments, file)?)?,
                 None => Output::new(layout, StdoutTarget::new(file, false)?)?,
@@ -62,20 +62,20 @@ pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName)
             (output, position)
         }
     };
-    let mut follower = Follower::new(args, client, &troubles, track.clone(), output, position);
+    let mut follower = Follower::new(args, client, &problems, track.clone(), output, position);
     follower.hint =
         Some(AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string()))));
     follower.run(stops).await?;
-    troubles.verdict(args.strict)
+    problems.verdict(args.strict)
 }
 
 /// What ends a durable subscriber: a signal, or the end of the other durable subscribers of its command.
-pub(super) struct Stops {
+pub(super) struct StopSignals {
     signals: Signals,
     end: CancellationToken,
 }
 
-impl Stops {
+impl StopSignals {
     pub(super) fn new(args: &Subscribe, end: &CancellationToken) -> Outcome<Self> {
         let signals = if args.output.is_some() { Signals::listen()? } else { Signals::listen_for_end()? };
         Ok(Self { signals, end: end.clone() })
@@ -119,7 +119,7 @@ impl Chunks {
 pub(super) struct Follower<'a> {
     args: &'a Subscribe,
     client: &'a Client,
-    troubles: &'a ProblemReporter,
+    problems: &'a ProblemReporter,
     /// Set if the track is one of those below a prefix.
     below: Option<&'a Below>,
     track: TrackName,
@@ -149,7 +149,7 @@ impl<'a> Follower<'a> {
     pub(super) fn new(
         args: &'a Subscribe,
         client: &'a Client,
-        troubles: &'a ProblemReporter,
+        problems: &'a ProblemReporter,
         track: TrackName,
         output: Output,
         position: Option<Position>,
@@ -160,7 +160,7 @@ impl<'a> Follower<'a> {
         Self {
             args,
             client,
-            troubles,
+            problems,
             below: None,
             is_new_file,
             position,
@@ -184,7 +184,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Follows the track until the command ends, and returns the outcome.
-    pub(super) async fn run(mut self, mut stops: Stops) -> Outcome {
+    pub(super) async fn run(mut self, mut stops: StopSignals) -> Outcome {
         let reopener = self.output.reopener();
         let (ended, limit) = tokio::select! {
             ended = self.follow_nodes() => (ended, Duration::MAX),
@@ -192,9 +192,9 @@ impl<'a> Follower<'a> {
         };
         let Self { args, output, mut notices, reached, absence, .. } = self;
         let is_within_publication = reached.is_some_and(|position| position.id().is_some());
-        notices.is_in_doubt |= notices.is_origin_lost && is_within_publication;
+        notices.may_lack_objects |= notices.is_origin_lost && is_within_publication;
         // With a position file, the next run learns what was published while the node was away.
-        notices.is_in_doubt |=
+        notices.may_lack_objects |=
             absence.is_away() && reached.is_some() && args.position.is_none() && args.output.is_none();
         let gate = output.gate();
         let written = tokio::select! {
@@ -233,7 +233,7 @@ impl Follower<'_> {
             }
             tokio::select! {
                 () = sleep(Step::WaitForNode.pause()) => {}
-                () = self.notices.say_when_due() => {}
+                () = self.notices.print_when_due() => {}
                 () = self.output.failed() => return Ok(()),
             }
         }
@@ -252,7 +252,7 @@ impl Follower<'_> {
             Some(below) => loop {
                 tokio::select! {
                     connection = below.connection() => break Some(connection),
-                    () = self.notices.say_when_due() => {}
+                    () = self.notices.print_when_due() => {}
                     () = self.output.failed() => return Ok(()),
                 }
             },
@@ -292,7 +292,7 @@ impl Follower<'_> {
             let chunk = tokio::select! {
                 biased;
                 chunk = chunks.next() => chunk?,
-                () = self.notices.say_when_due() => continue,
+                () = self.notices.print_when_due() => continue,
                 () = self.output.failed() => return Ok(()),
                 () = sleep_until_deadline(deadline) => return Err(nothing_came()),
             };
@@ -346,14 +346,14 @@ impl Follower<'_> {
                 }
                 if std::mem::take(&mut self.awaits_oldest) && id > 0 && self.is_new_file {
                     let text = format!("the first {id} objects of {} are no longer retained", self.track);
-                    self.troubles.mishap(&self.track, &text);
+                    self.problems.warning(&self.track, &text);
                 }
                 // The header of a video has smaller ids than the position.
                 let Some(reached) = self.reached else { return };
                 self.reached = Some(reached.max(Position::new(reached.epoch(), id.saturating_add(1))));
             }
             Record::Notice(Notice { kind, position }) => {
-                self.notices.tell(kind);
+                self.notices.record(kind);
                 match kind {
                     NoticeKind::Framing { framing } => self.output.set_source(framing),
                     NoticeKind::Complete => self.output.close_line(true).await,

@@ -23,10 +23,10 @@ pub(super) struct Notices {
     /// Whether the node knows of a loss, possibly of unknown size.
     has_error: bool,
     /// Whether further objects may be missing.
-    pub(super) is_in_doubt: bool,
+    pub(super) may_lack_objects: bool,
     /// Whether the last notice was that the publisher is gone.
     pub(super) is_origin_lost: bool,
-    unsaid: Option<Gaps>,
+    unprinted: Option<Gaps>,
     quiet_until: Instant,
 }
 
@@ -44,20 +44,20 @@ impl Notices {
             track,
             missing: 0,
             has_error: false,
-            is_in_doubt: false,
+            may_lack_objects: false,
             is_origin_lost: false,
-            unsaid: None,
+            unprinted: None,
             quiet_until: Instant::now(),
         }
     }
 
-    pub(super) fn tell(&mut self, notice: NoticeKind) {
+    pub(super) fn record(&mut self, notice: NoticeKind) {
         let track = &self.track;
         self.is_origin_lost = notice == NoticeKind::OriginLost;
         match notice.severity() {
             Some(Severity::Error) => self.has_error = true,
             // That warning is cleared when the publisher returns.
-            Some(Severity::Warning) if !self.is_origin_lost => self.is_in_doubt = true,
+            Some(Severity::Warning) if !self.is_origin_lost => self.may_lack_objects = true,
             Some(Severity::Warning) | None => {}
         }
         match notice {
@@ -101,7 +101,7 @@ impl Notices {
         let track = &self.track;
         let (message, hint) = match self.missing {
             0 if self.has_error => (format!("an unknown number of objects of {track} is missing"), WARNINGS),
-            0 if self.is_in_doubt && is_strict => (format!("objects of {track} may be missing"), WARNINGS),
+            0 if self.may_lack_objects && is_strict => (format!("objects of {track} may be missing"), WARNINGS),
             0 => return Ok(()),
             1 => (format!("an object of {track} is missing"), KEEP),
             missing => (format!("{missing} objects of {track} are missing"), KEEP),
@@ -112,26 +112,26 @@ impl Notices {
     fn on_gap(&mut self, from: u64, to: u64) {
         let objects = to.saturating_sub(from);
         self.missing = self.missing.saturating_add(objects);
-        self.unsaid = Some(match self.unsaid.take() {
+        self.unprinted = Some(match self.unprinted.take() {
             Some(earlier) => Gaps { objects: earlier.objects.saturating_add(objects), ids: None },
             None => Gaps { objects, ids: Some((from, to)) },
         });
         if Instant::now() >= self.quiet_until {
-            self.say_gaps();
+            self.print_gaps();
         }
     }
 
     /// Waits until pending gaps are due, and prints them. Cancel-safe.
-    pub(super) async fn say_when_due(&mut self) {
-        if self.unsaid.is_none() {
+    pub(super) async fn print_when_due(&mut self) {
+        if self.unprinted.is_none() {
             return pending().await;
         }
         sleep_until(self.quiet_until).await;
-        self.say_gaps();
+        self.print_gaps();
     }
 
-    fn say_gaps(&mut self) {
-        let Some(gaps) = self.unsaid.take() else { return };
+    fn print_gaps(&mut self) {
+        let Some(gaps) = self.unprinted.take() else { return };
         self.quiet_until = Instant::now() + GAP_INTERVAL;
         let track = &self.track;
         match (gaps.objects, gaps.ids) {
@@ -146,6 +146,6 @@ impl Notices {
 
 impl Drop for Notices {
     fn drop(&mut self) {
-        self.say_gaps();
+        self.print_gaps();
     }
 }

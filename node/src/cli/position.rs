@@ -42,14 +42,14 @@ impl PositionFile {
     pub(super) fn open_if_named(
         path: Option<&Path>,
         track: &TrackName,
-        troubles: &ProblemReporter,
+        problems: &ProblemReporter,
     ) -> Outcome<(Option<Self>, Option<Position>)> {
         let Some(path) = path else { return Ok((None, None)) };
         let (file, found) = Self::open(path, track)?;
         let position = match found {
             Found::Nothing => None,
             Found::At(position) => Some(position),
-            Found::Damage(copy) => Some(after_damage(path, &copy, track, troubles)),
+            Found::Damage(copy) => Some(after_damage(path, &copy, track, problems)),
         };
         Ok((Some(file), position))
     }
@@ -117,13 +117,13 @@ impl PositionFile {
 
 /// Reports a damaged position file. Returns the position to resume from: the very beginning, since a duplicate is better than a
 /// loss.
-pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles: &ProblemReporter) -> Position {
+pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, problems: &ProblemReporter) -> Position {
     let (path, copy) = (path.display(), copy.display());
     let text = format!(
         "{path} is damaged and was saved as {copy}; the subscriber begins at the oldest object, so objects may be \
          duplicated"
     );
-    troubles.mishap(track, &text);
+    problems.warning(track, &text);
     Position::FIRST
 }
 

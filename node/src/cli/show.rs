@@ -155,7 +155,7 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
     };
     let table = |style, tree: &TreeView, (load, sites, lag): &(String, Sites, Lag)| {
         render::tree::tree(style, tree, sites, lag)
-            + &render::lag::troubles(style, lag)
+            + &render::lag::holdups(style, lag)
             + load
             + &render::sites::sites(style, sites)
     };

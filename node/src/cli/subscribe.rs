@@ -184,7 +184,7 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
         let chunk = tokio::select! {
             biased;
             chunk = stream.chunk() => chunk,
-            () = notices.say_when_due() => continue,
+            () = notices.print_when_due() => continue,
             () = output.failed() => break,
             // No further chunk has arrived.
             () = yield_now(), if output.is_gathering() => {
@@ -203,7 +203,7 @@ async fn write_track(args: &Subscribe, client: &Client, track: &TrackName) -> Ou
                 Record::Object { id, payload } => output.write(id, payload).await,
                 Record::Notice(notice) => match notice.kind {
                     NoticeKind::Framing { framing } => output.set_source(framing),
-                    kind => notices.tell(kind),
+                    kind => notices.record(kind),
                 },
             }
         }

@@ -34,8 +34,8 @@ use crate::{
 /// Publishes the log at `path` until a signal comes. `target` is the request's path with its query.
 pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, target: String) -> Outcome {
     let mut signals = Signals::listen_for_end()?;
-    let troubles = ProblemReporter::new(client);
-    let tell = print_news(args, path, &troubles);
+    let problems = ProblemReporter::new(client);
+    let tell = print_news(args, path, &problems);
     let tail = tokio::select! {
         tail = open(args, path, &tell) => tail?,
         () = signals.next() => return Ok(()),
@@ -72,11 +72,11 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
         }
         eprintln!("{}", one_line(&format!("{lacking}; {hint}")));
     }
-    troubles.verdict(args.strict)
+    problems.verdict(args.strict)
 }
 
-fn print_news(args: &Publish, path: &Path, troubles: &ProblemReporter) -> Tell {
-    let (track, path, troubles) = (args.track.clone(), path.to_owned(), troubles.clone());
+fn print_news(args: &Publish, path: &Path, problems: &ProblemReporter) -> Tell {
+    let (track, path, problems) = (args.track.clone(), path.to_owned(), problems.clone());
     let state = Mutex::new((Absence::default(), Standby::default(), false));
     Arc::new(move |news| {
         let (absence, standby, is_missing) = &mut *lock(&state);
@@ -88,19 +88,19 @@ fn print_news(args: &Publish, path: &Path, troubles: &ProblemReporter) -> Tell {
                 standby.end();
             }
             News::Missing if !std::mem::replace(is_missing, true) => {
-                troubles.missing(&track, &format!("waiting for {}, which does not exist yet", path.display()));
+                problems.missing(&track, &format!("waiting for {}, which does not exist yet", path.display()));
             }
             News::Missing | News::Refused(_) => {}
             News::Reading => {
                 *is_missing = false;
-                troubles.end(&track);
+                problems.end(&track);
             }
             News::Stuck(text) => {
                 *is_missing = false;
-                troubles.stuck(&track, text, "check the permissions and the disks of both files");
+                problems.stuck(&track, text, "check the permissions and the disks of both files");
             }
-            News::Loss(text) => troubles.loss(&track, text),
-            News::Mishap(text) => troubles.mishap(&track, text),
+            News::Loss(text) => problems.loss(&track, text),
+            News::Mishap(text) => problems.warning(&track, text),
         }
     })
 }
@@ -118,7 +118,7 @@ async fn open(args: &Publish, path: &Path, tell: &Tell) -> Outcome<SharedTail> {
     };
     let unusable = |error: io::Error| cannot_use(&position, "a position file", &error);
     let mut standby = Standby::default();
-    let notes = loop {
+    let checkpoint = loop {
         match DiskFile::lock(&position) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 let message = format!("another publisher is following {}", path.display());
@@ -129,12 +129,12 @@ async fn open(args: &Publish, path: &Path, tell: &Tell) -> Outcome<SharedTail> {
                 standby.begin(&failure);
                 sleep(Step::StandBy.pause()).await;
             }
-            notes => break notes.map_err(unusable)?,
+            checkpoint => break checkpoint.map_err(unusable)?,
         }
     };
     standby.end();
     let keep = args.keep.unwrap_or(Keep::OF_STORE);
-    SharedTail::open(path, notes, &args.track, keep, Start::default()).map_err(unusable)
+    SharedTail::open(path, checkpoint, &args.track, keep, Start::default()).map_err(unusable)
 }
 
 /// A file in the user's state folder, since the log's own folder is seldom writable.

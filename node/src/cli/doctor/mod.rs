@@ -65,7 +65,7 @@ pub(crate) async fn examine(client: &Client) -> Outcome<Checkup> {
     match node {
         Ok(checkup) => {
             if has_mesh(&checkup) {
-                excuse(&mut findings);
+                downgrade_warnings(&mut findings);
             }
             findings.extend(checkup.findings);
         }
@@ -85,7 +85,7 @@ fn has_mesh(checkup: &Checkup) -> bool {
 
 /// Withdraws the warnings and the advice about the machine's interfaces. They explain why a node finds no peers, but a node that
 /// has its peers does not need multicast, nor each bridge and tunnel.
-fn excuse(findings: &mut [Finding]) {
+fn downgrade_warnings(findings: &mut [Finding]) {
     for finding in findings.iter_mut().filter(|finding| matches!(finding.level, Level::Warn | Level::Skipped)) {
         finding.level = Level::Skipped;
         finding.next = Some("no action is needed: the node has found peers".to_owned());
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!([Level::Ok, Level::Warn, Level::Fail].map(|level| has_mesh(&peers(level))), [true, false, false]);
         let multicast = |level| Finding::new("multicast", level, "wg0", "use --bootstrap");
         let mut findings = [multicast(Level::Warn), multicast(Level::Skipped), Finding::ok("mtu", "eth0")];
-        excuse(&mut findings);
+        downgrade_warnings(&mut findings);
         assert!(!table(Style::PLAIN, &Checkup::new(findings.to_vec())).contains("--bootstrap"));
         assert_eq!(findings.map(|finding| finding.level), [Level::Skipped, Level::Skipped, Level::Ok]);
     }

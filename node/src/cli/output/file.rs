@@ -42,7 +42,7 @@ pub(in crate::cli) struct FileTarget {
     file: OutputFile<DiskFolder>,
     path: PathBuf,
     track: TrackName,
-    troubles: ProblemReporter,
+    problems: ProblemReporter,
     is_full: bool,
 }
 
@@ -54,7 +54,7 @@ impl FileTarget {
         position: Option<&Path>,
         track: &TrackName,
         options: FileOptions,
-        troubles: &ProblemReporter,
+        problems: &ProblemReporter,
     ) -> Outcome<(Self, Option<Position>)> {
         let unusable = |error: io::Error| cannot_use(path, "an output", &error);
         if path.is_dir() {
@@ -64,17 +64,17 @@ impl FileTarget {
         }
         let (folder, name) = DiskFolder::of(path).map_err(unusable)?;
         let position = position.map_or_else(|| path.with_file_name(format!(".{name}.position")), Path::to_owned);
-        let notes = DiskFile::lock(&position).map_err(|error| match error.kind() {
+        let checkpoint = DiskFile::lock(&position).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => in_use(&position),
             _ => cannot_use(&position, "a position file", &error),
         })?;
         let open = if options.may_be_rotated { OutputFile::open } else { OutputFile::open_unrotated };
-        let mut file = open(folder, &name, notes, track, options.has_lines).map_err(|error| {
+        let mut file = open(folder, &name, checkpoint, track, options.has_lines).map_err(|error| {
             cannot_use(path, &format!("an output with the position {}", position.display()), &error)
         })?;
         let mut start = file.position();
         if let Some(copy) = file.damaged_copy() {
-            start = Some(after_damage(&position, Path::new(copy), track, troubles));
+            start = Some(after_damage(&position, Path::new(copy), track, problems));
         } else if options.start != Start::Oldest {
             file.expect_only_new().map_err(unusable)?;
         } else if file.lacks_checkpoint() {
@@ -83,11 +83,11 @@ impl FileTarget {
                 "{path} already has lines, but there is no position in {position}; its last lines are not repeated, \
                  but others may be duplicated"
             );
-            troubles.mishap(track, &text);
+            problems.warning(track, &text);
             start = Some(Position::FIRST);
         }
         let target =
-            Self { file, path: path.to_owned(), track: track.clone(), troubles: troubles.clone(), is_full: false };
+            Self { file, path: path.to_owned(), track: track.clone(), problems: problems.clone(), is_full: false };
         Ok((target, start))
     }
 
@@ -99,7 +99,7 @@ impl FileTarget {
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge) => {
                 self.is_full = true;
                 let text = format!("cannot write {}: {error}; waiting for disk space", self.path.display());
-                self.troubles.stuck(
+                self.problems.stuck(
                     &self.track,
                     &text,
                     "free some space on that disk; the lines are retained in the feed meanwhile",
@@ -134,7 +134,7 @@ impl Target for FileTarget {
             self.file.set_digest(batch.digest);
         }
         if !batch.bytes.is_empty() && std::mem::take(&mut self.is_full) {
-            self.troubles.end(&self.track);
+            self.problems.end(&self.track);
             eprintln!("{} has free space again", self.path.display());
         }
         if self.file.is_note_due() {

@@ -69,7 +69,7 @@ fn worst_first(lag: &Lag) -> Vec<&MemberLag> {
 }
 
 /// A line for each member that holds up the track, or for a publisher that is gone.
-pub(crate) fn troubles(style: Style, lag: &Lag) -> String {
+pub(crate) fn holdups(style: Style, lag: &Lag) -> String {
     if lag.publisher_is_gone {
         return style.whole_line(Paint::Yellow, format!("the publisher {GONE}"));
     }

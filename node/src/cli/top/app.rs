@@ -34,7 +34,7 @@ pub(super) enum Input {
     Snapshot(Box<Snapshot>),
     Event(EventView),
     /// Polling the node has failed with this error message.
-    Trouble(String),
+    PollFailed(String),
     /// A redraw is due: time has passed, or the terminal was resized.
     Tick,
 }
@@ -111,9 +111,9 @@ pub(super) struct App {
     pub(super) rates: Rates,
     pub(super) events: VecDeque<EventLine>,
     /// The error message of the last poll, if that poll failed.
-    pub(super) trouble: Option<String>,
+    pub(super) poll_error: Option<String>,
     /// The index of the selected line in each pane: tree, tracks, peers, events.
-    pub(super) marked: [usize; 4],
+    pub(super) selected: [usize; 4],
     /// The scroll position of each pane, updated while drawing.
     pub(super) scroll_offsets: [usize; 4],
     /// Reads the wall clock.
@@ -137,8 +137,8 @@ impl App {
             rows: Vec::new(),
             rates: Rates::default(),
             events: VecDeque::new(),
-            trouble: None,
-            marked: [0; 4],
+            poll_error: None,
+            selected: [0; 4],
             scroll_offsets: [0; 4],
             clock: Clock::local,
             labels: Labels::default(),
@@ -160,7 +160,7 @@ impl App {
             Input::Key(key) => self.on_key(key.code),
             Input::Snapshot(snapshot) => self.on_snapshot(now, *snapshot),
             Input::Event(event) => self.on_event(&event),
-            Input::Trouble(trouble) => self.trouble = Some(trouble),
+            Input::PollFailed(poll_error) => self.poll_error = Some(poll_error),
             Input::Tick => {}
         }
         if self.track == track { Flow::Stay } else { Flow::Track }
@@ -169,7 +169,7 @@ impl App {
     // --- Snapshots and events --------------------------------------------------------------------
 
     fn on_snapshot(&mut self, now: Instant, mut snapshot: Snapshot) {
-        self.trouble = None;
+        self.poll_error = None;
         let rank = |state: &str| ["suspect", "alive", "dead"].iter().position(|known| *known == state).unwrap_or(3);
         sort::by_cached_key(&mut snapshot.peers.peers, |peer| {
             let name = peer_name(&peer.label, &peer.peer_id);
@@ -206,7 +206,7 @@ impl App {
         self.track = Some(track.clone());
         self.folded.clear();
         self.moved.clear();
-        self.marked[Pane::Tree as usize] = 0;
+        self.selected[Pane::Tree as usize] = 0;
         if let Some(snapshot) = &mut self.snapshot {
             (snapshot.tree, snapshot.offload) = (None, None);
         }
@@ -215,19 +215,19 @@ impl App {
 
     /// Rebuilds the rows of the tree, keeping the same peer selected.
     fn lay_out(&mut self) {
-        let marked = self.row().map(|row| row.peer.clone());
+        let selected = self.row().map(|row| row.peer.clone());
         let tree = self.snapshot.as_ref().and_then(|snapshot| snapshot.tree.as_ref());
         self.rows = tree
             .zip(self.snapshot.as_ref())
             .map(|(tree, all)| rows(tree, &all.sites, &self.folded))
             .unwrap_or_default();
-        if let Some(at) = marked.and_then(|peer| self.rows.iter().position(|row| row.peer == peer)) {
-            self.marked[Pane::Tree as usize] = at;
+        if let Some(at) = selected.and_then(|peer| self.rows.iter().position(|row| row.peer == peer)) {
+            self.selected[Pane::Tree as usize] = at;
         }
         for pane in [Pane::Tree, Pane::Tracks, Pane::Peers, Pane::Events] {
             let last = self.len(pane).saturating_sub(1);
-            let marked = &mut self.marked[pane as usize];
-            *marked = last.min(*marked);
+            let selected = &mut self.selected[pane as usize];
+            *selected = last.min(*selected);
         }
     }
 
@@ -272,13 +272,13 @@ impl App {
         self.push_event(EventLine { time: (self.clock)().ago(0.0), kind, text });
     }
 
-    fn push_event(&mut self, told: EventLine) {
-        self.events.push_front(told);
+    fn push_event(&mut self, line: EventLine) {
+        self.events.push_front(line);
         self.events.truncate(EVENTS_MAX);
-        let marked = &mut self.marked[Pane::Events as usize];
+        let selected = &mut self.selected[Pane::Events as usize];
         // If the user has scrolled down, keep the same event selected.
-        if *marked > 0 {
-            *marked = (*marked + 1).min(self.events.len() - 1);
+        if *selected > 0 {
+            *selected = (*selected + 1).min(self.events.len() - 1);
         }
     }
 
@@ -307,7 +307,7 @@ impl App {
     }
 
     fn row(&self) -> Option<&Row> {
-        self.rows.get(self.marked[Pane::Tree as usize])
+        self.rows.get(self.selected[Pane::Tree as usize])
     }
 
     fn len(&self, pane: Pane) -> usize {
@@ -332,20 +332,20 @@ impl App {
     fn on_key(&mut self, code: KeyCode) {
         match (code, &self.overlay) {
             (_, None) => self.on_pane_key(code),
-            (_, Some(Overlay::Pick(marked))) => self.on_pick_key(code, *marked),
+            (_, Some(Overlay::Pick(selected))) => self.on_pick_key(code, *selected),
             (KeyCode::Esc | KeyCode::Enter | KeyCode::Char('q' | '?' | 'i' | ' '), Some(_)) => self.overlay = None,
             (_, Some(_)) => {}
         }
     }
 
-    fn on_pick_key(&mut self, code: KeyCode, marked: usize) {
+    fn on_pick_key(&mut self, code: KeyCode, selected: usize) {
         let last = self.tracks().len().saturating_sub(1);
         match code {
-            KeyCode::Up | KeyCode::Char('k') => self.overlay = Some(Overlay::Pick(marked.saturating_sub(1))),
-            KeyCode::Down | KeyCode::Char('j') => self.overlay = Some(Overlay::Pick((marked + 1).min(last))),
+            KeyCode::Up | KeyCode::Char('k') => self.overlay = Some(Overlay::Pick(selected.saturating_sub(1))),
+            KeyCode::Down | KeyCode::Char('j') => self.overlay = Some(Overlay::Pick((selected + 1).min(last))),
             KeyCode::Enter => {
                 self.overlay = None;
-                self.select_track(marked);
+                self.select_track(selected);
             }
             KeyCode::Esc | KeyCode::Char('q' | 't') => self.overlay = None,
             _ => {}
@@ -383,18 +383,18 @@ impl App {
 
     fn move_selection(&mut self, by: isize) {
         let last = self.len(self.focus).saturating_sub(1);
-        let marked = &mut self.marked[self.focus as usize];
-        *marked = marked.saturating_add_signed(by).min(last);
+        let selected = &mut self.selected[self.focus as usize];
+        *selected = selected.saturating_add_signed(by).min(last);
     }
 
     /// Folds the selected subtree, or moves to the parent if it is already folded.
     fn ascend(&mut self) {
         let Some(row) = self.row().cloned() else { return };
-        if row.kids > 0 && !self.folded.contains(&row.peer) {
+        if row.children > 0 && !self.folded.contains(&row.peer) {
             return self.toggle_fold(&row.peer);
         }
         if let Some(at) = self.rows.iter().position(|other| Some(&other.peer) == row.parent.as_ref()) {
-            self.marked[Pane::Tree as usize] = at;
+            self.selected[Pane::Tree as usize] = at;
         }
     }
 
@@ -404,7 +404,7 @@ impl App {
         if self.folded.contains(&row.peer) {
             self.toggle_fold(&row.peer);
         } else {
-            self.move_selection(isize::from(row.kids > 0));
+            self.move_selection(isize::from(row.children > 0));
         }
     }
 
@@ -418,10 +418,10 @@ impl App {
     fn enter(&mut self) {
         match self.focus {
             Pane::Tree => match self.row().cloned() {
-                Some(row) if row.kids > 0 => self.toggle_fold(&row.peer),
+                Some(row) if row.children > 0 => self.toggle_fold(&row.peer),
                 _ => self.inspect(),
             },
-            Pane::Tracks => self.select_track(self.marked[Pane::Tracks as usize]),
+            Pane::Tracks => self.select_track(self.selected[Pane::Tracks as usize]),
             Pane::Peers => self.inspect(),
             Pane::Events => {}
         }
@@ -429,7 +429,7 @@ impl App {
 
     fn inspect(&mut self) {
         let peer = match self.focus {
-            Pane::Peers => self.peers().get(self.marked[Pane::Peers as usize]).map(|peer| peer.peer_id.clone()),
+            Pane::Peers => self.peers().get(self.selected[Pane::Peers as usize]).map(|peer| peer.peer_id.clone()),
             _ => self.row().map(|row| row.peer.clone()),
         };
         if let Some(peer) = peer {

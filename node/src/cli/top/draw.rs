@@ -34,7 +34,7 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     // Each problem gets a second line for its remedy, while that leaves most of the screen to the rest.
     let problem_lines = u16::try_from(2 * problems).unwrap_or(u16::MAX).min(area.height / 4);
     let video = app.snapshot.as_ref().map(video_summary).unwrap_or_default();
-    let [head, wrong, watched, topics, body, feed, foot] = Layout::vertical([
+    let [head, problems_area, video_area, topics, body, feed, foot] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(problem_lines),
         Constraint::Length((!video.is_empty()).into()),
@@ -54,8 +54,8 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let [rates, tracks, sites, peers] = Layout::vertical(heights.into_iter().chain([Constraint::Min(3)])).areas(right);
     let mut canvas = Canvas { app, now, frame };
     canvas.head(head);
-    canvas.problems(wrong);
-    canvas.video(watched, &video);
+    canvas.problems(problems_area);
+    canvas.video(video_area, &video);
     if let Some(view) = used {
         canvas.topics(topics, &view);
     }
@@ -68,7 +68,7 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     canvas.foot(foot);
     match canvas.app.overlay.clone() {
         Some(Overlay::Help) => canvas.help(area),
-        Some(Overlay::Pick(marked)) => canvas.pick(area, marked),
+        Some(Overlay::Pick(selected)) => canvas.pick(area, selected),
         Some(Overlay::Peer(peer)) => canvas.peer(area, &peer),
         None => {}
     }
@@ -125,14 +125,14 @@ impl Canvas<'_, '_> {
     }
 
     /// Draws a pane's `title`, followed by the summary `told`. Returns the area below that line.
-    fn pane(&mut self, area: Rect, pane: Option<Pane>, title: &str, told: &str) -> Rect {
+    fn pane(&mut self, area: Rect, pane: Option<Pane>, title: &str, summary: &str) -> Rect {
         let focused = pane.is_some_and(|pane| pane == self.app.focus);
         let bold = Style::new().bold();
         let style = if focused { self.colour(Color::Green).bold() } else { bold };
         let mark = if focused { "▸ " } else { " " };
         let mut title = vec![Span::styled(format!("{mark}{title} "), style)];
-        if !told.is_empty() {
-            title.push(Span::styled(format!("{told} "), self.dim()));
+        if !summary.is_empty() {
+            title.push(Span::styled(format!("{summary} "), self.dim()));
         }
         let line = if focused { self.colour(Color::Green) } else { self.dim() };
         let block = Block::new().borders(Borders::TOP).border_style(line).title(Line::from(title));
@@ -144,13 +144,13 @@ impl Canvas<'_, '_> {
     /// Draws the visible lines of a list, scrolling so that the selected line is among them.
     fn list(&mut self, area: Rect, pane: Pane, len: usize, line: impl Fn(&Self, usize) -> Line<'static>) {
         let (height, which) = (usize::from(area.height), pane as usize);
-        let marked = self.app.marked[which];
-        let top = self.app.scroll_offsets[which].min(marked).max((marked + 1).saturating_sub(height));
+        let selected = self.app.selected[which];
+        let top = self.app.scroll_offsets[which].min(selected).max((selected + 1).saturating_sub(height));
         self.app.scroll_offsets[which] = top.min(len.saturating_sub(height));
         let top = self.app.scroll_offsets[which];
         for at in top..len.min(top + height) {
             let mut line = line(self, at);
-            if at == marked && self.app.focus == pane {
+            if at == selected && self.app.focus == pane {
                 line = line.patch_style(Style::new().reversed());
             }
             let y = area.y + u16::try_from(at - top).expect("it is below the height");
@@ -227,10 +227,10 @@ impl Canvas<'_, '_> {
             render::seconds(status.uptime_s),
             status.version
         );
-        let line = match &self.app.trouble {
-            Some(trouble) => {
+        let line = match &self.app.poll_error {
+            Some(poll_error) => {
                 let style = self.colour(Color::Red).bold();
-                vec![Span::styled(format!(" {trouble}; trying again"), style)]
+                vec![Span::styled(format!(" {poll_error}; trying again"), style)]
             }
             None => vec![
                 Span::styled(format!(" {mark} "), level),
@@ -243,9 +243,9 @@ impl Canvas<'_, '_> {
 
     fn tree(&mut self, area: Rect) {
         let track = self.app.track().unwrap_or_default().to_owned();
-        let told = self.tree_summary();
+        let summary = self.tree_summary();
         let title = if track.is_empty() { "Tree" } else { &track };
-        let inner = self.pane(area, Some(Pane::Tree), title, &told);
+        let inner = self.pane(area, Some(Pane::Tree), title, &summary);
         if self.app.rows.is_empty() {
             let text = if self.app.tracks().is_empty() {
                 "There are no tracks yet. Try this on any machine:\n\n  \
@@ -294,7 +294,7 @@ impl Canvas<'_, '_> {
             _ => ("○", Style::new()),
         };
         let own = self.app.snapshot.as_ref().is_some_and(|snapshot| snapshot.status.peer_id == row.peer);
-        let mut rest = if row.kids > 0 { format!(" {}/{}", node.children, node.capacity) } else { String::new() };
+        let mut rest = if row.children > 0 { format!(" {}/{}", node.children, node.capacity) } else { String::new() };
         if row.hidden > 0 {
             rest.push_str(&format!(" +{} below", row.hidden));
         }
@@ -342,8 +342,8 @@ impl Canvas<'_, '_> {
     }
 
     fn rates(&mut self, area: Rect) {
-        let told = format!("{:.1} objects/s", self.app.rates.objects_in);
-        let inner = self.pane(area, None, "Rates", &told);
+        let summary = format!("{:.1} objects/s", self.app.rates.objects_in);
+        let inner = self.pane(area, None, "Rates", &summary);
         let rows: [Rect; 2] = Layout::vertical([Constraint::Length(2); 2]).areas(inner);
         for (row, what) in rows.into_iter().zip(["in ", "out"]) {
             let rates = &self.app.rates;
@@ -439,15 +439,15 @@ impl Canvas<'_, '_> {
             self.frame.render_widget(Line::styled("  Nothing has happened yet.", self.dim()), inner);
         }
         self.list(inner, Pane::Events, self.app.events.len(), |canvas, at| {
-            let told = &canvas.app.events[at];
-            let style = match told.kind {
+            let event = &canvas.app.events[at];
+            let style = match event.kind {
                 Kind::Plain => Style::new(),
                 Kind::Good => canvas.colour(Color::Green),
                 Kind::Bad => canvas.colour(Color::Red),
             };
             Line::from(vec![
-                Span::styled(format!(" {} ", told.time), canvas.dim()),
-                Span::styled(told.text.clone(), style),
+                Span::styled(format!(" {} ", event.time), canvas.dim()),
+                Span::styled(event.text.clone(), style),
             ])
         });
     }
@@ -506,12 +506,12 @@ impl Canvas<'_, '_> {
         self.draw_overlay(area, "Keys", lines.map(line).to_vec(), 68);
     }
 
-    fn pick(&mut self, area: Rect, marked: usize) {
+    fn pick(&mut self, area: Rect, selected: usize) {
         let height = usize::from(area.height.saturating_sub(4)).max(1);
-        let top = (marked + 1).saturating_sub(height);
+        let top = (selected + 1).saturating_sub(height);
         let tracks = self.app.tracks().iter().enumerate().skip(top).take(height);
         let line = |(at, track): (usize, &crate::views::Track)| {
-            let style = if at == marked { Style::new().reversed() } else { Style::new() };
+            let style = if at == selected { Style::new().reversed() } else { Style::new() };
             Line::styled(format!("{} · {} · {} members", track.track, track.state, track.members), style)
         };
         let mut lines: Vec<Line<'static>> = tracks.map(line).collect();

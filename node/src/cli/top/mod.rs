@@ -140,7 +140,7 @@ async fn poll_snapshots(
         let track = chosen.borrow_and_update().clone();
         let input = match fetch_snapshot(&client, track.as_deref()).await {
             Ok(snapshot) => Input::Snapshot(Box::new(snapshot)),
-            Err(failure) => Input::Trouble(failure.view.message),
+            Err(failure) => Input::PollFailed(failure.view.message),
         };
         if inputs.send(input).await.is_err() {
             return;

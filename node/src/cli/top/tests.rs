@@ -243,23 +243,23 @@ fn all_panes_fit_80_by_24() {
 fn keys_walk_fold_and_inspect() {
     let now = Instant::now();
     let mut app = started(now);
-    let marked = |app: &App| app.rows[app.marked[0]].peer.clone();
+    let selected = |app: &App| app.rows[app.selected[0]].peer.clone();
     press(&mut app, &[KeyCode::Down, KeyCode::Char('j')]);
-    assert_eq!(marked(&app), id("cellar"));
+    assert_eq!(selected(&app), id("cellar"));
     press(&mut app, &[KeyCode::Left]);
-    assert_eq!(marked(&app), id("attic"), "a leaf leads to its parent");
+    assert_eq!(selected(&app), id("attic"), "a leaf leads to its parent");
     press(&mut app, &[KeyCode::Enter]);
     assert_eq!((app.rows.len(), app.rows[1].hidden), (3, 2), "a relay is folded");
     assert!(screen(&mut app, now, 80, 24).contains("◉ attic 2/3 +2 below"));
     press(&mut app, &[KeyCode::Right, KeyCode::Right]);
-    assert_eq!((app.rows.len(), marked(&app)), (5, id("cellar")), "unfolded, then to the first child");
+    assert_eq!((app.rows.len(), selected(&app)), (5, id("cellar")), "unfolded, then to the first child");
     press(&mut app, &[KeyCode::Enter]);
     assert_eq!(app.overlay, Some(Overlay::Peer(id("cellar"))), "a leaf is inspected");
     let text = screen(&mut app, now, 80, 24);
     assert!(text.contains("parent     attic") && text.contains("/ip4/10.0.0.7/tcp/4001"), "{text}");
     assert_eq!(press(&mut app, &[KeyCode::Char('q')]), Flow::Stay, "closes what lies over the panes");
     press(&mut app, &[KeyCode::End, KeyCode::Down]);
-    assert_eq!(marked(&app), id("porch"));
+    assert_eq!(selected(&app), id("porch"));
     assert_eq!(press(&mut app, &[KeyCode::Char('q')]), Flow::Quit);
     assert_eq!(app.handle(now, Input::Key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL))), Flow::Quit);
 }
@@ -291,7 +291,7 @@ fn moves_are_told_and_stand_out_for_a_while() {
     let text = screen(&mut app, now, 80, 24);
     assert!(text.contains("cam/front: cellar moved to porch, was below attic"), "{text}");
     assert!(text.contains("○ cellar ← moved"), "{text}");
-    assert_eq!(app.rows[app.marked[0]].peer, id("porch"), "the mark stays with its peer");
+    assert_eq!(app.rows[app.selected[0]].peer, id("porch"), "the mark stays with its peer");
     assert!(!screen(&mut app, now + Duration::from_secs(6), 80, 24).contains("← moved"));
 }
 
@@ -299,7 +299,7 @@ fn moves_are_told_and_stand_out_for_a_while() {
 fn trouble_is_shown_until_the_node_answers() {
     let now = Instant::now();
     let mut app = started(now);
-    app.handle(now, Input::Trouble("no node answers on /x.sock".to_owned()));
+    app.handle(now, Input::PollFailed("no node answers on /x.sock".to_owned()));
     assert!(screen(&mut app, now, 80, 24).starts_with(" no node answers on /x.sock; trying again"));
     app.handle(now, snapshot("cam/front", sample(), 0));
     assert!(screen(&mut app, now, 80, 24).starts_with(" ● hall"));
@@ -317,9 +317,9 @@ fn reader_of_old_events_is_not_pushed_on() {
         lose(&mut app, name);
     }
     press(&mut app, &[KeyCode::BackTab, KeyCode::Down]);
-    assert_eq!((app.focus, app.marked[3]), (Pane::Events, 1));
+    assert_eq!((app.focus, app.selected[3]), (Pane::Events, 1));
     lose(&mut app, "hall");
-    assert_eq!(app.marked[3], 2);
+    assert_eq!(app.selected[3], 2);
     let hostile = Event::LinkDown { peer_id: id("lab"), reason: "a\u{1b}[2Jb\nc".to_owned() };
     app.handle(now, Input::Event(EventView { seq: 0, at_ms: 0, event: hostile }));
     let text = screen(&mut app, now, 80, 24);

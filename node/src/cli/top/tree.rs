@@ -20,7 +20,7 @@ pub(super) struct Row {
     /// The number of descendants hidden by folding.
     pub(super) hidden: usize,
     /// The number of direct children, including hidden ones.
-    pub(super) kids: usize,
+    pub(super) children: usize,
 }
 
 /// A peer's display name: its label, or else its short id.
@@ -31,20 +31,20 @@ pub(super) fn name(node: &TreeNode) -> &str {
 /// One row per peer, from the origin down. Detached subtrees, and peers whose parents seem to form a loop, come last.
 pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) -> Vec<Row> {
     let nodes: BTreeMap<&str, &TreeNode> = view.nodes.iter().map(|node| (&*node.peer_id, node)).collect();
-    let mut kids: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut children: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in &view.nodes {
         if let Some(parent) = node.parent.as_deref().filter(|parent| nodes.contains_key(parent)) {
-            kids.entry(parent).or_default().push(&node.peer_id);
+            children.entry(parent).or_default().push(&node.peer_id);
         }
     }
-    let feeding: BTreeSet<&str> = kids.keys().copied().collect();
-    for (parent, list) in &mut kids {
+    let feeding: BTreeSet<&str> = children.keys().copied().collect();
+    for (parent, list) in &mut children {
         // Sort by site. Within a site, put relays first, since their subtrees interest users most.
         sort::by_cached_key(list, |peer| {
             (entered_site(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
         });
     }
-    let mut walk = Walk { kids: &kids, folded, seen: BTreeSet::new(), rows: Vec::new() };
+    let mut walk = Walk { children: &children, folded, seen: BTreeSet::new(), rows: Vec::new() };
     let origin = view.origin.as_deref().filter(|origin| nodes.contains_key(origin));
     let tops =
         view.nodes.iter().filter(|node| !node.parent.as_deref().is_some_and(|parent| nodes.contains_key(parent)));
@@ -58,7 +58,7 @@ pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) ->
 }
 
 struct Walk<'a> {
-    kids: &'a BTreeMap<&'a str, Vec<&'a str>>,
+    children: &'a BTreeMap<&'a str, Vec<&'a str>>,
     folded: &'a BTreeSet<String>,
     seen: BTreeSet<&'a str>,
     rows: Vec<Row>,
@@ -67,35 +67,36 @@ struct Walk<'a> {
 impl<'a> Walk<'a> {
     fn visit(&mut self, peer: &'a str, parent: Option<&str>, before: &str, branch: &str, below: &str) {
         self.seen.insert(peer);
-        let kids: Vec<&str> = self.kids.get(peer).into_iter().flatten().copied().collect();
+        let children: Vec<&str> = self.children.get(peer).into_iter().flatten().copied().collect();
         let row = self.rows.len();
         self.rows.push(Row {
             peer: peer.to_owned(),
             parent: parent.map(str::to_owned),
             branch: format!("{before}{branch}"),
             hidden: 0,
-            kids: kids.len(),
+            children: children.len(),
         });
         if self.folded.contains(peer) {
             let seen = self.seen.len();
-            kids.iter().for_each(|kid| self.hide(kid));
+            children.iter().for_each(|child| self.hide(child));
             self.rows[row].hidden = self.seen.len() - seen;
             return;
         }
-        let kids: Vec<&str> = kids.into_iter().filter(|kid| !self.seen.contains(kid)).collect();
+        let children: Vec<&str> = children.into_iter().filter(|child| !self.seen.contains(child)).collect();
         let before = format!("{before}{below}");
-        for (index, kid) in kids.iter().enumerate() {
-            if !self.seen.contains(kid) {
-                let (branch, below) = if index + 1 == kids.len() { ("└─ ", "   ") } else { ("├─ ", "│  ") };
-                self.visit(kid, Some(peer), &before, branch, below);
+        for (index, child) in children.iter().enumerate() {
+            if !self.seen.contains(child) {
+                let (branch, below) =
+                    if index + 1 == children.len() { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+                self.visit(child, Some(peer), &before, branch, below);
             }
         }
     }
 
     fn hide(&mut self, peer: &'a str) {
         if self.seen.insert(peer) {
-            let kids: Vec<&str> = self.kids.get(peer).into_iter().flatten().copied().collect();
-            kids.iter().for_each(|kid| self.hide(kid));
+            let children: Vec<&str> = self.children.get(peer).into_iter().flatten().copied().collect();
+            children.iter().for_each(|child| self.hide(child));
         }
     }
 }

@@ -76,7 +76,7 @@ struct ListenState<'a> {
     is_synced: bool,
     /// The remedy for the last known loss.
     loss_hint: Option<&'static str>,
-    has_doubt: bool,
+    may_lack_messages: bool,
     /// The ids of the writers that have been named. A warning about one of them is not repeated.
     named: BTreeSet<String>,
 }
@@ -92,22 +92,22 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     };
     let mut lines = Lines::new(stream);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
-    let mut hearing = ListenState {
+    let mut listener = ListenState {
         args: &args,
         out: Vec::new(),
         messages: 0,
         needs_sync: args.once || args.since.is_some(),
         is_synced: false,
         loss_hint: None,
-        has_doubt: false,
+        may_lack_messages: false,
         named: BTreeSet::new(),
     };
     let ended = tokio::select! {
-        heard = hearing.run(&mut lines, &stdout) => Some(heard),
+        heard = listener.run(&mut lines, &stdout) => Some(heard),
         () = signals.next() => None,
     };
     let interrupted =
-        |hint| Failure::new(Exit::Partial, format!("interrupted after {} messages", hearing.messages), hint);
+        |hint| Failure::new(Exit::Partial, format!("interrupted after {} messages", listener.messages), hint);
     tokio::select! {
         biased;
         written = finish(stdout) => written?,
@@ -117,16 +117,18 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     let time = started.elapsed() + since;
     let is_quiet = matches!(&ended, Some(Err(failure)) if failure.exit == Exit::Timeout);
     match ended {
-        Some(_) if is_quiet && hearing.is_synced => hearing.check_writers(&client, time).await,
-        Some(_) if is_quiet && hearing.messages > 0 => hearing.doubt("not all writers have answered within --timeout"),
+        Some(_) if is_quiet && listener.is_synced => listener.check_writers(&client, time).await,
+        Some(_) if is_quiet && listener.messages > 0 => {
+            listener.warn_of_possible_loss("not all writers have answered within --timeout")
+        }
         Some(_) if is_quiet => {}
         Some(heard) => heard?,
         None if args.once || args.count.is_some() => return Err(interrupted("the output is incomplete")),
-        None => hearing.check_writers(&client, time).await,
+        None => listener.check_writers(&client, time).await,
     }
-    match hearing.loss_hint {
+    match listener.loss_hint {
         Some(hint) => Err(Failure::new(Exit::Partial, "messages or retained messages are missing", hint)),
-        None if hearing.has_doubt && args.strict => {
+        None if listener.may_lack_messages && args.strict => {
             Err(Failure::new(Exit::Partial, "messages or retained messages may be missing", UNREACHED))
         }
         None if is_quiet => Err(no_message()),
@@ -215,7 +217,7 @@ impl ListenState<'_> {
                 if is_last && !missing.is_empty() {
                     self.loss_hint = Some(UNREACHED);
                 }
-                self.note_doubt(&unreached).map(|names| {
+                self.note_possible_loss(&unreached).map(|names| {
                     format!(
                         "retained messages may be missing or stale, because these writers are offline or may have lost \
                          theirs: {names}"
@@ -223,7 +225,7 @@ impl ListenState<'_> {
                 })
             }
             Heard::Gap { writer, reason, doubt: true, .. } => self
-                .note_doubt(&[writer])
+                .note_possible_loss(&[writer])
                 .map(|name| format!("messages may be missing from {name}: {}", explain(&reason).0)),
             Heard::Gap { writer, count, reason, doubt: false } => {
                 let (why, hint) = explain(&reason);
@@ -233,7 +235,7 @@ impl ListenState<'_> {
                 let what = count.map_or(what.to_owned(), |count| format!("{count} of the messages"));
                 Some(format!("{what} are missing from {}: {why}", name(&writer)))
             }
-            Heard::Refused { writer } => self.note_doubt(&[writer]).map(|name| {
+            Heard::Refused { writer } => self.note_possible_loss(&[writer]).map(|name| {
                 format!(
                     "not receiving from {name} for now: a topic has at most 256 readers and writers; use a track \
                      for more"
@@ -257,16 +259,16 @@ impl ListenState<'_> {
 
     /// Records a possible loss of messages from `writers`. Returns the names of those that have not been named yet, if there are
     /// any.
-    fn note_doubt(&mut self, writers: &[PeerName]) -> Option<String> {
-        self.has_doubt |= !writers.is_empty();
+    fn note_possible_loss(&mut self, writers: &[PeerName]) -> Option<String> {
+        self.may_lack_messages |= !writers.is_empty();
         let names: Vec<_> =
             writers.iter().filter(|writer| self.named.insert(writer.peer_id.clone())).map(name).collect();
         (!names.is_empty()).then(|| names.join(", "))
     }
 
     /// Prints a warning that concerns no single writer.
-    fn doubt(&mut self, why: &str) {
-        self.has_doubt = true;
+    fn warn_of_possible_loss(&mut self, why: &str) {
+        self.may_lack_messages = true;
         warn(&format!("messages may be missing: {why}"));
     }
 
@@ -276,11 +278,11 @@ impl ListenState<'_> {
         let answer = async { Lines::new(client.stream(&path).await?).next().await };
         match timeout(END_TIMEOUT, answer).await {
             Ok(Ok(Heard::Synced { unreached, .. })) => {
-                if let Some(names) = self.note_doubt(&unreached) {
-                    self.doubt(&format!("these writers are unreachable: {names}"));
+                if let Some(names) = self.note_possible_loss(&unreached) {
+                    self.warn_of_possible_loss(&format!("these writers are unreachable: {names}"));
                 }
             }
-            Err(_) => self.doubt("the node does not answer"),
+            Err(_) => self.warn_of_possible_loss("the node does not answer"),
             // A node that is stopping cannot tell.
             Ok(_) => {}
         }
