@@ -11,7 +11,7 @@ use crate::client::{Failure, Outcome, source::Source};
 const HINT: &str = "write \"cam/door = rtsp://HOST/PATH\" or \"cam/yard = udp://0.0.0.0:5000\"";
 
 /// Parses settings like `cam/door = rtsp://…`. Errors never quote a setting, since it may contain a password.
-pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> {
+pub(super) fn parse_sources(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> {
     let mut tracks = BTreeSet::new();
     let mut read = |Secret(text): &Secret| {
         let (track, source) = text.split_once('=').ok_or_else(|| Failure::usage("a source has no track name", HINT))?;
@@ -19,7 +19,7 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
             .map_err(|_| Failure::usage("a source has no valid track name before the =", HINT))?;
         let source = Source::new(Some(&source.trim().into()), &[])
             .map_err(|failure| failure.context(&format!("the source of {track}")))?;
-        let feed = match source {
+        let permanent = match source {
             Source::Rtsp(address) => PermanentSource::camera(track.clone(), address),
             Source::Udp(address) => PermanentSource::udp(track.clone(), address),
             _ => {
@@ -30,7 +30,7 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
         if !tracks.insert(track.clone()) {
             return Err(Failure::usage(format!("{track} has two sources"), "give each source its own track"));
         }
-        Ok(feed)
+        Ok(permanent)
     };
     settings.iter().map(&mut read).collect()
 }
@@ -39,16 +39,16 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
 mod tests {
     use super::*;
 
-    fn parse_feeds(settings: &[&str]) -> Result<Vec<String>, String> {
+    fn parse_sources(settings: &[&str]) -> Result<Vec<String>, String> {
         let settings: Vec<Secret> = settings.iter().map(|text| Secret((*text).to_owned())).collect();
-        let feeds = super::parse_feeds(&settings).map_err(|failure| failure.view.message)?;
-        Ok(feeds.iter().map(|feed| format!("{feed:?}")).collect())
+        let feeds = super::parse_sources(&settings).map_err(|failure| failure.view.message)?;
+        Ok(feeds.iter().map(|permanent| format!("{permanent:?}")).collect())
     }
 
     #[test]
     fn sources_have_a_track_and_an_address() {
         let sources = ["cam/door = rtsp://a:b=c@camera/1", "cam/yard=udp://0.0.0.0:5000"];
-        let feeds = parse_feeds(&sources).expect("they are valid");
+        let feeds = parse_sources(&sources).expect("they are valid");
         assert_eq!(feeds.len(), 2);
         assert!(feeds[0].contains("cam/door") && feeds[0].contains("Rtsp(rtsp://camera)"), "{feeds:?}");
         assert!(feeds[1].contains("cam/yard") && feeds[1].contains("Udp(0.0.0.0:5000)"), "{feeds:?}");
@@ -67,7 +67,7 @@ mod tests {
             &["cam = udp://secret"],
             &["cam = udp://127.0.0.1:1", "cam = udp://127.0.0.1:2"],
         ] {
-            let message = parse_feeds(wrong).expect_err("it is wrong");
+            let message = parse_sources(wrong).expect_err("it is wrong");
             assert!(!message.contains("secret") || wrong[0].contains("udp://secret"), "{message}");
         }
     }

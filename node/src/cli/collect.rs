@@ -35,7 +35,7 @@ use super::{
 };
 use crate::client::{
     Client, Exit, Failure, Outcome,
-    below::{Below, News},
+    below::{Below, SearchEvent},
     cannot_use,
     output::{Layout, Output, Pool, Work, no_thread},
 };
@@ -58,7 +58,7 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
     }
     let end = CancellationToken::new();
     let stops = StopSignals::new(args, &end)?;
-    let (below, news) = Below::start(client, prefix);
+    let (below, events) = Below::start(client, prefix);
     let shared = Shared {
         args,
         client,
@@ -70,7 +70,7 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
         end,
     };
     let mut collector = Collector::new(&shared);
-    let mut outcome = collector.run(news, stops).await;
+    let mut outcome = collector.run(events, stops).await;
     let Collector { mut followers, refused, openings, .. } = collector;
     drop(openings);
     shared.end.cancel();
@@ -124,7 +124,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Returns when a signal has come, or one durable subscriber has ended.
-    async fn run(&mut self, mut news: mpsc::Receiver<News>, mut stops: StopSignals) -> Outcome {
+    async fn run(&mut self, mut events: mpsc::Receiver<SearchEvent>, mut stops: StopSignals) -> Outcome {
         let Shared { args, prefix, .. } = *self.shared;
         let mut remembered = remembered(args, prefix);
         let mut absence = Absence::default();
@@ -135,18 +135,18 @@ impl<'a> Collector<'a> {
                 () = stops.next(None) => return Ok(()),
                 Some(outcome) = self.followers.next() => return outcome,
                 Some((track, opened)) = self.openings.next() => self.on_opened(track, opened)?,
-                Some(news) = news.recv() => match news {
-                    News::Connected => {
+                Some(event) = events.recv() => match event {
+                    SearchEvent::Connected => {
                         absence.end();
                         // The tracks of retired machines must leave room for new ones.
                         for track in std::mem::take(&mut remembered).into_iter().take(TRACKS_MAX / 2) {
                             self.open(track);
                         }
                     }
-                    News::Track(track) if self.refused.contains(&track) => {}
-                    News::Track(track) => self.open(track),
-                    News::Away(failure) => absence.begin(&failure),
-                    News::Failed(failure) => return Err(failure),
+                    SearchEvent::Track(track) if self.refused.contains(&track) => {}
+                    SearchEvent::Track(track) => self.open(track),
+                    SearchEvent::Away(failure) => absence.begin(&failure),
+                    SearchEvent::Failed(failure) => return Err(failure),
                 },
                 () = sleep_until(self.retry_at.unwrap_or(empty_at)), if self.retry_at.is_some() => {
                     self.retry_at = None;

@@ -33,9 +33,9 @@ use crate::{
     client::{
         Client, Exit, Failure, Outcome, Progress, Streamed,
         below::Below,
-        ending::nothing_came,
         output::{Output, Reopener},
         signals::Signals,
+        trailers::nothing_came,
     },
 };
 

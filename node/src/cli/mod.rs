@@ -17,7 +17,6 @@ mod exit;
 mod feed_problems;
 mod follow;
 mod forget;
-mod hidden;
 mod hints;
 mod key;
 mod lag;
@@ -37,6 +36,7 @@ mod reconnect;
 mod render;
 mod repairs;
 mod run;
+mod secrets;
 #[cfg(feature = "video")]
 mod share;
 mod show;
@@ -65,7 +65,7 @@ use crate::client::{Exit, Failure, Outcome};
 
 /// Runs the program and returns its exit code.
 pub fn main() -> ExitCode {
-    let words = hidden::words();
+    let words = secrets::words();
     if words.len() < 2 && process::is_clicked() {
         return click();
     }

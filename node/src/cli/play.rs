@@ -4,7 +4,7 @@ use clap::Args;
 
 use crate::client::{
     Failure, Outcome,
-    source::{Film, Source},
+    source::{MediaFile, Source},
 };
 
 #[derive(Debug, Args)]
@@ -24,7 +24,7 @@ impl Play {
     /// Applies these flags to `source`.
     pub(super) fn apply(&self, source: Source) -> Outcome<Source> {
         match (source, self.service) {
-            (Source::File(path), _) if self.play => Ok(Source::Play(Film { path, repeats: self.repeats })),
+            (Source::File(path), _) if self.play => Ok(Source::Play(MediaFile { path, repeats: self.repeats })),
             _ if self.play => {
                 Err(Failure::usage("--play takes a file", "a live source sets its own pace: omit --play"))
             }

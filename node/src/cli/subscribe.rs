@@ -20,8 +20,8 @@ use crate::{
     Start,
     client::{
         Client, Failure, Outcome, Progress,
-        ending::{late_start, subscription_outcome},
         output::{Layout, Output},
+        trailers::{late_start, subscription_outcome},
     },
 };
 

@@ -59,8 +59,8 @@ pub(crate) async fn wait(args: Args) -> Outcome {
     let Some(limit) = args.timeout else { return poll(&client, &args.condition, None).await };
     let polling = poll(&client, &args.condition, Some(Instant::now() + limit));
     // The node enforces the deadline, unless it is frozen.
-    let patience = limit + LAST_LOOK_TIMEOUT + ANSWER_DELAY;
-    timeout(patience, polling).await.unwrap_or_else(|_| Err(client.frozen(patience)))
+    let total = limit + LAST_LOOK_TIMEOUT + ANSWER_DELAY;
+    timeout(total, polling).await.unwrap_or_else(|_| Err(client.frozen(total)))
 }
 
 /// Asks the node until `condition` is met, or until `deadline` has passed.

@@ -25,14 +25,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Client, Exit, Failure, Outcome};
 
-/// The number of commands that may wait for the connection, and of news that may wait for the caller.
+/// The number of commands that may wait for the connection, and of events that may wait for the caller.
 const QUEUED_MAX: usize = 1024;
 /// Maximum number of records that wait for the reader of a channel. The node sends only a few batches until they are written.
 const CHANNEL_RECORDS_MAX: usize = 65_536;
 
 /// An event of the search for tracks.
 #[derive(Debug)]
-pub(crate) enum News {
+pub(crate) enum SearchEvent {
     /// A node answers.
     Connected,
     /// A track has a publisher. This may be reported more than once.
@@ -52,11 +52,11 @@ pub(crate) struct Below {
 }
 
 impl Below {
-    /// The caller must keep taking the news, or no track makes progress.
-    pub(crate) fn start(client: &Client, prefix: &TrackName) -> (Self, mpsc::Receiver<News>) {
-        let (news, queue) = mpsc::channel(QUEUED_MAX);
+    /// The caller must keep taking the events, or no track makes progress.
+    pub(crate) fn start(client: &Client, prefix: &TrackName) -> (Self, mpsc::Receiver<SearchEvent>) {
+        let (events, queue) = mpsc::channel(QUEUED_MAX);
         let (set_connection, connection) = watch::channel(None);
-        let search = Search { client: client.clone(), prefix: prefix.clone(), connection: set_connection, news };
+        let search = Search { client: client.clone(), prefix: prefix.clone(), connection: set_connection, events };
         (Self { connection, _task: AbortOnDropHandle::new(banyan_system::spawn(search.run())) }, queue)
     }
 
@@ -154,7 +154,7 @@ struct Search {
     client: Client,
     prefix: TrackName,
     connection: watch::Sender<Option<Arc<Connection>>>,
-    news: mpsc::Sender<News>,
+    events: mpsc::Sender<SearchEvent>,
 }
 
 impl Search {
@@ -165,15 +165,15 @@ impl Search {
                 connection.close();
             }
             if !matches!(failure.exit, Exit::Unreachable | Exit::Timeout) {
-                return self.tell(News::Failed(failure)).await;
+                return self.emit(SearchEvent::Failed(failure)).await;
             }
-            self.tell(News::Away(failure)).await;
+            self.emit(SearchEvent::Away(failure)).await;
             sleep(Step::WaitForNode.pause()).await;
         }
     }
 
-    async fn tell(&self, news: News) {
-        let _ = self.news.send(news).await;
+    async fn emit(&self, event: SearchEvent) {
+        let _ = self.events.send(event).await;
     }
 
     async fn search_node(&self) -> Outcome<Infallible> {
@@ -182,7 +182,7 @@ impl Search {
         let mut response = self.client.converse(&path, body).await?;
         let connection = Arc::new(Connection { commands, channels: Mutex::default() });
         self.connection.send_replace(Some(Arc::clone(&connection)));
-        self.tell(News::Connected).await;
+        self.emit(SearchEvent::Connected).await;
         let mut records = RecordReader::default();
         loop {
             let chunk = response.chunk().await?;
@@ -199,7 +199,7 @@ impl Search {
 
     async fn on_report(&self, connection: &Connection, json: &[u8]) -> Outcome {
         match serde_json::from_slice(json).map_err(|_| self.client.not_understood())? {
-            Report::Track { track } => self.tell(News::Track(track)).await,
+            Report::Track { track } => self.emit(SearchEvent::Track(track)).await,
             Report::Closed { channel: REPORTS, error } => return Err(error.into()),
             Report::Closed { channel, error } => connection.deliver(channel, Err(error.into())),
             Report::Unknown => {}

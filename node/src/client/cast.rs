@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Client, Exit, Failure, Outcome, Streamed,
-    ending::{nothing_came, subscription_outcome},
+    trailers::{nothing_came, subscription_outcome},
 };
 
 const PACKET_BYTES: usize = 188;

@@ -35,7 +35,7 @@ const DRAIN_SILENCE: Duration = Duration::from_millis(100);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A feed's last line counts without its newline only if the source ends within this time of it, and no signal follows within the
 /// same time. Otherwise the source was stopped in the middle of the line.
-const LAST_LINE_PATIENCE: Duration = Duration::from_secs(1);
+const LAST_LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a source is published.
 pub(crate) struct Plan {
@@ -284,7 +284,7 @@ impl Pump {
         tokio::select! {
             stop = self.pass_on(Duration::MAX) => {
                 let is_last_line_open = matches!(stop, Stop::Ended) && self.is_within_line;
-                if is_last_line_open && timeout(LAST_LINE_PATIENCE, signals.next()).await.is_ok() {
+                if is_last_line_open && timeout(LAST_LINE_TIMEOUT, signals.next()).await.is_ok() {
                     return Stop::Paused;
                 }
                 return stop;
@@ -313,7 +313,7 @@ impl Pump {
                     Ok(None) => {
                         return match self.failed.try_recv() {
                             Ok(error) => Stop::Failed(error),
-                            Err(_) if self.is_within_line && since.elapsed() > LAST_LINE_PATIENCE => {
+                            Err(_) if self.is_within_line && since.elapsed() > LAST_LINE_TIMEOUT => {
                                 Stop::EndedWithinLine
                             }
                             Err(_) => Stop::Ended,

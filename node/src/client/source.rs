@@ -28,7 +28,7 @@ pub(crate) enum Source {
     Udp(SocketAddr),
     Rtsp(RtspAddress),
     Program(Vec<OsString>),
-    Play(Film),
+    Play(MediaFile),
     /// One service (program) of another source's MPEG-TS, selected by its number.
     Service(Box<Self>, u16),
 }
@@ -128,12 +128,12 @@ impl Source {
 
 /// A media file to publish in real time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Film {
+pub(crate) struct MediaFile {
     pub(crate) path: PathBuf,
     pub(crate) repeats: bool,
 }
 
-impl Film {
+impl MediaFile {
     /// Begins to play. A file that cannot be played fails here, before anything is published.
     fn open(&self, say: fn(&str)) -> Outcome<Input> {
         let file = File::open(&self.path).map_err(|error| cannot_read(&self.path.display().to_string(), &error))?;

@@ -8,7 +8,7 @@ use banyan_proto::relay::{Integrity, Mode, OBJECT_BYTES_MAX};
 use banyan_system::text;
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 
-use super::feed::STAMP_BYTES;
+use super::generator::STAMP_BYTES;
 use crate::{
     cli::args::NodeSelector,
     client::{Failure, Outcome},

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     args, check_delivery,
-    feed::{Clock, Feed},
+    generator::{Clock, Generator},
     report::{delivery_of, per_second, rounded},
     show,
     tally::Tally,
@@ -113,7 +113,7 @@ impl Mesh {
         let start_ns = clock.now_ns();
         let mut sent = 0;
         let interrupted = tokio::select! {
-            published = publish(&mut self.publisher, Feed::start(&args.load, clock), &mut sent) => {
+            published = publish(&mut self.publisher, Generator::start(&args.load, clock), &mut sent) => {
                 published.map_err(node_failure)?;
                 false
             }
@@ -171,10 +171,10 @@ struct Tree {
     depth: u8,
 }
 
-async fn publish(publisher: &mut Publisher, mut feed: Feed, sent: &mut u64) -> Result<(), NodeError> {
-    while feed.wait_until_due().await {
-        let mut object = BytesMut::with_capacity(feed.size());
-        feed.write(&mut object);
+async fn publish(publisher: &mut Publisher, mut generator: Generator, sent: &mut u64) -> Result<(), NodeError> {
+    while generator.wait_until_due().await {
+        let mut object = BytesMut::with_capacity(generator.size());
+        generator.write(&mut object);
         publisher.send(object.freeze()).await?;
         *sent += 1;
     }

@@ -1,11 +1,11 @@
 //! `banyan bench`: measures throughput and latency, in a mesh within this process or in a running one.
 //!
-//! Objects carry a number and a timestamp (see [`feed`]), so a receiver can count losses and duplicates and measure
+//! Objects carry a number and a timestamp (see [`generator`]), so a receiver can count losses and duplicates and measure
 //! latency.
 
 mod args;
 mod fanout;
-mod feed;
+mod generator;
 mod histogram;
 mod publish;
 mod report;

@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     args,
-    feed::{Clock, Feed},
+    generator::{Clock, Generator},
     report::{per_second, rounded},
     show,
 };
@@ -40,10 +40,10 @@ pub(super) async fn publish(args: args::Publish) -> Outcome {
     }
 
     let start = Instant::now();
-    let fed = feed(Feed::start(&load, Clock::new()), &chunks);
+    let sending = send_objects(Generator::start(&load, Clock::new()), &chunks);
     let is_interrupted = tokio::select! {
         failure = publication.failure() => return Err(failure),
-        () = fed => false,
+        () = sending => false,
         () = signals.next() => true,
     };
     drop(chunks);
@@ -68,14 +68,14 @@ pub(super) async fn publish(args: args::Publish) -> Outcome {
 }
 
 /// Sends objects for the duration of the benchmark, batching those that are already due.
-async fn feed(mut feed: Feed, chunks: &mpsc::Sender<Bytes>) {
-    let length = u32::try_from(feed.size()).expect("objects are at most 16 MiB");
-    while feed.wait_until_due().await {
+async fn send_objects(mut generator: Generator, chunks: &mpsc::Sender<Bytes>) {
+    let length = u32::try_from(generator.size()).expect("objects are at most 16 MiB");
+    while generator.wait_until_due().await {
         let mut chunk = BytesMut::new();
         loop {
             chunk.put_u32(length);
-            feed.write(&mut chunk);
-            if chunk.len() >= BATCH_BYTES || !feed.is_due() {
+            generator.write(&mut chunk);
+            if chunk.len() >= BATCH_BYTES || !generator.is_due() {
                 break;
             }
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use banyan_api::framing::ObjectReader;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{args, check_delivery, feed::Clock, report::delivery_of, show, tally::Tally};
+use super::{args, check_delivery, generator::Clock, report::delivery_of, show, tally::Tally};
 use crate::{
-    client::{Exit, Failure, Outcome, ending, signals::Signals},
+    client::{Exit, Failure, Outcome, signals::Signals, trailers},
     views::reports::{BenchResults, Subscribe},
 };
 
@@ -41,7 +41,9 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
             () = signals.next() => break Ended::Signal,
         };
         let Some(chunk) = chunk else {
-            if tally.objects > 0 || ending::subscription_outcome(&stream.trailers).is_err() || Instant::now() >= give_up
+            if tally.objects > 0
+                || trailers::subscription_outcome(&stream.trailers).is_err()
+                || Instant::now() >= give_up
             {
                 break Ended::Stream;
             }
@@ -66,8 +68,8 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let (interrupted, outcome) = match ended {
         Ended::Stream => {
             // Losses at the end of a track leave no gap in the sequence numbers, so use the node's count too.
-            tally.lost = tally.lost.max(ending::missing_objects(&stream.trailers));
-            (false, ending::subscription_outcome(&stream.trailers))
+            tally.lost = tally.lost.max(trailers::missing_objects(&stream.trailers));
+            (false, trailers::subscription_outcome(&stream.trailers))
         }
         Ended::Time => (false, Ok(())),
         Ended::Signal => (true, Ok(())),

@@ -1,6 +1,6 @@
 //! Counting the objects that a receiver got.
 
-use super::{feed::Stamp, histogram::Histogram};
+use super::{generator::Stamp, histogram::Histogram};
 
 /// Counters of received objects. A skipped sequence number counts as lost. A number at or below the highest so far counts
 /// as a duplicate.

@@ -28,7 +28,7 @@ pub(crate) struct Args {
     pub(super) kill: u16,
     /// How the relays fail: killed with SIGKILL, or frozen with SIGSTOP, as in a network partition
     #[arg(long, value_name = "HOW", default_value = "kill")]
-    pub(super) by: Blow,
+    pub(super) by: FailureMode,
     /// Objects generated per second
     #[arg(long, value_name = "N", default_value_t = 100, conflicts_with = "input", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) rate: u32,
@@ -51,7 +51,7 @@ pub(crate) struct Args {
 
 /// How a relay fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Blow {
+pub(super) enum FailureMode {
     /// SIGKILL: the operating system closes the node's connections
     Kill,
     /// SIGSTOP: the node stops responding, but its connections stay open

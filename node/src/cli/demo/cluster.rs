@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::args::{Args, Blow};
+use super::args::{Args, FailureMode};
 use crate::{
     admission::MeshKey,
     cli::{key, render::one_line},
@@ -156,14 +156,14 @@ impl Cluster {
     }
 
     /// Ends a node with SIGKILL, or stops it with SIGSTOP for the rest of the demo.
-    pub(super) fn kill_or_freeze(&mut self, index: usize, by: Blow) -> Outcome {
+    pub(super) fn kill_or_freeze(&mut self, index: usize, by: FailureMode) -> Outcome {
         let member = &mut self.members[index];
         member.alive = false;
-        let struck = match by {
-            Blow::Kill => member.process.start_kill(),
-            Blow::Freeze => freeze(&member.process),
+        let signalled = match by {
+            FailureMode::Kill => member.process.start_kill(),
+            FailureMode::Freeze => freeze(&member.process),
         };
-        struck.map_err(|error| {
+        signalled.map_err(|error| {
             Failure::internal(format!("cannot signal node {}: {error}", member.name), "did it end by itself?")
         })
     }

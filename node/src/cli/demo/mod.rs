@@ -5,15 +5,15 @@
 
 mod args;
 mod cluster;
-mod feed;
+mod generator;
 mod narrator;
 mod report;
-mod show;
+mod steps;
 mod tally;
 mod victim;
 mod watch;
 
-use self::{args::ReportFormat, cluster::Cluster, narrator::Narrator, show::Show};
+use self::{args::ReportFormat, cluster::Cluster, narrator::Narrator, steps::Demo};
 use super::show::{document, print};
 use crate::client::{Exit, Failure, Outcome, signals::Signals};
 
@@ -26,7 +26,7 @@ pub(crate) async fn demo(args: Args) -> Outcome {
     let mut narrator = Narrator::new(args.format);
     let mut cluster = Cluster::new()?;
     let result = tokio::select! {
-        result = Show::new(&args, &mut cluster, &mut narrator).run() => result,
+        result = Demo::new(&args, &mut cluster, &mut narrator).run() => result,
         () = signals.next() => Err(Failure::new(Exit::Partial, "the demo was interrupted", "let it run to its end")),
     };
     if let Some(folder) = cluster.stop(args.keep).await {

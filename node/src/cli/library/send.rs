@@ -34,7 +34,7 @@ use crate::{
         render::{library::deliveries, one_line},
         show::{print, print_view},
     },
-    client::{Client, Exit, Failure, Outcome, dialogue, signals::Signals},
+    client::{Client, Exit, Failure, Outcome, signals::Signals, transfer},
     views::{
         library::{JobView, JobsView},
         sending::VerdictView,
@@ -152,7 +152,7 @@ pub(crate) async fn send(args: Send) -> Outcome {
     let client = args.show.at.client()?;
     let mut lists = Lists::default();
     if !args.forget.is_empty() {
-        let names = dialogue::retire(&client, targets::read(&args.forget, &mut lists)?).await?;
+        let names = transfer::retire(&client, targets::read(&args.forget, &mut lists)?).await?;
         let text = one_line(&format!("forgot {}", names.join(", "))) + "\n";
         return if args.show.format == Format::Table { print(&text) } else { Ok(()) };
     }
@@ -342,7 +342,7 @@ async fn send_one(
             standing,
             declaration: None,
         };
-        dialogue::begin(client, order).await
+        transfer::begin(client, order).await
     };
     let skipped: Vec<String> = listing.skipped.iter().map(|(path, reason)| format!("{path}: {reason}")).collect();
     let with_links = listing.has_links().then(|| listing.clone());

@@ -23,7 +23,7 @@ const INVITATION_USES: u32 = 1000;
 
 /// Prints a banner with the node's identity, its addresses and example commands. `ports` holds the addresses of the HTTP,
 /// metrics and MQTT listeners.
-pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 3]) {
+pub(super) async fn print_banner(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 3]) {
     let deadline = Instant::now() + ADDRESS_TIMEOUT;
     let mut before = Vec::new();
     let status = loop {

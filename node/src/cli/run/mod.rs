@@ -1,12 +1,12 @@
 //! `banyan run`: the node of this machine.
 
+mod access;
 pub(crate) mod args;
 mod greeting;
 mod logs;
 #[cfg(feature = "mqtt")]
 mod mqtt;
 mod reload;
-mod rights;
 mod services;
 pub(crate) mod settings;
 mod topics;
@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::args::Run;
 use self::{
     args::Protocol,
-    greeting::greet,
+    greeting::print_banner,
     reload::{Reload, Secrets},
     services::Services,
     settings::{builder, data_dir},
@@ -52,9 +52,9 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let Loaded { run: mut args, config, warnings } = config::load(&flags)?;
     let invitation = args.join.take().map(|secret| key::invitation(&secret.0)).transpose()?;
     builder(&args)?;
-    rights::group(&args)?;
-    let tokens = rights::tokens(&args)?;
-    let feeds = cameras::parse_feeds(&args.video.source)?;
+    access::group(&args)?;
+    let tokens = access::tokens(&args)?;
+    let sources = cameras::parse_sources(&args.video.source)?;
     let log = log::start(args.log.as_deref(), args.log_format)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if args.library.is_empty() && !(args.library_accept.is_empty() && args.library_allow.is_empty()) {
@@ -74,7 +74,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if let Some(token) = &invitation {
         take_mesh_name(token, &mut args)?;
     }
-    let socket = rights::bind_socket(&args)?;
+    let socket = access::bind_socket(&args)?;
     let socket_path = socket.path().to_owned();
     let client = Client::new(socket_path.clone())?;
     let supervisor = Arc::new(Supervisor::from_environment());
@@ -117,8 +117,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     let config = Arc::new(RwLock::new(config));
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
-    // `feeding` stops before the node leaves, so that its last messages are sent. `ports` answer until it has left.
-    let (feeding, ports) = (Services::default(), Services::default());
+    // `producers` stop before the node leaves, so that their last messages are sent. `ports` answer until it has left.
+    let (producers, ports) = (Services::default(), Services::default());
     if let Some(http) = http {
         ports.start(&node, http);
     }
@@ -130,26 +130,26 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     #[cfg(feature = "mqtt")]
     if let Some(mqtt) = mqtt {
-        feeding.start(&node, mqtt);
+        producers.start(&node, mqtt);
     }
     let cameras = Services::default();
-    for feed in feeds {
-        cameras.tasks.spawn(feed.publish_until(node.clone(), cameras.stopping.clone()));
+    for source in sources {
+        cameras.tasks.spawn(source.publish_until(node.clone(), cameras.stopping.clone()));
     }
     let orphaned = CancellationToken::new();
     if args.exit_with_stdin {
         watch_stdin(orphaned.clone());
     }
     // The socket answers only after the banner, so a script can read the ports there once `banyan wait ready` has ended.
-    greet(&node, &args, &socket_path, [page, metrics, broker]).await;
+    print_banner(&node, &args, &socket_path, [page, metrics, broker]).await;
     let leaving = Leaving::default();
     ports.start(&node, LocalApi { socket, controls, leaving: leaving.clone(), audience, data_dir: data_dir.clone() });
-    feeding.tasks.spawn(logs::publish(
+    producers.tasks.spawn(logs::publish(
         node.clone(),
         args.log_files.clone(),
         client,
         data_dir,
-        feeding.stopping.clone(),
+        producers.stopping.clone(),
     ));
     supervisor.tell("READY=1");
 
@@ -165,11 +165,11 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     tracing::info!("leaving the mesh gracefully; signal again to stop immediately");
     tokio::select! {
         left = async {
-            feeding.stopping.cancel();
+            producers.stopping.cancel();
             cameras.stop().await;
             node.video().end_shows().await;
             video.stop().await;
-            feeding.stop().await;
+            producers.stop().await;
             let left = node.leave().await;
             leaving.done.cancel();
             ports.stop().await;

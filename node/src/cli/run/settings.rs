@@ -27,9 +27,9 @@ use crate::{
 /// Validates the settings as far as possible without starting a node.
 pub(in crate::cli) fn check(args: &Run) -> Outcome {
     socket::check_length(&args.at.own_path())?;
-    super::rights::group(args)?;
-    super::rights::tokens(args)?;
-    cameras::parse_feeds(&args.video.source)?;
+    super::access::group(args)?;
+    super::access::tokens(args)?;
+    cameras::parse_sources(&args.video.source)?;
     #[cfg(feature = "mqtt")]
     super::mqtt::mqtt_settings(args)?;
     args.library_on_arrival.as_deref().map_or(Ok(()), check_program)?;

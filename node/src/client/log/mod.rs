@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// At a stop, the durable subscribers have this long to report that they have the last line. A report takes up to 2 s.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(4);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Then the node has this long to end the request. What it has not taken stays in the file.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lines are read again this often before their file counts as changed. A truncation during a reading looks the same.
@@ -299,7 +299,7 @@ impl Log {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = timeout(FAREWELL_TIMEOUT, asking).await;
+        let _ = timeout(DRAIN_TIMEOUT, asking).await;
         lacking
     }
 

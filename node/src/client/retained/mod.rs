@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Longest wait for the node.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of messages that await their acknowledgements.
 const WINDOW: usize = 128;
 /// Largest packet from the node, in bytes.
@@ -46,9 +46,9 @@ pub(crate) struct Retained<'a> {
 
 /// Publishes `messages` at `address`. Returns the topics of those that are refused, each with the reason.
 pub(crate) fn publish<'a>(address: SocketAddr, messages: &[Retained<'a>]) -> io::Result<Vec<(&'a str, &'static str)>> {
-    let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
     let mut link = BufReader::new(stream);
     // Version 5, a clean start, no keep-alive, no properties, and an id that the node chooses.

@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::sort;
 use banyan_system::text::to_utf8;
 
-use super::options::{Fate, Reach, classify};
+use super::options::{Mapping, Scope, classify};
 
 /// Largest file, in bytes, and maximum number of files in a folder of `include_dir`.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -27,7 +27,7 @@ pub(super) struct Line {
     pub(super) place: String,
     pub(super) name: String,
     pub(super) value: String,
-    pub(super) fate: Fate,
+    pub(super) mapping: Mapping,
 }
 
 /// The lines of one listener, or those of the whole broker.
@@ -119,19 +119,19 @@ impl Conf {
             }
             let (name, value) = text.split_once([' ', '\t']).unwrap_or((text, ""));
             let value = &without_comment(name, value);
-            let (reach, fate) = match name {
-                "listener" | "port" | "bind_address" | "include_dir" => (Reach::Listener, Fate::Translated),
+            let (scope, mapping) = match name {
+                "listener" | "port" | "bind_address" | "include_dir" => (Scope::Listener, Mapping::Translated),
                 _ => classify(name, value.split_whitespace().next().unwrap_or_default()),
             };
-            let mut line = Line { place, name: name.to_owned(), value: value.trim().to_owned(), fate };
-            if matches!(fate, Fate::Translated | Fate::Closes(_)) && line.value.is_empty() {
+            let mut line = Line { place, name: name.to_owned(), value: value.trim().to_owned(), mapping };
+            if matches!(mapping, Mapping::Translated | Mapping::Unclear(_)) && line.value.is_empty() {
                 return Err(format!("{}: {name} has no value", line.place));
             }
             if PATHS.contains(&name) {
                 line.value = self.locate(&line.value);
             }
             // Other versions of mosquitto may apply the line to the latest listener of any file.
-            if matches!(fate, Fate::Closes(_))
+            if matches!(mapping, Mapping::Unclear(_))
                 && listener != self.listeners.len().checked_sub(1)
                 && let Some(latest) = self.listeners.last_mut()
             {
@@ -145,7 +145,7 @@ impl Conf {
                     }
                 }
                 "include_dir" => self.broker.0.push(Line {
-                    fate: Fate::Restricts(
+                    mapping: Mapping::Restricts(
                         "an included file includes no others in mosquitto 2.0, but may in other versions",
                     ),
                     ..line
@@ -155,7 +155,7 @@ impl Conf {
                     self.listeners.push(Section(vec![line]));
                 }
                 "port" | "bind_address" => self.default_listener.0.push(line),
-                _ if reach == Reach::Broker || (reach == Reach::Security && !is_per_listener) => {
+                _ if scope == Scope::Broker || (scope == Scope::Security && !is_per_listener) => {
                     self.broker.0.push(line)
                 }
                 _ => match listener {

@@ -15,7 +15,7 @@ use banyan_broker::files::Files;
 use banyan_gossip::sort;
 use clap::Args;
 
-use self::translate::{Translation, Weight};
+use self::translate::{Severity, Translation};
 use super::{
     check_run, file,
     settings::{self, Flags, Layer},
@@ -40,18 +40,18 @@ pub(super) fn convert(args: &FromMosquitto) -> Outcome {
     let mut translation = translate::translate(&conf);
     try_out(&mut translation);
     print(&translation.to_toml())?;
-    sort::by_key(&mut translation.notes, |(weight, _)| *weight);
-    let (mut faults, mut untold) = (0, 0);
-    for (weight, note) in &translation.notes {
-        faults += usize::from(*weight == Weight::Fault);
-        if *weight == Weight::Detail && !args.all_notes {
-            untold += 1;
+    sort::by_key(&mut translation.notes, |(severity, _)| *severity);
+    let (mut faults, mut omitted) = (0, 0);
+    for (severity, note) in &translation.notes {
+        faults += usize::from(*severity == Severity::Fault);
+        if *severity == Severity::Detail && !args.all_notes {
+            omitted += 1;
         } else {
             eprintln!("note: {}", note.replace(char::is_control, " "));
         }
     }
-    if untold > 0 {
-        eprintln!("note: --all-notes lists {untold} minor differences");
+    if omitted > 0 {
+        eprintln!("note: --all-notes lists {omitted} minor differences");
     }
     if faults > 0 {
         let hint = match faults {
@@ -69,14 +69,14 @@ fn try_out(translation: &mut Translation) {
         .and_then(|layer| settings::resolve(&Flags::default(), &Layer::new(), &layer))
         .and_then(|(run, _)| check_run(&run));
     if let Err(failure) = tried {
-        translation.note(Weight::Fault, format!("a node would not start: {}", failure.view.message));
+        translation.note(Severity::Fault, format!("a node would not start: {}", failure.view.message));
     }
     if let Some(path) = translation.file("mqtt-password-file")
         && let Ok((Some(users), _)) = (Files { passwords: Some(path.clone()), ..Files::default() }).read()
     {
         for error in users.skipped().iter().take(10) {
             translation
-                .note(Weight::Fault, format!("a node would reject all clients with {}, {error}", path.display()));
+                .note(Severity::Fault, format!("a node would reject all clients with {}, {error}", path.display()));
         }
     }
     let Some(path) = translation.file("mqtt-acl-file") else { return };
@@ -85,11 +85,11 @@ fn try_out(translation: &mut Translation) {
     if lines.iter().any(|line| line.split_whitespace().take(2).eq(["pattern", "deny"])) {
         let note =
             format!("{} has `pattern deny`, which in Banyan also overrides a user's own `topic` line", path.display());
-        translation.note(Weight::Fault, note);
+        translation.note(Severity::Fault, note);
     }
     if lines.iter().any(|line| line.contains('\t')) {
         let note =
             format!("{} has a line with a tab, which Banyan reads as a space and mosquitto does not", path.display());
-        translation.note(Weight::Fault, note);
+        translation.note(Severity::Fault, note);
     }
 }

@@ -2,7 +2,7 @@
 
 /// How an option is translated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Mapping {
     /// It becomes a setting, or a part of one.
     Translated,
     /// It concerns only the process of mosquitto, its log or its database.
@@ -14,14 +14,14 @@ pub(super) enum Fate {
     /// It keeps clients out in a way that a node cannot.
     Restricts(&'static str),
     /// With its value it is not known whether, or to whom, the listener serves MQTT over TCP.
-    Closes(&'static str),
+    Unclear(&'static str),
     /// It belongs to a bridge.
     Bridge,
 }
 
 /// What an option applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum Scope {
     Broker,
     Listener,
     /// The listener if `per_listener_settings` is set, else the broker.
@@ -31,18 +31,18 @@ pub(super) enum Reach {
 const NO_FLAG: &str = "its value is neither true nor false";
 
 /// Classifies the option `name`, whose value begins with `word`.
-pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
-    use Fate::{Bridge, Closes, Differs, Irrelevant, Lacks, Restricts, Translated};
-    use Reach::{Broker, Listener, Security};
+pub(super) fn classify(name: &str, word: &str) -> (Scope, Mapping) {
+    use Mapping::{Bridge, Differs, Irrelevant, Lacks, Restricts, Translated, Unclear};
+    use Scope::{Broker, Listener, Security};
     let (is_on, is_off) = (matches!(word, "true" | "1"), matches!(word, "false" | "0"));
     match name {
-        "allow_anonymous" if !is_on && !is_off => (Security, Closes(NO_FLAG)),
-        "listener_allow_anonymous" if !is_on && !is_off => (Listener, Closes(NO_FLAG)),
-        "per_listener_settings" if !is_on && !is_off => (Broker, Closes(NO_FLAG)),
+        "allow_anonymous" if !is_on && !is_off => (Security, Unclear(NO_FLAG)),
+        "listener_allow_anonymous" if !is_on && !is_off => (Listener, Unclear(NO_FLAG)),
+        "per_listener_settings" if !is_on && !is_off => (Broker, Unclear(NO_FLAG)),
         "protocol" if !matches!(word, "mqtt" | "websockets") => {
-            (Listener, Closes("only the protocols mqtt and websockets carry MQTT"))
+            (Listener, Unclear("only the protocols mqtt and websockets carry MQTT"))
         }
-        "socket_domain" if !matches!(word, "ipv4" | "ipv6") => (Listener, Closes("a node has only ipv4 and ipv6")),
+        "socket_domain" if !matches!(word, "ipv4" | "ipv6") => (Listener, Unclear("a node has only ipv4 and ipv6")),
 
         "acl_file" | "allow_anonymous" | "password_file" => (Security, Translated),
         "cafile" | "certfile" | "keyfile" | "listener_allow_anonymous" | "protocol" | "socket_domain" => {

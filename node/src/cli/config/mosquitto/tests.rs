@@ -2,7 +2,7 @@ use std::fs;
 
 use super::{
     conf,
-    translate::{Translation, Weight, translate},
+    translate::{Severity, Translation, translate},
     try_out,
 };
 use crate::cli::config::file;
@@ -29,7 +29,7 @@ fn left_out(translation: &Translation) -> usize {
 }
 
 fn faults(translation: &Translation) -> String {
-    let faults = translation.notes.iter().filter(|(weight, _)| *weight == Weight::Fault);
+    let faults = translation.notes.iter().filter(|(severity, _)| *severity == Severity::Fault);
     faults.map(|(_, note)| note.as_str()).collect()
 }
 

@@ -11,7 +11,7 @@ use banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 
 use super::{
     conf::{Conf, Line, Section},
-    options::Fate,
+    options::Mapping,
 };
 
 const DEFAULT_PORT: u16 = 1883;
@@ -22,12 +22,12 @@ const EXPIRY_HOURS_MAX: u64 = 3650 * 24;
 pub(super) struct Translation {
     pub(super) ports: Vec<Listen>,
     pub(super) settings: Vec<(&'static str, String)>,
-    pub(super) notes: Vec<(Weight, String)>,
+    pub(super) notes: Vec<(Severity, String)>,
 }
 
 /// How much a note matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Weight {
+pub(super) enum Severity {
     /// A port is missing, its clients have other rights, or a node does not start.
     Fault,
     /// The user has to know or do something.
@@ -80,9 +80,9 @@ fn restriction(conf: &Conf, section: &Section, has_default: bool) -> Option<Stri
             line.name, line.place
         ));
     }
-    conf.broker.0.iter().chain(&section.0).chain(stray).find_map(|line| match line.fate {
-        Fate::Restricts(why) => Some(format!("{} in {}: {why}", line.name, line.place)),
-        Fate::Closes(why) => Some(format!("{} {} in {}: {why}", line.name, line.word(), line.place)),
+    conf.broker.0.iter().chain(&section.0).chain(stray).find_map(|line| match line.mapping {
+        Mapping::Restricts(why) => Some(format!("{} in {}: {why}", line.name, line.place)),
+        Mapping::Unclear(why) => Some(format!("{} {} in {}: {why}", line.name, line.word(), line.place)),
         _ => None,
     })
 }
@@ -163,12 +163,12 @@ fn collide(one: Listen, other: Listen) -> bool {
 }
 
 impl Translation {
-    pub(super) fn note(&mut self, weight: Weight, note: impl Into<String>) {
-        self.notes.push((weight, note.into()));
+    pub(super) fn note(&mut self, severity: Severity, note: impl Into<String>) {
+        self.notes.push((severity, note.into()));
     }
 
     fn leave_out(&mut self, name: &str, why: &str) {
-        self.note(Weight::Fault, format!("{name} is LEFT OUT: {why}"));
+        self.note(Severity::Fault, format!("{name} is LEFT OUT: {why}"));
     }
 
     fn set_file(&mut self, key: &'static str, path: Option<&str>) {
@@ -198,12 +198,12 @@ impl Translation {
             } else {
                 let why = "gives users their permissions without a password; in Banyan they need the same password as on the \
                      other ports";
-                self.note(Weight::Fault, format!("{} {why}", listener.name));
+                self.note(Severity::Fault, format!("{} {why}", listener.name));
             }
         }
         if acl.is_some() {
-            self.note(Weight::Detail, "a `pattern` grants nothing if its %c or %u stands for a name with a /");
-            self.note(Weight::Detail, "a retained message stays when its publisher loses permission");
+            self.note(Severity::Detail, "a `pattern` grants nothing if its %c or %u stands for a name with a /");
+            self.note(Severity::Detail, "a retained message stays when its publisher loses permission");
         }
     }
 
@@ -230,10 +230,10 @@ impl Translation {
             }
             if addresses(listen.host).iter().any(|address| !address.is_loopback() && !address.is_unspecified()) {
                 let why = "a node starts only on a machine that has this address; give each its own, or write *";
-                self.note(Weight::Fault, format!("{name}: {why}"));
+                self.note(Severity::Fault, format!("{name}: {why}"));
             }
             if listen.port < 1024 {
-                self.note(Weight::Fault, format!("{name}: a node needs CAP_NET_BIND_SERVICE for a port below 1024"));
+                self.note(Severity::Fault, format!("{name}: a node needs CAP_NET_BIND_SERVICE for a port below 1024"));
             }
             self.ports.push(*listen);
             true
@@ -249,7 +249,7 @@ impl Translation {
         }
         for other in with_tls.filter(|other| other.section.value("certfile") != first.section.value("certfile")) {
             let why = "gets the certificate of the first listener with TLS: a node has only one";
-            self.note(Weight::Fault, format!("{} {why}", other.name));
+            self.note(Severity::Fault, format!("{} {why}", other.name));
         }
     }
 
@@ -266,10 +266,10 @@ impl Translation {
             Some(bytes) => {
                 self.settings.push(("mqtt-max-message", bytes.min(LARGE_PAYLOAD_BYTES_MAX).to_string()));
                 if bytes > LARGE_PAYLOAD_BYTES_MAX {
-                    self.note(Weight::Advice, "a message has 16 MiB at most");
+                    self.note(Severity::Advice, "a message has 16 MiB at most");
                 }
             }
-            None => self.note(Weight::Detail, "a message has 4 MiB at most; mqtt-max-message allows up to 16 MiB"),
+            None => self.note(Severity::Detail, "a message has 4 MiB at most; mqtt-max-message allows up to 16 MiB"),
         }
         if let Some(line) = broker.line("persistent_client_expiration") {
             match hours(line.word()) {
@@ -281,12 +281,12 @@ impl Translation {
 
     fn note_unknown_value(&mut self, line: &Line) {
         let note = format!("{}: {} is not carried over: {} is not understood", line.place, line.name, line.word());
-        self.note(Weight::Fault, note);
+        self.note(Severity::Fault, note);
     }
 
     fn note_options(&mut self, conf: &Conf, has_default: bool) {
         for (named, found) in &conf.found {
-            self.note(Weight::Advice, format!("{named} does not exist here; {found} is taken for it"));
+            self.note(Severity::Advice, format!("{named} does not exist here; {found} is taken for it"));
         }
         let mut irrelevant = Vec::new();
         let has_bridge = conf.broker.line("connection").is_some();
@@ -294,29 +294,29 @@ impl Translation {
             [&conf.broker, &conf.default_listener].into_iter().chain(&conf.listeners).flat_map(|section| &section.0)
         {
             let note = |how| format!("{}: {} is not carried over: {how}", line.place, line.name);
-            match line.fate {
-                Fate::Bridge if !has_bridge => {
+            match line.mapping {
+                Mapping::Bridge if !has_bridge => {
                     let why = "it belongs to no bridge, so mosquitto does not start with this file, and uses another";
-                    self.note(Weight::Fault, note(why));
+                    self.note(Severity::Fault, note(why));
                 }
-                Fate::Lacks(how) => self.note(Weight::Advice, note(how)),
-                Fate::Differs(how) | Fate::Restricts(how) => self.note(Weight::Detail, note(how)),
-                Fate::Irrelevant if !irrelevant.contains(&line.name.as_str()) => irrelevant.push(line.name.as_str()),
+                Mapping::Lacks(how) => self.note(Severity::Advice, note(how)),
+                Mapping::Differs(how) | Mapping::Restricts(how) => self.note(Severity::Detail, note(how)),
+                Mapping::Irrelevant if !irrelevant.contains(&line.name.as_str()) => irrelevant.push(line.name.as_str()),
                 _ => {}
             }
         }
         if !has_default {
-            for line in conf.default_listener.0.iter().filter(|line| line.fate == Fate::Translated) {
+            for line in conf.default_listener.0.iter().filter(|line| line.mapping == Mapping::Translated) {
                 let note =
                     format!("{}: {} follows no listener in its file, and is not carried over", line.place, line.name);
-                self.note(Weight::Advice, note);
+                self.note(Severity::Advice, note);
             }
         }
         if !irrelevant.is_empty() {
-            self.note(Weight::Detail, format!("these options have no effect in Banyan: {}", irrelevant.join(", ")));
+            self.note(Severity::Detail, format!("these options have no effect in Banyan: {}", irrelevant.join(", ")));
         }
-        self.note(Weight::Detail, "a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age");
-        self.note(Weight::Detail, "sessions are not migrated; `banyan import` copies the retained messages");
+        self.note(Severity::Detail, "a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age");
+        self.note(Severity::Detail, "sessions are not migrated; `banyan import` copies the retained messages");
     }
 
     pub(super) fn to_toml(&self) -> String {

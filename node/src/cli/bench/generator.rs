@@ -73,7 +73,7 @@ impl Stamp {
 
 /// A generator of stamped objects at the configured rate.
 #[derive(Debug)]
-pub(super) struct Feed {
+pub(super) struct Generator {
     clock: Clock,
     run: u32,
     number: u64,
@@ -83,8 +83,8 @@ pub(super) struct Feed {
     end: Instant,
 }
 
-impl Feed {
-    /// A feed that starts now.
+impl Generator {
+    /// A generator that starts now.
     pub(super) fn start(load: &Load, clock: Clock) -> Self {
         let start = Instant::now();
         let (rate, end) = (load.rate, start + load.seconds);
@@ -134,16 +134,16 @@ mod tests {
     use super::*;
     use crate::Mode;
 
-    fn feed(size: usize, rate: Option<u32>, seconds: Duration) -> Feed {
-        Feed::start(&Load { size, rate, seconds, mode: Mode::Reliable }, Clock::new())
+    fn generator(size: usize, rate: Option<u32>, seconds: Duration) -> Generator {
+        Generator::start(&Load { size, rate, seconds, mode: Mode::Reliable }, Clock::new())
     }
 
     #[test]
     fn stamps_are_read_back_and_other_objects_have_none() {
-        let mut feed = feed(100, None, Duration::from_secs(1));
+        let mut generator = generator(100, None, Duration::from_secs(1));
         let mut objects = BytesMut::new();
-        feed.write(&mut objects);
-        feed.write(&mut objects);
+        generator.write(&mut objects);
+        generator.write(&mut objects);
         assert_eq!(objects.len(), 200);
         let [first, second] = [&objects[..100], &objects[100..]].map(|object| Stamp::read(object).expect("it is one"));
         assert_eq!((first.number, second.number, first.run), (0, 1, second.run));
@@ -154,11 +154,11 @@ mod tests {
 
     #[tokio::test]
     async fn no_more_objects_are_due_than_rate_and_time_say() {
-        let mut feed = feed(STAMP_BYTES, Some(50), Duration::from_millis(100));
+        let mut generator = generator(STAMP_BYTES, Some(50), Duration::from_millis(100));
         let mut objects = BytesMut::new();
-        while feed.wait_until_due().await {
-            assert!(feed.due_at() <= Instant::now(), "none is sent before it is due");
-            feed.write(&mut objects);
+        while generator.wait_until_due().await {
+            assert!(generator.due_at() <= Instant::now(), "none is sent before it is due");
+            generator.write(&mut objects);
         }
         assert!(objects.len() <= 5 * STAMP_BYTES);
     }

@@ -36,7 +36,7 @@ impl Sent {
 
 /// The source of the demo's objects: a file, or generated data.
 #[derive(Debug)]
-pub(super) struct Feed {
+pub(super) struct Generator {
     file: Option<File>,
     /// The total number of objects to send.
     pub(super) objects: u64,
@@ -44,7 +44,7 @@ pub(super) struct Feed {
     object_bytes: usize,
 }
 
-impl Feed {
+impl Generator {
     /// Opens the input, if there is one.
     pub(super) async fn open(args: &Args) -> Outcome<Self> {
         let (duration, object_bytes) = (Duration::from_secs(args.seconds.into()), args.size as usize);
@@ -120,8 +120,8 @@ mod tests {
 
     const OBJECT_BYTES: usize = 1000;
 
-    async fn fed(mut feed: Feed) -> Sent {
-        feed.duration = Duration::from_millis(1);
+    async fn fed(mut generator: Generator) -> Sent {
+        generator.duration = Duration::from_millis(1);
         let (chunks, mut queue) = mpsc::channel::<Bytes>(1);
         let taken = tokio::spawn(async move {
             let mut taken = 0;
@@ -130,7 +130,7 @@ mod tests {
             }
             taken
         });
-        let sent = feed.run(&chunks, |_| {}, None).await.expect("it is taken");
+        let sent = generator.run(&chunks, |_| {}, None).await.expect("it is taken");
         drop(chunks);
         assert_eq!(taken.await.expect("it ends"), sent.bytes + 4 * sent.objects);
         sent
@@ -138,8 +138,8 @@ mod tests {
 
     #[tokio::test]
     async fn generated_stream_is_the_same_each_time() {
-        let feed = || Feed { file: None, objects: 3, duration: Duration::ZERO, object_bytes: OBJECT_BYTES };
-        let (first, second) = (fed(feed()).await, fed(feed()).await);
+        let generator = || Generator { file: None, objects: 3, duration: Duration::ZERO, object_bytes: OBJECT_BYTES };
+        let (first, second) = (fed(generator()).await, fed(generator()).await);
         assert_eq!((first.objects, first.bytes), (3, 3 * OBJECT_BYTES as u64));
         assert_eq!(first.sha256(), second.sha256());
     }
@@ -150,7 +150,7 @@ mod tests {
         let content = vec![7; 2 * OBJECT_BYTES + 5];
         file.write_all(&content).expect("writes");
         std::io::Seek::rewind(&mut file).expect("rewinds");
-        let sent = fed(Feed {
+        let sent = fed(Generator {
             file: Some(File::from_std(file)),
             objects: 3,
             duration: Duration::ZERO,

@@ -9,9 +9,9 @@ use tokio::{
 };
 
 use super::{
-    args::{Args, Blow},
+    args::{Args, FailureMode},
     cluster::{BOOTSTRAP, Cluster, PUBLISHER},
-    feed::{Feed, Sent},
+    generator::{Generator, Sent},
     narrator::Narrator,
     report::percentiles,
     tally::Receiver,
@@ -41,7 +41,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of a running demo.
 #[derive(Debug)]
-pub(super) struct Show<'a> {
+pub(super) struct Demo<'a> {
     args: &'a Args,
     cluster: &'a mut Cluster,
     narrator: &'a mut Narrator,
@@ -56,14 +56,14 @@ pub(super) struct Show<'a> {
     rng: fastrand::Rng,
 }
 
-impl<'a> Show<'a> {
+impl<'a> Demo<'a> {
     pub(super) fn new(args: &'a Args, cluster: &'a mut Cluster, narrator: &'a mut Narrator) -> Self {
         let (receivers, repairs, pauses) = (Vec::new(), Vec::new(), Vec::new());
         Self { args, cluster, narrator, receivers, repairs, pauses, killed: 0, rng: fastrand::Rng::new() }
     }
 
     pub(super) async fn run(mut self) -> Outcome<DemoReport> {
-        let feed = Feed::open(self.args).await?;
+        let generator = Generator::open(self.args).await?;
         self.narrator.say(Paint::Plain, &format!("starting {} nodes, joined through n{BOOTSTRAP}", self.args.nodes));
         self.cluster.start(self.args).await?;
         let mut watch = Watch::start(self.cluster.members.iter().map(|member| &member.client)).await?;
@@ -81,7 +81,7 @@ impl<'a> Show<'a> {
         // Discard the events so far: having no parent is normal before the track is published.
         watch.discard_events();
         let start = Instant::now();
-        let sent = self.stream(feed, &chunks, &mut publication, &mut watch).await?;
+        let sent = self.stream(generator, &chunks, &mut publication, &mut watch).await?;
         self.record_pauses();
         let after = match self.wait_attached(SETTLE_TIMEOUT).await {
             Ok(tree) => tree,
@@ -143,19 +143,19 @@ impl<'a> Show<'a> {
     /// Sends all objects of `feed`, and meanwhile kills relays at even intervals.
     async fn stream(
         &mut self,
-        feed: Feed,
+        generator: Generator,
         chunks: &mpsc::Sender<Bytes>,
         publication: &mut Publication,
         watch: &mut Watch,
     ) -> Outcome<Sent> {
         let start = Instant::now();
-        let total = feed.objects;
+        let total = generator.objects;
         let (count, counted) = watch::channel(0);
         let progress = |sent: &Sent| {
             count.send_replace(sent.objects);
         };
-        let mut feeding = std::pin::pin!(feed.run(chunks, progress, self.args.input.as_deref()));
-        let mut looks = interval(PROGRESS_INTERVAL);
+        let mut feeding = std::pin::pin!(generator.run(chunks, progress, self.args.input.as_deref()));
+        let mut ticks = interval(PROGRESS_INTERVAL);
         let share = Duration::from_secs(self.args.seconds.into()) / (u32::from(self.args.kill) + 1);
         let mut kills = 0;
         loop {
@@ -164,7 +164,7 @@ impl<'a> Show<'a> {
                 sent = &mut feeding => return sent,
                 failure = publication.failure() => return Err(failure),
                 (index, event) = watch.next() => self.on_event(index, &event),
-                _ = looks.tick() => self.show_progress(*counted.borrow(), total),
+                _ = ticks.tick() => self.show_progress(*counted.borrow(), total),
                 () = sleep_until(kill_at), if kills < u32::from(self.args.kill) => {
                     kills += 1;
                     self.kill(kills == u32::from(self.args.kill)).await?;
@@ -189,7 +189,7 @@ impl<'a> Show<'a> {
         let member = &self.cluster.members[index];
         let fed = tree.nodes.iter().filter(|node| node.parent.as_ref() == Some(&member.peer_id)).count();
         let role = if index == BOOTSTRAP { ", the bootstrap node," } else { "" };
-        let doing = if self.args.by == Blow::Kill { "killing" } else { "freezing" };
+        let doing = if self.args.by == FailureMode::Kill { "killing" } else { "freezing" };
         let text = format!("{doing} {}{role} which relays to {fed}", member.name);
         self.narrator.say(Paint::Yellow, &text);
         self.record_pauses();
@@ -256,11 +256,11 @@ impl<'a> Show<'a> {
     /// Waits until the streams of all survivors have ended.
     async fn wait_delivered(&mut self, sent: &Sent, watch: &mut Watch) {
         let deadline = Instant::now() + DELIVERY_TIMEOUT;
-        let mut looks = interval(POLL_INTERVAL);
+        let mut ticks = interval(POLL_INTERVAL);
         while !self.survivors().all(|receiver| receiver.tally().ended) && Instant::now() < deadline {
             tokio::select! {
                 (index, event) = watch.next() => self.on_event(index, &event),
-                _ = looks.tick() => {}
+                _ = ticks.tick() => {}
             }
         }
         self.show_progress(sent.objects, sent.objects);
