@@ -247,7 +247,7 @@ fn has_files_of(names: &BTreeSet<String>, stem: &str) -> bool {
     rests.any(|rest| rest.starts_with(['.', '-', '_']))
 }
 
-/// The tracks that have a position file, the most recent first. Another member may hold their last lines even if they have no
+/// The tracks that have a position file, the most recent first. Another node may hold their last lines even if they have no
 /// publisher.
 fn remembered(args: &Subscribe, prefix: &TrackName) -> Vec<TrackName> {
     let (folder, before, after) = match (&args.position, &args.output) {

@@ -1,4 +1,6 @@
-//! Reports problems with a feed's files, which only its command can see, on standard error and in the node's list of problems.
+//! Reports problems with the files of a command: the log that it publishes, or the output and checkpoint that it writes.
+//!
+//! The node cannot see them, so each is printed on standard error and also posted to the node's list of problems.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,5 +1,8 @@
 //! `banyan subscribe --follow`: a durable subscriber, which survives restarts of its node, its publisher and, with a position
 //! file, itself.
+//!
+//! A position is an offset in the track: an epoch (the number of a publication, which grows when the publisher restarts) and
+//! an object id. After each lost connection, the subscriber asks again from its position.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -128,13 +131,14 @@ pub(super) struct Follower<'a> {
     from: Start,
     /// The position that the node has reported.
     reached: Option<Position>,
-    /// The digest of the objects that have come, by which the publisher's node detects a fork.
+    /// The digest of the objects that have come, by which the publisher's node detects a fork: a history that differs
+    /// from its own.
     digest: Digest,
     /// Set while a publication repeats lines that the output may have.
     overlap: Option<Overlap>,
-    /// Whether `--from oldest` counts, and no object has come yet.
+    /// Whether the subscriber starts at the oldest retained object, and has received none yet.
     awaits_oldest: bool,
-    /// Whether the output is a new file, which its user expects to hold the whole feed.
+    /// Whether the output is a new file, which its user expects to hold the whole track.
     is_new_file: bool,
     output: Output,
     notices: Notices,
@@ -348,7 +352,7 @@ impl Follower<'_> {
                     let text = format!("the first {id} objects of {} are no longer retained", self.track);
                     self.problems.warning(&self.track, &text);
                 }
-                // The header of a video has smaller ids than the position.
+                // A video's header is sent again with its old ids, which must not move the position back.
                 let Some(reached) = self.reached else { return };
                 self.reached = Some(reached.max(Position::new(reached.epoch(), id.saturating_add(1))));
             }
@@ -372,7 +376,7 @@ impl Follower<'_> {
                 {
                     self.overlap = self.output.overlap(count).await;
                 }
-                // A position at a publication's beginning would turn the objects that nobody keeps any more into a gap.
+                // Save no position before the first object: resuming from id 0 would report expired objects as a gap.
                 let is_in_publication = self.reached.is_some_and(|reached| reached.epoch() != Position::FIRST.epoch());
                 if self.awaits_oldest && is_in_publication {
                     return;

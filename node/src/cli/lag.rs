@@ -1,4 +1,6 @@
 //! The lag of a track's members in `tree`, `why` and `top`, and the warning of `publish` about members that hold it up.
+//!
+//! A member is a node that subscribes to the track or relays it.
 
 use std::{
     convert::Infallible,

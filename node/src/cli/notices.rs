@@ -56,7 +56,7 @@ impl Notices {
         self.is_origin_lost = notice == NoticeKind::OriginLost;
         match notice.severity() {
             Some(Severity::Error) => self.has_error = true,
-            // That warning is cleared when the publisher returns.
+            // A lost publisher counts only if it is still gone at the end, so `is_origin_lost` records it instead.
             Some(Severity::Warning) if !self.is_origin_lost => self.may_lack_objects = true,
             Some(Severity::Warning) | None => {}
         }

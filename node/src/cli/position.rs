@@ -1,4 +1,6 @@
 //! The checkpoint file of `banyan subscribe --position`: one line with the track and the position that the output has reached.
+//!
+//! It is rewritten after every write to the output, without waiting for the disk. `--output` has a crash-safe format of its own.
 
 use std::{
     fs::{File, TryLockError},

@@ -59,7 +59,7 @@ impl Receivers {
     }
 
     /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, and unless it
-    /// `is_strict`, late receivers are ignored, and so are those of a feed, which can catch up.
+    /// `is_strict`, late receivers are ignored, and so are those of a feed (a retained track), which can catch up.
     pub(super) fn report(&self, published: &Published, is_feed: bool, is_strict: bool) -> Outcome {
         let receivers = published.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {

@@ -33,7 +33,7 @@ impl Absence {
     }
 }
 
-/// Tells the user, once each, that a standby waits and that it takes over.
+/// Tells the user, once each, that a standby (a second publisher of a track) waits and that it takes over.
 #[derive(Debug, Default)]
 pub(super) struct Standby {
     is_waiting: bool,

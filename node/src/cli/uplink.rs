@@ -1,4 +1,4 @@
-//! The text about the uplink in `status`, `tree` and `publish`.
+//! The text about the uplink (the upload bandwidth of the node) in `status`, `tree` and `publish`.
 
 use std::{cmp::Reverse, collections::BTreeSet, convert::Infallible, time::Duration};
 
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(4);
 /// A node that leaves a poll unanswered for this long counts as frozen.
 const FROZEN_AFTER: Duration = Duration::from_secs(10);
 
-/// A table of each track's load on the uplink, and of the children shed because of that load. Empty if no track has a
+/// A table of each track's load on the uplink, and of the children redirected because of that load. Empty if no track has a
 /// significant load. `only` restricts the table to one track.
 pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<String> {
     let Tracks { tracks, .. } = client.known_tracks().await?;
@@ -61,7 +61,7 @@ const fn is_unpaced(here: &TrackHere) -> bool {
     here.needs_bytes_per_s == 0 && here.children_max.is_some()
 }
 
-/// The children that were recently shed because the uplink was full, each as `(track, peer id)`.
+/// The children that were recently redirected to other parents because the uplink was full, each as `(track, peer id)`.
 async fn shed_children(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
     let (mut events, mut found) =
         (Events::open_since(client, Since::Ago(SHED_LISTED_FOR), false).await?, BTreeSet::new());
@@ -115,7 +115,7 @@ pub(super) async fn warn_publisher(client: &Client, published: &TrackName) -> In
     }
 }
 
-/// Names the members that have no parent and no slots. In a chain, only the last node may feed nobody.
+/// Names the nodes that have no parent and may have no children. A chain has room for only one of them, at its end.
 fn unplaced_leaves(nodes: &[TreeNode]) -> Option<String> {
     let leaves = nodes.iter().filter(|node| !node.attached && node.capacity == 0);
     let leaves: Vec<&str> = leaves.map(|node| node.label.as_deref().unwrap_or(&node.peer_id)).collect();

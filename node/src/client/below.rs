@@ -1,6 +1,6 @@
 //! Finds and follows the tracks below a prefix, across restarts of the node.
 //!
-//! All tracks share [one request](banyan_api::below).
+//! All tracks are multiplexed over [one HTTP request](banyan_api::below), each on a numbered channel.
 
 use std::{
     collections::BTreeMap,

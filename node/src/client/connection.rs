@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Exit, Failure, Outcome};
 use crate::views::{Envelope, ErrorView, Status, View};
 
-/// The maximum size of a JSON response, in bytes: enough to list 4,096 peers with rows of the maximum size.
+/// The maximum size of a JSON response, in bytes: enough to list 4,096 peers with the most tags and addresses.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The timeout for a node's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,4 +1,6 @@
-//! One request that publishes a track.
+//! One streaming HTTP request that publishes a track. Its body has the data, and a trailer says if the source stopped early.
+//!
+//! The node gives each publication of a track a number, its epoch, by which a later request can resume it.
 
 use std::{io, time::Duration};
 
@@ -143,8 +145,8 @@ impl Client {
         self.publish_with(&path, chunks, HeaderMap::new())
     }
 
-    /// Like `publish`, but asks the node to list the receivers in its response. With `is_show`, the node's stop ends the
-    /// publication gracefully.
+    /// Like `publish`, but asks the node to list the receivers in its response. With `is_show`, the source is a media file
+    /// that is played live, so the node's stop ends the publication gracefully.
     pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>, is_show: bool) -> Publication {
         let mut headers = HeaderMap::new();
         headers.insert(PREFER, HeaderValue::from_static(PREFER_RECEIVERS));

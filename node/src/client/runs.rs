@@ -1,4 +1,6 @@
 //! Publishing a source until it ends. A source that fails may be started again, and each run is a new publication.
+//!
+//! A feed is a track that outlives its publisher: it is retained (`--keep`), or resumed after a restart (`--reconnect`).
 
 use std::{io, ops::ControlFlow, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Mapping the end of a subscription to an exit code.
+//! Maps the HTTP trailers that end a subscription to an exit code.
 
 use banyan_api::subscribe::{BROKEN_TRAILER, END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 use hyper::{HeaderMap, header::HeaderName};

@@ -1,5 +1,5 @@
-//! The command's side of its [dialogue](banyan_api::send) with the node: it hands over the order, and reads the files
-//! that the node cannot open.
+//! The client's side of `banyan send`: one [full-duplex request](banyan_api::send) that describes the transfer. The node may
+//! run as another user, so it asks this process to read the files that it cannot open.
 
 use std::{fs::File, sync::Arc};
 

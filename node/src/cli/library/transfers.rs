@@ -1,4 +1,4 @@
-//! `banyan transfers`: lists the standing transfers, and withdraws one.
+//! `banyan transfers`: lists the standing transfers (which also reach the nodes that come later), and withdraws one.
 
 use std::time::{Duration, Instant};
 

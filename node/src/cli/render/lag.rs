@@ -1,4 +1,4 @@
-//! The lag of a track's members as text.
+//! The lag of a track's members (the nodes that subscribe to it or relay it) as text.
 
 use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;

@@ -42,7 +42,7 @@ pub(crate) fn peer_name<'a>(label: &'a Option<String>, peer_id: &'a str) -> &'a 
 pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);
 
 impl Labels {
-    /// Maximum number of labels: twice the live rows of a peer table.
+    /// Maximum number of labels: twice the number of peers that a node can know.
     const MAX: usize = 8_192;
 
     /// Collects the labels of `peers`, each given as `(id, label)`.
@@ -100,7 +100,7 @@ pub(crate) fn amount(bytes: u64) -> String {
     format!("{amount:.1} {}", UNITS[unit])
 }
 
-/// Formats a node's slots as `used/total`.
+/// Formats a node's slots (the number of children that it may relay to) as `used/total`.
 pub(crate) fn slots(free: u16, capacity: u16) -> String {
     format!("{}/{capacity}", capacity.saturating_sub(free))
 }

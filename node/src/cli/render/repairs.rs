@@ -1,4 +1,4 @@
-//! The log of repairs as a table.
+//! The log of repairs as a table. In a repair, a node replaces the parent that it has lost in a track's relay tree.
 
 use banyan_gossip::sort;
 

@@ -1,4 +1,4 @@
-//! Sites and the links between them. With a single site nothing is shown.
+//! Sites (buildings, racks or zones) and the links between them. With a single site nothing is shown.
 
 use banyan_gossip::sort;
 use banyan_system::text::is_unprintable;

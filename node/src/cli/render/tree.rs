@@ -1,4 +1,4 @@
-//! Draws the tree of a track.
+//! Draws the relay tree of a track, from its origin (the publisher's node) down.
 
 use std::collections::{BTreeMap, BTreeSet};
 

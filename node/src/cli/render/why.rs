@@ -1,4 +1,4 @@
-//! Rendering the explanations of `banyan why`.
+//! Rendering the explanations of `banyan why`: a peer's state, or how this node chose its parent in a track's relay tree.
 
 use std::collections::BTreeMap;
 

@@ -132,7 +132,7 @@ pub(super) fn rules(args: &Run) -> Outcome<Rules> {
     Rules::new(args.rule.clone()).map_err(|error| Failure::usage(error.to_string(), "a trailing * matches many tracks"))
 }
 
-/// The node's tags: the user's, and the one by which nodes with seats (room for other nodes' viewers) find each other.
+/// The node's tags: the user's, and the one by which nodes that share their viewers (`--http-seats`) find each other.
 pub(super) fn tags(args: &Run) -> BTreeMap<String, String> {
     let tags = args.tag.iter().cloned();
     let tags = tags

@@ -12,7 +12,7 @@ const POINTS_MAX: usize = 300;
 /// The minimum interval between two readings that give a rate.
 const INTERVAL_MIN: Duration = Duration::from_millis(900);
 
-/// The counters of one publication (epoch) of a track.
+/// The counters of one publication of a track. They start at 0 again when its number, the epoch, changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Counters {
     epoch: u64,

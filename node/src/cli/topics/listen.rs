@@ -1,4 +1,4 @@
-//! `banyan listen`: prints the messages of topics.
+//! `banyan listen`: prints the messages of topics. A writer is a node on which messages are published.
 
 use std::{collections::BTreeSet, time::Duration};
 

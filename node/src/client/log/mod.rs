@@ -1,7 +1,7 @@
 //! Publishes a log file as a track that survives restarts of its publisher, its node and its machine.
 //!
 //! Each request resumes the one publication of the log. It begins with the recent lines, read from the file again, and the
-//! members drop what they already have. Older lines are [read on demand](store).
+//! track's subscribers and relays drop what they already have. Older lines are [read on demand](store).
 
 mod reader;
 mod store;

@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 type Cursor = (u64, History<DiskFile>);
 
 impl Log {
-    /// Answers the node's requests for lines of the publication `epoch`. Never returns.
+    /// Answers the node's requests for lines of the publication with the number `epoch`. Never returns.
     pub(super) async fn serve_store(&self, epoch: u64) {
         loop {
             // The publication's own request reports a lost node.

@@ -1,5 +1,7 @@
 //! The output of a subscription: objects in the chosen framing, and the position that they have reached.
 //!
+//! A position is a subscriber's offset in its track, and a digest is a running hash of the objects before it.
+//!
 //! A [`Target`] may block, so an output has a thread of its own, or shares those of a [`Pool`].
 
 mod pool;

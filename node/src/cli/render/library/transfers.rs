@@ -1,4 +1,4 @@
-//! Tables of the standing transfers.
+//! Tables of the standing transfers: those that also reach the nodes that come later.
 
 use std::collections::BTreeMap;
 
