@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 
 /// Largest piece, in bytes. It is a multiple of the length of a mask, so each piece has the mask of its frame.
 pub(super) const PIECE_BYTES: usize = 32 * 1024;
@@ -20,7 +20,7 @@ const CONTINUATION: u8 = 0;
 const BINARY: u8 = 2;
 const MASKED: u8 = 0x80;
 
-/// A connection whose incoming frames are cut. What is written passes unchanged.
+/// The reading half of a connection, with its frames split.
 pub(super) struct Pieces<S> {
     stream: S,
     /// The header of the client's frame, as far as it has come.
@@ -107,31 +107,5 @@ impl<S: AsyncRead + Unpin> AsyncRead for Pieces<S> {
         buffer.advance(length);
         this.in_piece -= length;
         Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Pieces<S> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::{SinkExt, StreamExt};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Join, ReadBuf, ReadHalf, WriteHalf};
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 
 use super::{
@@ -33,7 +33,7 @@ const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// A WebSocket as a stream of bytes.
 pub(super) struct WebSocket<S> {
-    socket: WebSocketStream<Pieces<S>>,
+    socket: WebSocketStream<Join<Pieces<ReadHalf<S>>, WriteHalf<S>>>,
     /// The rest of the last message.
     unread: Bytes,
     /// Whether the last message was a ping.
@@ -52,8 +52,9 @@ pub(super) async fn accept<S: Duplex>(mut stream: S) -> io::Result<(WebSocket<S>
     stream.write_all(answer.as_ref().map_or(refusal, |(text, _)| text).as_bytes()).await?;
     stream.flush().await?;
     let (_, is_foreign) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
-    let socket =
-        ServerBuilder::new().limits(Limits::default().max_payload_len(Some(PIECE_BYTES))).serve(Pieces::new(stream));
+    let (reader, writer) = tokio::io::split(stream);
+    let stream = tokio::io::join(Pieces::new(reader), writer);
+    let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(PIECE_BYTES))).serve(stream);
     Ok((WebSocket { socket, unread: Bytes::new(), owes_pong: false }, is_foreign))
 }
 
