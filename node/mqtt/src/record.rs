@@ -63,7 +63,7 @@ pub(crate) fn write(
     stamp: u64,
 ) -> Result<(), TopicError> {
     let payload = record.map(Record::encode).unwrap_or_default();
-    topics.put_at(now, Draft { retain: true, qos: 0, ..Draft::new(topic.clone(), payload) }, stamp).map(drop)
+    topics.put_at(now, Draft::record(topic.clone(), payload), stamp).map(drop)
 }
 
 /// Publishes `draft` as the `will` of a connection. A retained will ranks just above that connection's last write, not at the

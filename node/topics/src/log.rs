@@ -165,12 +165,7 @@ impl Log {
         self.note(message.topic(), born);
     }
 
-    /// Records that the messages `numbers` were lost before they reached this node.
-    pub(crate) fn insert_lost(&mut self, numbers: &std::ops::Range<u64>, topic: &Topic, is_lossy: bool, now: Micros) {
-        self.insert_run(numbers, topic, is_lossy, [-TIME_MAX, now]);
-    }
-
-    /// Like [`Log::insert_lost`], with the times at which the first and the last of the messages were written.
+    /// Records that the messages `numbers` are lost, with the times at which the first and the last of them were written.
     pub(crate) fn insert_run(
         &mut self,
         numbers: &std::ops::Range<u64>,

@@ -72,6 +72,12 @@ impl Draft {
         let properties = Bytes::new();
         Self { topic, payload, retain: false, receipt: false, qos: 2, expiry_s: None, properties, client: None }
     }
+
+    /// A retained message of QoS 0, as nodes write them for each other below [`RECORDS`](crate::RECORDS).
+    #[must_use]
+    pub fn record(topic: Topic, payload: Bytes) -> Self {
+        Self { retain: true, qos: 0, ..Self::new(topic, payload) }
+    }
 }
 
 /// A message of a topic.

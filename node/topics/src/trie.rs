@@ -25,12 +25,16 @@ struct Ids(Vec<u64>);
 
 impl Ids {
     fn insert(&mut self, id: u64) {
-        self.0.binary_search(&id).err().into_iter().for_each(|at| self.0.insert(at, id));
+        if let Err(at) = self.0.binary_search(&id) {
+            self.0.insert(at, id);
+        }
     }
 
     /// Returns whether the set is empty afterwards.
     fn remove(&mut self, id: u64) -> bool {
-        self.0.binary_search(&id).into_iter().for_each(|at| _ = self.0.remove(at));
+        if let Ok(at) = self.0.binary_search(&id) {
+            self.0.remove(at);
+        }
         self.0.is_empty()
     }
 

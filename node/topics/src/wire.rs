@@ -473,14 +473,8 @@ fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros
     let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
     let (stamp, age) = (u64::take(input, now)?, Micros::take(input, now)?);
     let (draft, will) = take_body(input)?;
-    Some(Arc::new(Message {
-        id: MessageId { writer, epoch, number },
-        draft,
-        stamp,
-        born: now - age.max(0),
-        lag: 0,
-        will,
-    }))
+    let id = MessageId { writer, epoch, number };
+    Some(Arc::new(Message { id, draft, stamp, born: now - age.max(0), lag: 0, will }))
 }
 
 pub(crate) fn take_body(input: &mut &[u8]) -> Option<(Draft, Option<Box<Will>>)> {

@@ -27,7 +27,7 @@ fn fingerprint(visit: &Message) -> u64 {
 pub(crate) fn write(topics: &mut Topics, now: Now, record: &Topic) {
     if let Ok(topic) = Topic::new(&format!("{}{}", prefix_of(record), topics.me().0)) {
         // A record that cannot be written is reported when it is claimed.
-        let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Default::default()) });
+        let _ = topics.put(now, Draft::record(topic, Default::default()));
     }
 }
 

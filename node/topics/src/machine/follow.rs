@@ -119,6 +119,11 @@ impl Place {
         let is_attached = matches!(self.state, State::Attached { .. });
         self.span.map(|span| if is_attached { span.next.max(cursor) } else { span.next })
     }
+
+    /// The span, extended to [`Place::position`].
+    pub(super) fn span_at(&self, cursor: u64) -> Option<Span> {
+        Some(Span { next: self.position(cursor)?, ..self.span? })
+    }
 }
 
 /// All epochs of a writer.
@@ -138,7 +143,7 @@ impl Interest {
                 State::Idle | State::Closed => continue,
             };
             if provider == peer {
-                place.span = place.span.zip(place.position(cursor)).map(|(span, next)| Span { next, ..span });
+                place.span = place.span_at(cursor);
                 place.state = State::Idle;
             }
         }

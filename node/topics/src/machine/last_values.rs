@@ -184,9 +184,9 @@ impl Topics {
         }
         let is_repeated = old.as_ref().is_some_and(|old| old.is_duplicate_of(message));
         if !is_repeated && (!message.is_void(self.now) || old.as_ref().is_some_and(|old| !old.is_void(self.now))) {
-            self.value_listeners(message, old.as_deref(), Phase::Released)
-                .into_iter()
-                .for_each(|to| self.mark_owed(to, topic, self.now));
+            for listener in self.value_listeners(message, old.as_deref(), Phase::Released) {
+                self.mark_owed(listener, topic, self.now);
+            }
         } else if is_repeated {
             self.correct_listeners_ahead(message);
         }
@@ -366,10 +366,9 @@ impl Topics {
             if orphan {
                 holds = holds.with(Levels::of(entry.message.topic()));
             }
-            changed.extend(
-                (orphan != entry.orphan)
-                    .then(|| (entry.message.is_closing_record(), entry.message.topic().clone(), orphan)),
-            );
+            if orphan != entry.orphan {
+                changed.push((entry.message.is_closing_record(), entry.message.topic().clone(), orphan));
+            }
         }
         sort::by_key(&mut changed, |(is_closing, ..)| *is_closing);
         for (_, topic, orphan) in changed {

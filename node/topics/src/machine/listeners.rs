@@ -266,7 +266,11 @@ impl Topics {
     /// The time since a message was written.
     #[must_use]
     pub fn age(&self, message: &Message) -> Duration {
-        Duration::from_micros((self.now - message.born).max(0).unsigned_abs())
+        self.elapsed(message.born)
+    }
+
+    pub(super) fn elapsed(&self, since: Micros) -> Duration {
+        Duration::from_micros((self.now - since).max(0).unsigned_abs())
     }
 
     /// [`Topics::age`] in whole seconds.

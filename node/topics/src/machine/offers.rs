@@ -206,9 +206,7 @@ impl Topics {
         let mut covered = Span { start, next: u64::MAX, since };
         for filter in filters {
             let places = self.covering_interests(filter).filter_map(|interest| interest.places.get(&source));
-            let mut spans: Vec<Span> = places
-                .filter_map(|place| Some(Span { next: place.position(self.cursor(source))?, ..place.span? }))
-                .collect();
+            let mut spans: Vec<Span> = places.filter_map(|place| place.span_at(self.cursor(source))).collect();
             sort::by_key(&mut spans, |span| (span.start, span.since));
             let join = |joined: Span, span: Span| {
                 if span.start <= joined.next { Span { next: joined.next.max(span.next), ..joined } } else { span }

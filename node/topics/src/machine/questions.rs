@@ -337,12 +337,8 @@ impl Topics {
         };
         let Questions { open, open_bytes, .. } = &self.questions;
         if !self.allows(Right::Publish, &name, &from) {
-            return self.send_answer(
-                from,
-                id,
-                FAILED,
-                Bytes::from_static(b"the rules of the node forbid this request"),
-            );
+            let reason = Bytes::from_static(b"the rules of the node forbid this request");
+            return self.send_answer(from, id, FAILED, reason);
         } else if open.len() >= self.config.questions || open_bytes + payload.len() > self.config.questions_bytes {
             return self.send_answer(from, id, FAILED, Bytes::from_static(b"the node has too many open questions"));
         }

@@ -205,7 +205,7 @@ impl Topics {
     /// Called when the writer moves the stream's cursor back from `was`, for a new subscription.
     fn on_rewind(&mut self, source: Source, was: u64) {
         for place in self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source)) {
-            place.span = place.span.zip(place.position(was)).map(|(span, next)| Span { next, ..span });
+            place.span = place.span_at(was);
         }
     }
 
@@ -353,7 +353,9 @@ impl Topics {
 
     fn on_lost(&mut self, source: Source, numbers: std::ops::Range<u64>, topic: &Topic, is_lossy: bool, via: Via) {
         if source != self.me {
-            self.copies.change(source, &self.config, |log| log.insert_lost(&numbers, topic, is_lossy, self.now));
+            // When they were written is unknown.
+            let times = [-TIME_MAX, self.now];
+            self.copies.change(source, &self.config, |log| log.insert_run(&numbers, topic, is_lossy, times));
         }
         for route in self.route(source, &numbers, topic, via) {
             let gap = Gap::certain(source.writer, Some(route.count), GapReason::Expired);

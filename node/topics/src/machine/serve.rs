@@ -265,11 +265,9 @@ impl Topics {
         served.reported_cursor = served.cursor;
         served.out.push(Frame::Seek { was, to: served.cursor });
         if served.cursor < was {
-            served
-                .wants
-                .values_mut()
-                .filter_map(|want| want.follows.as_mut())
-                .for_each(|(_, from)| *from = was.max(*from));
+            for (_, from) in served.wants.values_mut().filter_map(|want| want.follows.as_mut()) {
+                *from = was.max(*from);
+            }
         }
         for (id, (from, unsure)) in starts {
             served.wants.entry(id).and_modify(|want| want.follows = Some((from, from)));

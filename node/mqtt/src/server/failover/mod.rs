@@ -112,14 +112,9 @@ impl Session {
             && let Some(topic) = &self.record
         {
             self.is_open = false;
+            let stamp = RecordState::Closed.stamp(self.claimed);
             // A record that cannot be written was reported when it was claimed.
-            let _ = record::write(
-                topics,
-                now,
-                topic,
-                Some(&self.to_record(topics)),
-                RecordState::Closed.stamp(self.claimed),
-            );
+            let _ = record::write(topics, now, topic, Some(&self.to_record(topics)), stamp);
         }
     }
 

@@ -120,13 +120,8 @@ impl Server {
                 replicas::remove(topics, now, &topic, true);
             } else if found.is_open {
                 let closed = Record { is_open: false, will: None, ..found };
-                let _ = record::write(
-                    topics,
-                    now,
-                    &topic,
-                    closed.lasts.then_some(&closed),
-                    RecordState::PresumedClosed.stamp(claim),
-                );
+                let stamp = RecordState::PresumedClosed.stamp(claim);
+                let _ = record::write(topics, now, &topic, closed.lasts.then_some(&closed), stamp);
             }
             if let Some(client) = adopted {
                 self.expire(topics, now, &client);

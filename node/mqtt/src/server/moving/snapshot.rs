@@ -56,7 +56,7 @@ impl Unpacked {
             backlogs: Backlogs::new(),
             refused: handles.values().filter(|handle| handle.is_none()).count(),
         };
-        let is_whole = unpacked.session.unpack_numbers(age, snapshot).is_some()
+        let is_whole = unpacked.session.unpack_state(age, snapshot).is_some()
             && unpacked.read_subscriptions(&handles, snapshot).is_some()
             && unpacked.session.unpack_deliveries(topics, from, snapshot).is_some();
         if !is_whole {
@@ -214,7 +214,7 @@ impl Session {
         out.number(spent_ms.map_or(0, |ms| ms.saturating_add(1))).number(self.is_outdated);
     }
 
-    fn unpack_numbers(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {
+    fn unpack_state(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {
         self.expiry_s = input.number()?;
         let away_s = u32::try_from(input.number::<u64>()?).unwrap_or(u32::MAX);
         self.earlier_absence = Duration::from_secs(away_s.into()) + age;

@@ -203,7 +203,7 @@ impl Server {
         let own =
             topics.values_below(&prefix).filter(|value| value.id().writer == topics.me().0 && share::is_open(value));
         for topic in own.map(|value| value.topic().clone()).collect::<Vec<_>>() {
-            let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Default::default()) });
+            let _ = topics.put(now, Draft::record(topic, Default::default()));
         }
     }
 

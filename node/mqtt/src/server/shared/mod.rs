@@ -128,10 +128,11 @@ impl Shared {
         self.leaving.len()
     }
 
-    /// Handles the end of a stall of this node.
+    /// Handles the end of a [stall](super::Stall) of this node, which was no fault of the members.
     pub(crate) fn handle_stall(&mut self, now: Now) {
         for group in self.groups.values_mut() {
-            group.handle_stall(now);
+            group.stuck = None;
+            group.assignment.note_reunion(now);
         }
     }
 }
@@ -225,12 +226,6 @@ impl Group {
     /// Takes a message that had fallen to another node, or to this one before a restart.
     fn inherit(&self, topics: &mut Topics, message: &Arc<Message>) {
         topics.requeue(self.inherited, message);
-    }
-
-    /// Handles the end of a [stall](super::Stall) of this node, which was no fault of the members.
-    const fn handle_stall(&mut self, now: Now) {
-        self.stuck = None;
-        self.assignment.note_reunion(now);
     }
 
     /// What the group has lost since the last call.

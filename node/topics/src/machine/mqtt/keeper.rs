@@ -28,7 +28,7 @@ const REPLICA_STEP: u64 = 1 << 16;
 /// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
 pub(crate) const END_MARK: u64 = 0;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Keeper {
     /// The listener to all records.
     listener: Handle,
@@ -62,27 +62,14 @@ impl Topics {
         self.inbox.queues.entry(listener).or_default().keeps_gaps = true;
         let expects_peers =
             expects_peers || self.values.below("", None).any(|entry| entry.message.id.writer != self.me.writer);
-        self.mqtt.keeper = Some(Keeper {
-            listener,
-            since: self.now,
-            expects_peers,
-            is_starting: true,
-            is_informed: false,
-            changed: BTreeSet::new(),
-            present: BTreeSet::new(),
-            contradicted: BTreeSet::new(),
-            deferred_wills: BTreeMap::new(),
-            outranked: BTreeMap::new(),
-        });
+        self.mqtt.keeper =
+            Some(Keeper { listener, since: self.now, expects_peers, is_starting: true, ..Keeper::default() });
         self.values.keep_all(&self.config);
         self.config.filters += 1;
         let filter = Filter::new(&format!("{RECORDS}#")).expect("it is a filter");
+        let records = Subscription { values: false, synced: false, ..Subscription::new(vec![filter]) };
         // Beyond the limit of writers the records come only as last values, which is a little later.
-        let _ = self.subscribe(
-            now,
-            listener,
-            Subscription { values: false, synced: false, ..Subscription::new(vec![filter]) },
-        );
+        let _ = self.subscribe(now, listener, records);
         // The values of other writers are served only as orphans, so they are no reason to ask this node, or to miss it.
         let own = self.values.below("", None).filter(|entry| entry.message.id.writer == self.me.writer);
         let keeps = own.fold(self.damaged_levels(), |levels, entry| levels.with(Levels::of(entry.message.topic())));
@@ -218,7 +205,7 @@ impl Topics {
             if is_authoritative { last.saturating_add(REPLICA_STEP).max(now.unix_us) } else { last.saturating_add(1) };
         // No log has this epoch, so no stream waits for one to deliver the value.
         let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
-        let draft = Draft { retain: true, qos: 0, ..Draft::new(topic, payload) };
+        let draft = Draft::record(topic, payload);
         self.store_own(&Arc::new(Message { id, draft, stamp, born: self.now, lag: 0, will: None }))
     }
 

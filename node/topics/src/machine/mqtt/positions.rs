@@ -141,7 +141,7 @@ impl Topics {
         }
     }
 
-    fn subscriptions_of(&self, listener: Handle) -> impl Iterator<Item = (Handle, &Interest)> {
+    pub(super) fn subscriptions_of(&self, listener: Handle) -> impl Iterator<Item = (Handle, &Interest)> {
         let ids = self.inbox.queues.get(&listener).into_iter().flat_map(|queue| &queue.subscriptions);
         ids.map(|id| (*id, &self.interests[id]))
     }
@@ -169,8 +169,7 @@ impl Topics {
         for (_, interest) in self.subscriptions_of(listener) {
             let mut marks = BTreeMap::new();
             for (source, place) in &interest.places {
-                let ends = place.span.zip(place.position(self.cursor(*source)));
-                let read = ends.map(|(span, next)| span.start..next);
+                let read = place.span_at(self.cursor(*source)).map(|span| span.start..span.next);
                 marks.insert(*source, Mark { state: self.packed_state(*source, place, to), read });
             }
             readings.push(Reading { since: interest.since, marks });

@@ -2,8 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_gossip::PeerId;
-
 use crate::{
     Message,
     inbox::Entry,
@@ -22,13 +20,8 @@ impl Topics {
             // The peers have not sent their values for this subscription yet. Any that differ are delivered on arrival.
             interest.asked.values = true;
             let filters = interest.asked.filters.clone();
-            let peers: Vec<PeerId> = self
-                .clients
-                .iter()
-                .filter(|(_, client)| client.wants.contains_key(&subscription))
-                .map(|(id, _)| *id)
-                .collect();
-            for peer in peers {
+            let asked = self.clients.iter().filter(|(_, client)| client.wants.contains_key(&subscription));
+            for peer in asked.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.request(peer, Frame::Want { id: subscription, filters: filters.clone(), values, absences: false });
             }
         }

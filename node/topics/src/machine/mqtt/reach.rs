@@ -28,15 +28,14 @@ impl Topics {
     /// The time since this node has last heard from `node`; `None` if it has not since its own start.
     #[must_use]
     pub fn silence(&self, node: PeerId) -> Option<Duration> {
-        let heard = self.peers.get(&node)?.contact.heard?;
-        Some(Duration::from_micros((self.now - heard).unsigned_abs()))
+        Some(self.elapsed(self.peers.get(&node)?.contact.heard?))
     }
 
     /// How long `node` has had no stream on which it could read this node's messages; zero if it has one, or never had.
     #[must_use]
     pub fn unserved_for(&self, node: PeerId) -> Duration {
         match self.peers.get(&node).and_then(|peer| peer.contact.unserved) {
-            Some(at) if !self.served.contains_key(&node) => Duration::from_micros((self.now - at).unsigned_abs()),
+            Some(at) if !self.served.contains_key(&node) => self.elapsed(at),
             _ => Duration::ZERO,
         }
     }
@@ -46,13 +45,13 @@ impl Topics {
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {
         let (_, at) = self.mqtt.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
-        Some(Duration::from_micros((self.now - at).unsigned_abs()))
+        Some(self.elapsed(*at))
     }
 
     /// The time since a peer has last answered on a new stream, or a keeper was met late; `None` if none has.
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {
-        Some(Duration::from_micros((self.now - self.mqtt.returned?).unsigned_abs()))
+        Some(self.elapsed(self.mqtt.returned?))
     }
 
     /// Handles the first answer of the peer `id` on a new stream. `is_same_epoch` says whether its epoch was known before.
@@ -98,11 +97,8 @@ impl Topics {
     /// Notes the keepers that are still behind a partition, from which a peer has come back. It has begun at the time `parted`.
     fn note_left_behind(&mut self, parted: Micros) {
         for id in self.absent_keepers() {
-            if self
-                .peers
-                .get(&id)
-                .is_some_and(|peer| (peer.contact.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped())
-            {
+            let Some(peer) = self.peers.get(&id) else { continue };
+            if (peer.contact.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped() {
                 self.mqtt.left_behind.insert(id, self.now);
             }
         }

@@ -32,7 +32,7 @@ impl Topics {
         if self.mqtt.keeper.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me)
         {
             // Where the rules forbid records, there is no failover either.
-            let _ = self.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Bytes::new()) });
+            let _ = self.put(now, Draft::record(topic, Bytes::new()));
         }
     }
 

@@ -105,7 +105,7 @@ impl Packer {
 }
 
 /// Reads what a [`Packer`] has written. Every method returns `None` for bytes that are malformed.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Unpacker<'a> {
     input: &'a [u8],
     age: Micros,
@@ -125,17 +125,7 @@ impl<'a> Unpacker<'a> {
     /// Reads `input`, which was packed `age` ago.
     #[must_use]
     pub fn new(input: &'a [u8], age: Duration) -> Self {
-        let read = SharedMessages::default();
-        Self {
-            input,
-            age: micros(age),
-            read,
-            has_messages_apart: false,
-            is_replica: false,
-            scopes: None,
-            earlier: None,
-            uninformed: 0,
-        }
+        Self { input, age: micros(age), ..Self::default() }
     }
 
     /// Reads a snapshot of [`Packer::for_replica`]. An increment continues the listener of [`Topics::unpack_earlier`].
@@ -203,10 +193,8 @@ impl<'a> Unpacker<'a> {
 
 /// FNV-1a with 64 bits.
 fn hash(topic: &Topic) -> u64 {
-    topic
-        .as_str()
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    topic.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 impl Topics {
@@ -340,14 +328,9 @@ impl Topics {
 
     /// The last values that `listener` has got or will get, by the hashes of their topics.
     fn listed_values(&self, listener: Handle, only_reliable: bool) -> BTreeMap<u64, Arc<Message>> {
-        let interests = self
-            .inbox
-            .queues
-            .get(&listener)
-            .into_iter()
-            .flat_map(|queue| &queue.subscriptions)
-            .map(|id| &self.interests[id]);
-        let filters = interests
+        let filters = self
+            .subscriptions_of(listener)
+            .map(|(_, interest)| interest)
             .filter(|interest| interest.asked.values && interest.phase != Phase::Holding)
             .filter(|interest| interest.asked.reliable || !only_reliable)
             .flat_map(|interest| &interest.asked.filters);

@@ -108,7 +108,7 @@ impl Topics {
         let topic = Topic::known(&format!("{}{}/{}/{index}", prefix(), self.me.writer, self.me.epoch));
         let expiry_s = Some(u32::try_from(self.config.removal_age.as_secs()).unwrap_or(u32::MAX));
         // Where records cannot be written there is no failover either, which is logged.
-        let _ = self.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, payload.into()) });
+        let _ = self.put(now, Draft { expiry_s, ..Draft::record(topic, payload.into()) });
     }
 
     /// Updates which keepers are out of reach. If another one is, notes what was written while that went unnoticed.

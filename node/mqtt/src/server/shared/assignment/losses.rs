@@ -50,7 +50,7 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
         }
         let expiry_s = Some((MEMORY_US / 1_000_000) as u32);
         // Where the rules forbid records, there is no failover either.
-        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, note.finish().into()) });
+        let _ = topics.put(now, Draft { expiry_s, ..Draft::record(topic, note.finish().into()) });
     }
 }
 

@@ -35,7 +35,7 @@ use self::{
     rivals::Rivals,
     share::{AWAY, Bid, Share, WEIGHT_MAX},
     skipped::{Entry, Skipped},
-    succession::{Predecessor, Predecessors, Succession},
+    succession::{Predecessors, Succession},
     takeovers::{Absence, Takeovers},
     times::NOTICE_US,
     waivers::Waiver,
@@ -159,12 +159,12 @@ impl Assignment {
         let until = self.shrinks_from(now, 0);
         let mut share = self.own.clone();
         share.shrink(until, 0);
-        Succession::new(Predecessor::new(me, share, positions), until, self.predecessors.clone())
+        Succession::new(me, share, positions, until, self.predecessors.clone())
     }
 
     /// What this node needs to go on at `positions` after a crash. The share has no end yet; see [`Succession::end_after_crash`].
     pub(crate) fn snapshot(&self, me: PeerId, positions: Positions) -> Succession {
-        Succession::new(Predecessor::new(me, self.own.clone(), positions), 0, self.predecessors.clone())
+        Succession::new(me, self.own.clone(), positions, 0, self.predecessors.clone())
     }
 
     /// The weight of this node's share after its last change.
@@ -213,7 +213,7 @@ impl Assignment {
         share.shift(Clock::new(stamped, now.unix_us, Duration::ZERO..=Duration::ZERO));
         let expiry_s = is_final.then_some(LAST_RECORD_S);
         // A record that cannot be written was reported when the client connected.
-        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, share.pack().into()) });
+        let _ = topics.put(now, Draft { expiry_s, ..Draft::record(topic, share.pack().into()) });
     }
 
     /// Waives what this node has skipped, and what it has not read with `listener`, unless no other node could take that.

@@ -18,7 +18,7 @@ const PREDECESSORS_MAX: usize = 16;
 
 /// A node that has given its share up before it had read all messages of that time.
 #[derive(Debug, Clone)]
-pub(crate) struct Predecessor {
+struct Predecessor {
     node: PeerId,
     share: Share,
     positions: Positions,
@@ -82,10 +82,6 @@ impl Predecessors {
 }
 
 impl Predecessor {
-    pub(crate) const fn new(node: PeerId, share: Share, positions: Positions) -> Self {
-        Self { node, share, positions, hops: 0 }
-    }
-
     fn pack(&self, topics: &Topics, out: &mut Packer) {
         out.bytes(self.node.key_bytes()).bytes(self.share.pack()).number(self.hops as u64);
         topics.pack_positions(&self.positions, out);
@@ -100,8 +96,14 @@ impl Predecessor {
 }
 
 impl Succession {
-    pub(crate) const fn new(last: Predecessor, until: u64, earlier: Predecessors) -> Self {
-        Self { last, until, earlier, has_lost: false }
+    pub(crate) const fn new(
+        node: PeerId,
+        share: Share,
+        positions: Positions,
+        until: u64,
+        earlier: Predecessors,
+    ) -> Self {
+        Self { last: Predecessor { node, share, positions, hops: 0 }, until, earlier, has_lost: false }
     }
 
     /// Ends the share of this node, which has crashed, now. The others have gone by its last `record`, which may be newer.

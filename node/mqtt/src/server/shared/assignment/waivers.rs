@@ -72,7 +72,7 @@ impl Waiver {
         }
         let expiry_s = Some((MEMORY_US / 1_000_000) as u32);
         // A record that cannot be written was reported when the client connected.
-        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record.into()) });
+        let _ = topics.put(now, Draft { expiry_s, ..Draft::record(topic, record.into()) });
     }
 
     /// The waivers in `record`, newest first.
