@@ -26,6 +26,8 @@ pub const STAMP_STEP: u64 = 8;
 pub(crate) const MIB: usize = 1 << 20;
 /// Maximum size of the removals that are older than [`Config::removal_age`].
 pub(crate) const OLD_REMOVALS_BYTES_MAX: usize = 16 * MIB;
+/// Maximum size of the cached last values.
+pub(crate) const CACHED_VALUES_BYTES_MAX: usize = 192 * MIB;
 /// Maximum number and size of records, which do not count as last values.
 pub(crate) const RECORDS_MAX: usize = 65_536;
 pub(crate) const RECORDS_BYTES_MAX: usize = 64 * MIB;
@@ -50,8 +52,7 @@ pub struct Config {
     pub values_bytes: usize,
     /// Maximum number of cached last values. They are in memory only.
     pub cached_values: usize,
-    /// Maximum size of the cached last values.
-    pub cached_values_bytes: usize,
+
     /// The age from which the removal of a last value may be forgotten. The newest 16 MiB of older ones are kept all the same.
     pub removal_age: Duration,
     /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
@@ -60,13 +61,10 @@ pub struct Config {
     pub filters: usize,
     /// Maximum number of writers that a node reads from. The same limit applies to the readers that it serves.
     pub peers: usize,
-    /// Maximum number of additional peers that are asked for copies of lost writers' messages.
-    pub holders: usize,
+
     /// A limit that applies separately to pending outgoing questions, pending incoming questions, responders, and
     /// messages that await acknowledgements.
     pub questions: usize,
-    /// Maximum size of the pending questions in each direction. Unread answers count with the outgoing questions.
-    pub questions_bytes: usize,
 }
 
 impl Default for Config {
@@ -79,14 +77,13 @@ impl Default for Config {
             values: 400_000,
             values_bytes: 256 * MIB,
             cached_values: 300_000,
-            cached_values_bytes: 192 * MIB,
+
             removal_age: Duration::from_hours(7 * 24),
             queue_bytes: 128 * MIB,
             filters: 16_384,
             peers: 256,
-            holders: 48,
+
             questions: 1024,
-            questions_bytes: 128 * MIB,
         }
     }
 }

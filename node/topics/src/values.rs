@@ -7,7 +7,8 @@ use std::{
 };
 
 use crate::{
-    Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND, SESSION_REPLICAS_BYTES_MAX, Topic,
+    CACHED_VALUES_BYTES_MAX, Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND,
+    SESSION_REPLICAS_BYTES_MAX, Topic,
 };
 
 /// The beginning of the topics of the records that are replicas of MQTT sessions.
@@ -157,7 +158,7 @@ impl Values {
     /// Whether `message` fits the limits for durable or cached values when it replaces the topic's current value.
     pub(crate) fn has_room(&self, message: &Message, durable: bool, config: &Config) -> bool {
         let (usage, count_max, bytes_max) = match Class::of(message.topic()) {
-            _ if !durable => (self.cached, config.cached_values, config.cached_values_bytes),
+            _ if !durable => (self.cached, config.cached_values, CACHED_VALUES_BYTES_MAX),
             Class::Value => (self.durable, config.values, config.values_bytes),
             Class::Record => (self.records, RECORDS_MAX, RECORDS_BYTES_MAX),
             Class::SessionReplica => (self.session_replicas, RECORDS_MAX, SESSION_REPLICAS_BYTES_MAX),

@@ -21,6 +21,8 @@ use crate::{
 
 /// Most nodes that are remembered, including lost writers.
 pub(super) const PEERS_MAX: usize = 8192;
+/// Most additional peers that are asked for copies of lost writers' messages.
+const HOLDERS_MAX: usize = 48;
 /// Initial and maximum backoff before a stream is reopened.
 const BACKOFF: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
 /// An unused stream stays open this long, for the next short-lived listener or question.
@@ -339,7 +341,7 @@ impl Topics {
         let levels = self.wanted.with(self.kept());
         let holders =
             ring.filter(|(id, peer)| peer.is_live() && peer.advert.holds.overlaps(levels) && !selected.contains(id));
-        let holders: Vec<PeerId> = holders.map(|(id, _)| *id).take(self.config.holders).collect();
+        let holders: Vec<PeerId> = holders.map(|(id, _)| *id).take(HOLDERS_MAX).collect();
         selected.extend(holders);
         let advertisers = self.select_advertisers(&selected);
         selected.extend(advertisers);

@@ -11,12 +11,14 @@ use bytes::Bytes;
 
 use super::{Handle, Now, Topics, peers::Peer};
 use crate::{
-    ASK_TIMEOUT_MAX, Micros, PAYLOAD_BYTES_MAX, Topic, TopicError,
+    ASK_TIMEOUT_MAX, MIB, Micros, PAYLOAD_BYTES_MAX, Topic, TopicError,
     advert::{Advert, Levels},
     micros,
     wire::Frame,
 };
 
+/// Maximum size of the pending questions in each direction. Unread answers count with the outgoing questions.
+const PENDING_BYTES_MAX: usize = 128 * MIB;
 /// Longest reason of a failure, in bytes.
 const REASON_BYTES_MAX: usize = 1024;
 /// The values of `outcome` in [`Frame::Answer`].
@@ -174,7 +176,7 @@ impl Topics {
             return Err(TopicError::TooLarge);
         }
         let Questions { asks, asks_bytes, .. } = &self.questions;
-        if asks.len() >= self.config.questions || asks_bytes + payload.len() > self.config.questions_bytes {
+        if asks.len() >= self.config.questions || asks_bytes + payload.len() > PENDING_BYTES_MAX {
             return Err(TopicError::Full("open questions"));
         }
         let (mut pending, mut answers) = (BTreeMap::new(), VecDeque::new());
@@ -243,7 +245,7 @@ impl Topics {
 
     pub(super) fn on_answer(&mut self, peer: PeerId, id: Handle, outcome: u64, payload: Bytes) {
         let outcome = match outcome {
-            ANSWERED if self.questions.asks_bytes + payload.len() > self.config.questions_bytes => {
+            ANSWERED if self.questions.asks_bytes + payload.len() > PENDING_BYTES_MAX => {
                 Outcome::Failed("too many answers wait on the asking node".to_owned())
             }
             ANSWERED => Outcome::Answered(payload),
@@ -339,7 +341,7 @@ impl Topics {
         if !self.allows(Right::Publish, &name, &from) {
             let reason = Bytes::from_static(b"the rules of the node forbid this request");
             return self.send_answer(from, id, FAILED, reason);
-        } else if open.len() >= self.config.questions || open_bytes + payload.len() > self.config.questions_bytes {
+        } else if open.len() >= self.config.questions || open_bytes + payload.len() > PENDING_BYTES_MAX {
             return self.send_answer(from, id, FAILED, Bytes::from_static(b"the node has too many open questions"));
         }
         let (handle, deadline) = (self.handle(), self.now + timeout.clamp(0, micros(ASK_TIMEOUT_MAX)));
