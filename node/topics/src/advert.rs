@@ -103,11 +103,11 @@ pub(crate) struct Advert {
     /// First levels of the absent writers, and of the node's own earlier epochs, that the node can name.
     pub(crate) misses: Levels,
     /// Whether the node stores all last values of the mesh, and serves MQTT clients.
-    pub(crate) is_keeper: bool,
+    pub(crate) is_broker: bool,
 }
 
 /// The bits of an advert's flags.
-const IS_KEEPER: u8 = 1;
+const IS_BROKER: u8 = 1;
 const HAS_MISSES: u8 = 2;
 
 impl Advert {
@@ -121,7 +121,7 @@ impl Advert {
         let mut out = Vec::new();
         self.epoch.put(&mut out, 0);
         [self.writes, self.keeps, self.holds, self.answers].iter().for_each(|levels| levels.put(&mut out, 0));
-        let flags = u8::from(self.is_keeper) * IS_KEEPER;
+        let flags = u8::from(self.is_broker) * IS_BROKER;
         if self.misses != Levels::NONE {
             out.push(flags | HAS_MISSES);
             let before = out.len();
@@ -144,8 +144,8 @@ impl Advert {
             0 => Levels::NONE,
             _ => Levels::take(&mut input, 0).unwrap_or(Levels::ALL),
         };
-        let is_keeper = flags & IS_KEEPER != 0;
-        Some(Self { epoch, writes, keeps, holds, answers, misses, is_keeper })
+        let is_broker = flags & IS_BROKER != 0;
+        Some(Self { epoch, writes, keeps, holds, answers, misses, is_broker })
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
                 holds: levels,
                 answers: levels,
                 misses: levels,
-                is_keeper: number % 2 == 0,
+                is_broker: number % 2 == 0,
             };
             assert!(advert.encode().len() <= TOPICS_BYTES_MAX);
             let read = Advert::decode(&advert.encode()).expect("it is well-formed");

@@ -17,7 +17,7 @@ pub const SUBSCRIPTION_FILTERS_MAX: usize = 256;
 /// Longest wait for the answers to a question.
 pub const ASK_TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
-/// The beginning of the topics of records; see [`Topics::keep_all`](crate::Topics::keep_all).
+/// The beginning of the topics of records; see [`Topics::become_broker`](crate::Topics::become_broker).
 pub const RECORDS: &str = "$banyan/";
 /// The least amount by which the stamp of a last value exceeds that of the value that it replaces, in microseconds. The stamps
 /// in between are for wills, which must beat the old value and lose to the next.
@@ -46,7 +46,7 @@ pub struct Config {
     /// Maximum size of an index of evicted messages, which is kept to count lost messages exactly.
     /// The limit applies separately to this node's own log and to the copies.
     pub index_bytes: usize,
-    /// Maximum number of stored last values: those of topics that were written on this node, or all on a keeper.
+    /// Maximum number of stored last values: those of topics that were written on this node, or all on a broker.
     pub values: usize,
     /// Maximum size of the stored last values.
     pub values_bytes: usize,

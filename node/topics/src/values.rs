@@ -41,7 +41,7 @@ pub(crate) struct Entry {
     pub(crate) message: Arc<Message>,
     /// The sequence number of the entry's latest change; changes are sent to peers in this order.
     pub(crate) change: u64,
-    /// Whether the value is saved to disk: on a keeper, or if the topic was ever written on this node.
+    /// Whether the value is saved to disk: on a broker, or if the topic was ever written on this node.
     pub(crate) durable: bool,
     /// The epoch in which the writer itself last sent this value; 0 if it never did.
     pub(crate) vouched: u64,

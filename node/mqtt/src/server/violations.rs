@@ -53,7 +53,7 @@ impl Server {
         let Some(session) = self.sessions.get_mut(client) else { return };
         let loss = Violation::take_loss(topics, session.listener, true);
         // Until the peers are heard, this session may be the one that has to yield.
-        if topics.is_informed()
+        if topics.is_caught_up()
             && let Some(age) = session.learn_visits(topics)
         {
             // The other session may have left the client with other values.

@@ -82,7 +82,7 @@ impl Topics {
 
     /// The first levels of which this node wants all last values.
     pub(super) const fn kept(&self) -> Levels {
-        if self.mqtt.is_keeper() { Levels::ALL } else { self.advert.keeps }
+        if self.mqtt.is_broker() { Levels::ALL } else { self.advert.keeps }
     }
 
     /// The number of changes of last values and of the write-ahead log so far.
@@ -173,7 +173,7 @@ impl Topics {
         }
         let Merged::Won(old) = merged else { return true };
         self.on_value_kept(message, old.as_ref());
-        if durable && (!self.mqtt.is_keeper() || writer == self.me.writer) {
+        if durable && (!self.mqtt.is_broker() || writer == self.me.writer) {
             self.advertise(Advert { keeps: self.advert.keeps.with(Levels::of(topic)), ..self.advert });
         }
         if message.will.is_some() && message.id.source() == self.me {
@@ -272,7 +272,7 @@ impl Topics {
     fn expects(&self, interest: &Interest, message: &Message) -> bool {
         let source = message.id.source();
         let Some(place) = interest.places.get(&source) else {
-            // A keeper gets the first value below a first level before the row that makes it follow the writer's log.
+            // A broker gets the first value below a first level before the row that makes it follow the writer's log.
             let is_fresh = message.born >= interest.since && self.now - message.born < ADVERT_PROPAGATION;
             return is_fresh && self.is_current(source);
         };

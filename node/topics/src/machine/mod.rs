@@ -421,7 +421,7 @@ impl Topics {
         let followed = self.served.values().filter(|served| served.has_subscriptions());
         let read = self.clients.values().filter(|client| !client.wants.is_empty());
         let me = self.me.writer;
-        let own = usize::from(self.mqtt.is_keeper());
+        let own = usize::from(self.mqtt.is_broker());
         Stats {
             gaps: self.inbox.gaps,
             missed: self.inbox.missed,

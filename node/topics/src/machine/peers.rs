@@ -108,9 +108,9 @@ impl Peer {
         self.presence == Some(Presence::Live)
     }
 
-    /// Whether the peer is in reach, and its row says that it is a keeper.
-    pub(super) fn is_keeper(&self) -> bool {
-        self.is_live() && self.advert.is_keeper && self.over < self.advert.epoch
+    /// Whether the peer is in reach, and its row says that it is a broker.
+    pub(super) fn is_broker(&self) -> bool {
+        self.is_live() && self.advert.is_broker && self.over < self.advert.epoch
     }
 
     /// Whether the peer has sent the end of its log, and has not been seen in a later epoch.
@@ -489,7 +489,7 @@ impl Topics {
         self.on_peer_answered(id, is_same_epoch);
         self.send_questions(id);
         self.on_peers_changed();
-        self.review_keeper();
+        self.review_broker();
     }
 
     pub(super) fn on_client_closed(&mut self, id: PeerId) {

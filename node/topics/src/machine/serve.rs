@@ -227,7 +227,7 @@ impl Topics {
         let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
         if !served.wants.contains_key(&id) {
             served.filters += want.filters.len();
-            // A keeper has two filters of its own beyond its limit.
+            // A broker has two filters of its own beyond its limit.
             if served.filters > self.config.filters + 2 {
                 return Err(Malformed);
             }

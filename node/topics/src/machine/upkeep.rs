@@ -19,7 +19,7 @@ impl Topics {
         self.expire_questions();
         if self.due.sweep.take_if(is_due).is_some() {
             self.sweep();
-            self.mark_keeper(now);
+            self.mark_broker(now);
         }
         if self.due.tick.take_if(is_due).is_some() {
             self.tick();
@@ -27,9 +27,9 @@ impl Topics {
         if self.due.push_values.take_if(is_due).is_some() {
             self.push_values();
         }
-        self.review_absent_keepers(now);
+        self.review_absent_brokers(now);
         self.settle();
-        self.review_keeper();
+        self.review_broker();
     }
 
     fn tick(&mut self) {
@@ -38,7 +38,7 @@ impl Topics {
         if std::mem::take(&mut self.due.orphans) {
             self.review_orphans();
         }
-        self.tick_keeper();
+        self.tick_broker();
         for listener in std::mem::take(&mut self.due.owed) {
             self.send_owed_values(listener, self.now);
         }

@@ -363,8 +363,8 @@ impl Topics {
         (self.writers.damage.at - self.now).put(&mut out, 0);
         for (source, note) in &self.writers.notes {
             source.put(&mut out, 0);
-            // Only a keeper has the values of others on disk.
-            let is_stored = self.mqtt.is_keeper() && !self.writers.has_dropped;
+            // Only a broker has the values of others on disk.
+            let is_stored = self.mqtt.is_broker() && !self.writers.has_dropped;
             for levels in [note.keeps, note.writes, note.answers, if is_stored { note.stood_in } else { Levels::NONE }]
             {
                 levels.put(&mut out, 0);

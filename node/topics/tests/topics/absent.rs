@@ -163,7 +163,7 @@ fn a_node_with_damaged_values_is_named_for_a_day_below_its_first_levels_only() {
     world.run(20 * HOUR);
     world.kill(0);
     world.start(0);
-    world.with(0, |topics, now| topics.keep_all(now, false));
+    world.with(0, |topics, now| topics.become_broker(now, false));
     world.run(10 * S);
     for node in 0..2 {
         let told = ["a/1", "#", "b/#"].map(|filter| told(&mut world, node, filter));
@@ -380,9 +380,9 @@ fn a_writer_that_dies_before_its_new_advert_has_spread_is_named_despite_its_earl
 }
 
 #[test]
-fn a_keeper_that_is_leaving_does_not_stand_in() {
+fn a_broker_that_is_leaving_does_not_stand_in() {
     let mut world = World::new(1, 2, Config::default());
-    world.with(1, |topics, now| topics.keep_all(now, false));
+    world.with(1, |topics, now| topics.become_broker(now, false));
     retain(&mut world, 0, "a", "old");
     world.with(1, |topics, now| topics.leave(now));
     retain(&mut world, 0, "a", "new");
@@ -392,17 +392,17 @@ fn a_keeper_that_is_leaving_does_not_stand_in() {
 }
 
 #[test]
-fn a_keeper_stands_in_also_after_its_restart_unless_it_was_off_first() {
+fn a_broker_stands_in_also_after_its_restart_unless_it_was_off_first() {
     for was_off in [false, true] {
         let mut world = World::new(1, 3, Config::default());
-        world.with(1, |topics, now| topics.keep_all(now, false));
+        world.with(1, |topics, now| topics.become_broker(now, false));
         retain(&mut world, 0, "a/1", "x");
         for node in if was_off { [1, 0] } else { [0, 1] } {
             world.leave(node);
             world.run(S);
         }
         world.start(1);
-        world.with(1, |topics, now| topics.keep_all(now, true));
+        world.with(1, |topics, now| topics.become_broker(now, true));
         world.run(S);
         assert_eq!(told(&mut world, 2, "#").contains(&peer(0)), was_off);
     }
@@ -515,7 +515,7 @@ fn a_listener_on_a_node_that_has_just_woken_waits_for_the_rows_of_new_writers() 
 #[test]
 fn a_dead_node_that_has_written_only_records_is_not_missed() {
     let mut world = World::new(1, 2, Config::default());
-    (0..2).for_each(|node| _ = world.with(node, |topics, now| topics.keep_all(now, false)));
+    (0..2).for_each(|node| _ = world.with(node, |topics, now| topics.become_broker(now, false)));
     retain(&mut world, 0, "a", "x");
     world.kill(1);
     world.run(20 * S);
@@ -662,7 +662,7 @@ fn a_crash_is_a_loss_of_the_node_only_for_a_running_listener_of_more_than_record
     let losses = |world: &mut World| -> Vec<PeerId> {
         world.with(0, |topics, _| topics.take_losses()).iter().map(|gap| gap.writer).collect()
     };
-    (0..2).for_each(|node| _ = world.with(node, |topics, now| topics.keep_all(now, false)));
+    (0..2).for_each(|node| _ = world.with(node, |topics, now| topics.become_broker(now, false)));
     world.listen(0, filters(&["#"]));
     retain(&mut world, 2, "a", "x");
     for node in [1, 2] {

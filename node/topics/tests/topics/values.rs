@@ -67,15 +67,15 @@ fn a_removal_holds_against_a_node_that_was_away_for_any_time() {
     for seed in seeds(0..40) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut world = World::new(seed, 3, forgetful());
-        let are_keepers = rng.bool();
+        let are_brokers = rng.bool();
         let join = |world: &mut World, node| {
-            if are_keepers {
-                world.with(node, |topics, now| topics.keep_all(now, true));
+            if are_brokers {
+                world.with(node, |topics, now| topics.become_broker(now, true));
             }
         };
         (0..2).for_each(|node| join(&mut world, node));
         for topic in ["cmnd/heater", "cmnd/lamp"] {
-            retain(&mut world, if are_keepers { rng.usize(..2) } else { 0 }, topic, "on");
+            retain(&mut world, if are_brokers { rng.usize(..2) } else { 0 }, topic, "on");
         }
         world.save(0);
         match rng.u8(..3) {

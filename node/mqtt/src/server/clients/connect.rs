@@ -103,7 +103,7 @@ impl Server {
     /// Answers the CONNECT of a waiting connection, unless it must wait longer. Returns whether it is answered.
     fn try_admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
         let Some(client) = self.waiting.get(&id).map(|waiting| Arc::clone(&waiting.client)) else { return false };
-        if !topics.is_informed() || self.stall.is_some() {
+        if !topics.is_caught_up() || self.stall.is_some() {
             return false;
         }
         if self.awaits_session(topics, now, id, &client) || self.awaits_roll(topics, now, id) {
@@ -157,13 +157,13 @@ impl Server {
         }
         if let Some(holder) = holder
             && waiting.asked != Some(holder)
-            && topics.keepers().any(|node| node == holder)
+            && topics.brokers().any(|node| node == holder)
         {
             waiting.asked = Some(holder);
             self.fetch(topics, now, client, holder);
             return self.has_session(client);
         }
-        let has_third_node = topics.keepers().any(|node| Some(node) != holder && node != topics.me().0);
+        let has_third_node = topics.brokers().any(|node| Some(node) != holder && node != topics.me().0);
         if is_unclaimed || (waiting.asked.is_some() && has_third_node) {
             let until = *waiting.missed.get_or_insert(now.at) + RECORD_WAIT;
             if now.at < until {

@@ -153,7 +153,7 @@ impl Server {
     /// Shares clients and last values with the other servers of the mesh from now on. Call it before the first client is
     /// accepted. `expects_peers` says whether the node has had peers before; if so, clients wait briefly for them.
     pub fn join(&mut self, topics: &mut Topics, now: Now, expects_peers: bool) {
-        let Some(listener) = topics.keep_all(now, expects_peers) else { return };
+        let Some(listener) = topics.become_broker(now, expects_peers) else { return };
         self.failover = Some(Failover {
             listener,
             reviewed: None,
@@ -179,7 +179,7 @@ impl Server {
         if may_retract {
             topics.review_wills(now);
         }
-        if topics.is_informed() && failover.reviewed.replace(topics.membership()) != Some(topics.membership()) {
+        if topics.is_caught_up() && failover.reviewed.replace(topics.membership()) != Some(topics.membership()) {
             shared::review_losses(topics, now);
             let prefix = record::prefix();
             let all = topics.values_below(&prefix).filter(|value| !value.payload().is_empty());

@@ -71,7 +71,7 @@ impl Server {
         }
         failover.orphans.remove(topic);
         let Some((found, stamp)) = orphan else { return };
-        let turn = topics.keepers().take_while(|node| *node != topics.me().0).count() as u32;
+        let turn = topics.brokers().take_while(|node| *node != topics.me().0).count() as u32;
         let delay = Duration::from_secs(found.will.as_ref().map_or(0, |(_, delay_s)| (*delay_s).into()));
         let Some(due) = now.at.checked_add(delay.max(WILL_GRACE) + TURN * turn) else { return };
         let silence = topics.silence(found.holder.0).map(|silence| silence.min(NOTICE_MAX));
@@ -87,14 +87,14 @@ impl Server {
         let (due, later): (Orphans, _) =
             std::mem::take(&mut failover.orphans).into_iter().partition(|(_, orphan)| orphan.due <= now.at);
         failover.orphans = later;
-        if !topics.is_informed() {
+        if !topics.is_caught_up() {
             // All records are reviewed again when the peers have been heard.
             failover.reviewed = None;
         }
         if let Some(next) = failover.orphans.values().map(|orphan| orphan.due).min() {
             self.set_timeout(next);
         }
-        if due.is_empty() || !topics.is_informed() {
+        if due.is_empty() || !topics.is_caught_up() {
             return;
         }
         let live = self.live_will_topics(topics);

@@ -39,7 +39,7 @@ impl Server {
         topics.note_stall(now);
         self.shared.handle_stall(now);
         let began = self.stall.map_or(began, |earlier| earlier.began);
-        if self.failover.is_none() || !topics.awaits_keepers(now.at, began) {
+        if self.failover.is_none() || !topics.awaits_brokers(now.at, began) {
             return;
         }
         self.stall = Some(Stall { began, ended: topics.call_roll(now), is_released: false });
@@ -57,7 +57,7 @@ impl Server {
     /// Reads the input that is held, if it need wait no longer.
     pub(crate) fn review_stall(&mut self, topics: &mut Topics, now: Now) {
         let Some(Stall { began, ended, .. }) = self.stall else { return };
-        let until = ended + if topics.awaits_keepers(ended, began) { HOLD_MAX } else { HOLD_MIN };
+        let until = ended + if topics.awaits_brokers(ended, began) { HOLD_MAX } else { HOLD_MIN };
         if now.at < until {
             return self.set_timeout(until);
         }

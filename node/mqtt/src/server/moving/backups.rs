@@ -14,7 +14,7 @@ use crate::{Server, access::Access, session::Session};
 
 /// Backs up the replicas that this node has written in earlier runs, if there are other servers.
 pub(crate) fn write(topics: &mut Topics, now: Now) {
-    if !topics.misses_keeper() {
+    if !topics.misses_broker() {
         return;
     }
     let me = topics.me().0;

@@ -124,7 +124,7 @@ impl Server {
         if self.failover.is_none() || self.sessions.is_empty() {
             return None;
         }
-        let to = topics.keepers().find(|node| *node != topics.me().0 && !self.handover.unwilling.contains(node))?;
+        let to = topics.brokers().find(|node| *node != topics.me().0 && !self.handover.unwilling.contains(node))?;
         let mut request = Packer::default();
         let mut clients = Vec::new();
         // Those who have just been disconnected come first.

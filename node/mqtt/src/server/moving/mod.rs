@@ -176,7 +176,7 @@ impl Server {
             let Some(fetch) = self.moves.fetched.remove(&client) else { continue };
             topics.forget_ask(fetch.ask);
             self.watched.push_back((fetch.ask, false));
-            if answer.outcome == Outcome::Unreachable && fetch.retries < RETRIES_MAX && topics.has_keeper(fetch.from) {
+            if answer.outcome == Outcome::Unreachable && fetch.retries < RETRIES_MAX && topics.has_broker(fetch.from) {
                 self.ask_piece(topics, now, &client, Fetch { retries: fetch.retries + 1, ..fetch });
             } else if let Outcome::Answered(piece) = &answer.outcome
                 && self.take_piece(topics, now, &client, fetch, piece).is_none()

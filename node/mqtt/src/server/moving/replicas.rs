@@ -218,7 +218,7 @@ impl Server {
         for session in self.sessions.values_mut() {
             let Some(record) = session.record.clone() else { continue };
             // Until the peers are heard, the session may have to yield to another node's, which needs the backups.
-            let mut others = if topics.is_informed() { backups::values(topics, &record) } else { Vec::new() };
+            let mut others = if topics.is_caught_up() { backups::values(topics, &record) } else { Vec::new() };
             others.retain(|value| !session.has_increment(value));
             if !others.is_empty() {
                 // They may have come before the session did.
@@ -246,10 +246,10 @@ impl Server {
         let me = topics.me().0;
         let found = topics.value(record).and_then(|value| Record::decode(value));
         // A newer replica may be on its way.
-        let is_wanted = (topics.is_informed() || self.replicas.spares.contains_key(record))
+        let is_wanted = (topics.is_caught_up() || self.replicas.spares.contains_key(record))
             && self.client_of(record).is_none()
             && found.is_some_and(|Record { holder: (holder, _), lasts, .. }| {
-                lasts && (holder == me || (!topics.has_keeper(holder) && topics.keepers().next() == Some(me)))
+                lasts && (holder == me || (!topics.has_broker(holder) && topics.brokers().next() == Some(me)))
             });
         let is_current = |spare: &Spare| {
             spare.stamp == record::stamp(topics, &topic)

@@ -56,7 +56,7 @@ impl Server {
         let has_record = self.failover.is_some();
         let group = Leaving { name: name.into(), level, listener, assignment, due, since: now.at, has_record };
         let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.assignment.awaits_reunion();
-        if is_done && topics.keepers().count() <= 1 {
+        if is_done && topics.brokers().count() <= 1 {
             return self.end_leaving(topics, now, &group);
         }
         if self.shared.leaving.len() >= LEAVING_MAX {

@@ -36,8 +36,8 @@ pub(super) fn pass_to_heir(
 
 /// Passes `message` of the group with this `level` to the node `to`. Returns whether it is passed.
 pub(super) fn pass(topics: &mut Topics, now: Now, (level, to): (&str, PeerId), message: &Arc<Message>) -> bool {
-    // All keepers get the pass.
-    if !topics.keepers().all(|node| topics.may_read(node, message.topic())) {
+    // All brokers get the pass.
+    if !topics.brokers().all(|node| topics.may_read(node, message.topic())) {
         return false;
     }
     let Ok(topic) = Topic::new(&(prefix(to) + level)) else { return false };

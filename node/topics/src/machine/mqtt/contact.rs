@@ -28,7 +28,7 @@ pub(crate) struct Contact {
 pub(crate) struct Listing {
     /// An unanswered roll call: when it was sent, and whether the peer had been asked for all last values.
     pub(super) roll: Option<(Micros, bool)>,
-    /// Whether the peer has sent a keeper all its last values.
+    /// Whether the peer has sent a broker all its last values.
     pub(super) has_listed: bool,
 }
 

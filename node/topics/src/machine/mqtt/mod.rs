@@ -2,7 +2,7 @@
 //!
 //! | part | gives a server |
 //! |---|---|
-//! | [`keeper`] | all last values of the mesh, and the records of the other servers |
+//! | [`broker`] | all last values of the mesh, and the records of the other servers |
 //! | [`wills`], [`outranked`] | the wills that are to be believed, in their right rank |
 //! | [`roll`] | whether the other servers have sent all their records |
 //! | [`unread`] | whether a crashed writer had messages for a session |
@@ -12,7 +12,7 @@
 //! | [`snapshot`], [`positions`] | listeners as bytes |
 //!
 //! The state is [`Mqtt`], with a [`Contact`] for each peer and a [`Listing`] for each stream to one. The rest of the machine sees
-//! none of their fields. It asks [`Mqtt::is_keeper`], and calls:
+//! none of their fields. It asks [`Mqtt::is_broker`], and calls:
 //!
 //! | when | what |
 //! |---|---|
@@ -21,12 +21,12 @@
 //! | a last value arrives, is stored, or is owed to a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_readings` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
-//! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_keeper`, `on_peer_parted` |
+//! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_parted` |
 //! | a peer's stream ends | `on_peer_unserved` |
-//! | a timer expires | `sweep_wal`, `mark_keeper`, `tick_keeper`, `review_absent_keepers`, `review_keeper` |
+//! | a timer expires | `sweep_wal`, `mark_broker`, `tick_broker`, `review_absent_brokers`, `review_broker` |
 
+mod broker;
 mod contact;
-mod keeper;
 mod outranked;
 mod positions;
 mod queues;
@@ -41,12 +41,12 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::PeerId;
 
+use self::{broker::Broker, unread::Unread};
 pub(super) use self::{
+    broker::END_MARK,
     contact::{Contact, Listing},
-    keeper::END_MARK,
     wal::Wal,
 };
-use self::{keeper::Keeper, unread::Unread};
 pub use self::{
     positions::Positions,
     snapshot::{Packer, SharedMessages, Unpacker},
@@ -56,14 +56,14 @@ use crate::Micros;
 /// The state that a node has for its MQTT server.
 #[derive(Debug, Default)]
 pub(super) struct Mqtt {
-    /// Set once this node is a keeper.
-    keeper: Option<Keeper>,
+    /// Set once this node is a broker.
+    broker: Option<Broker>,
     unread: Unread,
     /// When the last roll call was made.
     roll_called: Option<Micros>,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
-    /// The keepers that were absent when a peer came back from the same partition, and when that was.
+    /// The brokers that were absent when a peer came back from the same partition, and when that was.
     left_behind: BTreeMap<PeerId, Micros>,
     /// Counts the changes among the peers.
     membership: u64,
@@ -72,8 +72,8 @@ pub(super) struct Mqtt {
 }
 
 impl Mqtt {
-    /// Whether this node is a [`keeper`], and so stores the last values of all writers.
-    pub(super) const fn is_keeper(&self) -> bool {
-        self.keeper.is_some()
+    /// Whether this node is a [`broker`], and so stores the last values of all writers.
+    pub(super) const fn is_broker(&self) -> bool {
+        self.broker.is_some()
     }
 }

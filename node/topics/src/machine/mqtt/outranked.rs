@@ -18,19 +18,19 @@ impl Topics {
         if is_own_will
             && !by.is_will()
             && by.born < old.born
-            && let Some(keeper) = &mut self.mqtt.keeper
-            && keeper.outranked.len() < RECORDS_MAX
+            && let Some(broker) = &mut self.mqtt.broker
+            && broker.outranked.len() < RECORDS_MAX
         {
-            keeper.outranked.insert(old.topic().clone(), Arc::clone(old));
-            self.wake_keeper();
+            broker.outranked.insert(old.topic().clone(), Arc::clone(old));
+            self.wake_broker();
         }
     }
 
     /// Publishes the outranked wills again, unless their clients are back.
     pub(super) fn repeat_outranked(&mut self, now: Now) {
         // The records of later connections may be on their way.
-        let Some(keeper) = self.mqtt.keeper.as_mut().filter(|keeper| keeper.is_informed) else { return };
-        for (topic, message) in std::mem::take(&mut keeper.outranked) {
+        let Some(broker) = self.mqtt.broker.as_mut().filter(|broker| broker.is_caught_up) else { return };
+        for (topic, message) in std::mem::take(&mut broker.outranked) {
             let (Some(will), Some(value)) = (&message.will, self.value(&topic).cloned()) else { continue };
             let Some(published) = self.first_published(&message) else { continue };
             if !value.is_will() && value.born < published && !self.is_birth(&value) {

@@ -156,7 +156,7 @@ impl Topics {
 
     /// The topics of the presumed wills for `listener` that this node has deferred.
     pub(super) fn undecided_for(&self, listener: Handle) -> impl Iterator<Item = &Topic> {
-        let deferred_wills = self.mqtt.keeper.iter().flat_map(|keeper| keeper.deferred_wills.values());
+        let deferred_wills = self.mqtt.broker.iter().flat_map(|broker| broker.deferred_wills.values());
         deferred_wills
             .filter(move |presumed| self.subscriptions_of(listener).any(|(_, own)| own.wants(presumed)))
             .map(|presumed| presumed.topic())

@@ -40,15 +40,15 @@ impl Topics {
         }
     }
 
-    /// The time since a peer has come back from a partition, behind which a keeper is still absent; `None` if there is no such
-    /// keeper. A stall of this node counts as a partition.
+    /// The time since a peer has come back from a partition, behind which a broker is still absent; `None` if there is no such
+    /// broker. A stall of this node counts as a partition.
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {
         let (_, at) = self.mqtt.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
         Some(self.elapsed(*at))
     }
 
-    /// The time since a peer has last answered on a new stream, or a keeper was met late; `None` if none has.
+    /// The time since a peer has last answered on a new stream, or a broker was met late; `None` if none has.
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {
         Some(self.elapsed(self.mqtt.returned?))
@@ -60,7 +60,7 @@ impl Topics {
         let is_back = match peer.contact.heard {
             Some(_) => is_same_epoch,
             // This node may have started behind a partition.
-            None => peer.advert.is_keeper && self.now > MEETING_WAIT,
+            None => peer.advert.is_broker && self.now > MEETING_WAIT,
         };
         let was_absent = std::mem::take(&mut peer.contact.was_absent);
         let parted = peer.contact.parted;
@@ -83,7 +83,7 @@ impl Topics {
                 peer.contact.note_unlisted(self.now);
             }
         }
-        self.wake_keeper();
+        self.wake_broker();
     }
 
     /// Handles the end of the stream that the peer `id` has opened.
@@ -94,9 +94,9 @@ impl Topics {
         self.schedule_notes();
     }
 
-    /// Notes the keepers that are still behind a partition, from which a peer has come back. It has begun at the time `parted`.
+    /// Notes the brokers that are still behind a partition, from which a peer has come back. It has begun at the time `parted`.
     fn note_left_behind(&mut self, parted: Micros) {
-        for id in self.absent_keepers() {
+        for id in self.absent_brokers() {
             let Some(peer) = self.peers.get(&id) else { continue };
             if (peer.contact.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped() {
                 self.mqtt.left_behind.insert(id, self.now);

@@ -1,14 +1,14 @@
-//! A read barrier, the *roll call*, by which a keeper makes sure that it has the records of all other keepers.
+//! A read barrier, the *roll call*, by which a broker makes sure that it has the records of all other brokers.
 //!
-//! A client that cannot reach its session resumes it at another keeper, and nothing in its packets shows that when it returns.
-//! So before a session is resumed, each reachable keeper *confirms* that it has sent all its records.
+//! A client that cannot reach its session resumes it at another broker, and nothing in its packets shows that when it returns.
+//! So before a session is resumed, each reachable broker *confirms* that it has sent all its records.
 
 use std::time::Instant;
 
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use super::keeper::END_MARK;
+use super::broker::END_MARK;
 use crate::{
     Draft, Micros, RECORDS, Topic,
     advert::Levels,
@@ -20,32 +20,32 @@ use crate::{
     wire::Frame,
 };
 
-/// The beginning of the topics by which keepers are remembered across a restart.
+/// The beginning of the topics by which brokers are remembered across a restart.
 fn marks() -> String {
     format!("{RECORDS}keepers/")
 }
 
 impl Topics {
-    /// Writes this keeper's mark unless it exists. The mark is a removal, so that of a retired node expires by itself.
-    pub(crate) fn mark_keeper(&mut self, now: Now) {
+    /// Writes this broker's mark unless it exists. The mark is a removal, so that of a retired node expires by itself.
+    pub(crate) fn mark_broker(&mut self, now: Now) {
         let topic = Topic::known(&format!("{}{}", marks(), self.me.writer));
-        if self.mqtt.keeper.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me)
+        if self.mqtt.broker.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me)
         {
             // Where the rules forbid records, there is no failover either.
             let _ = self.put(now, Draft::record(topic, Bytes::new()));
         }
     }
 
-    /// The other nodes that have a keeper's mark; none unless this node is a keeper.
-    pub(super) fn marked_keepers(&self) -> Vec<PeerId> {
-        if self.mqtt.keeper.is_none() {
+    /// The other nodes that have a broker's mark; none unless this node is a broker.
+    pub(super) fn marked_brokers(&self) -> Vec<PeerId> {
+        if self.mqtt.broker.is_none() {
             return Vec::new();
         }
         let prefix = marks();
         self.values.below(&prefix, None).map(|mark| mark.message.id.writer).filter(|id| *id != self.me.writer).collect()
     }
 
-    /// Asks all peers that this node reads from to confirm, and returns the time of the call. The keeper's listener is woken by each answer.
+    /// Asks all peers that this node reads from to confirm, and returns the time of the call. The broker's listener is woken by each answer.
     pub fn call_roll(&mut self, now: Now) -> Instant {
         self.advance(now);
         self.mqtt.roll_called = Some(self.now);
@@ -57,13 +57,13 @@ impl Topics {
     pub(crate) fn send_roll(&mut self) {
         let mut due = Vec::new();
         for (id, client) in
-            self.clients.iter_mut().filter(|(id, _)| **id != self.me.writer && self.mqtt.keeper.is_some())
+            self.clients.iter_mut().filter(|(id, _)| **id != self.me.writer && self.mqtt.broker.is_some())
         {
             let Some(peer) = self.peers.get(id) else { continue };
             let keeps = client.keep == Levels::ALL;
-            // A keeper's answer counts only after it has been asked for its values.
+            // A broker's answer counts only after it has been asked for its values.
             let is_due = (keeps && !client.listing.has_listed)
-                || ((keeps || !peer.advert.is_keeper) && peer.contact.confirmed < self.mqtt.roll_called);
+                || ((keeps || !peer.advert.is_broker) && peer.contact.confirmed < self.mqtt.roll_called);
             if is_due && client.listing.roll.is_none() {
                 client.listing.roll = Some((self.now, keeps));
                 due.push(*id);
@@ -79,16 +79,16 @@ impl Topics {
         known.contact.was_absent = false;
         self.request(peer, Frame::Unwant { id: END_MARK });
         self.send_roll();
-        self.wake_keeper();
-        self.review_keeper();
+        self.wake_broker();
+        self.review_broker();
     }
 
-    /// The other keepers that have not confirmed since `time`. After [`Config::log_age`](crate::Config::log_age) without a
-    /// stream, a keeper counts as gone: the logs bridge no longer partition either. So does one that [has stopped](Peer::has_stopped).
+    /// The other brokers that have not confirmed since `time`. After [`Config::log_age`](crate::Config::log_age) without a
+    /// stream, a broker counts as gone: the logs bridge no longer partition either. So does one that [has stopped](Peer::has_stopped).
     fn unconfirmed(&self, time: Micros) -> impl Iterator<Item = (PeerId, Option<&Peer>)> {
-        let reachable = self.keepers().filter(|id| *id != self.me.writer && self.mqtt.keeper.is_some());
-        let keepers = self.marked_keepers().into_iter().chain(reachable);
-        keepers.map(|id| (id, self.peers.get(&id))).filter(move |(_, peer)| {
+        let reachable = self.brokers().filter(|id| *id != self.me.writer && self.mqtt.broker.is_some());
+        let brokers = self.marked_brokers().into_iter().chain(reachable);
+        brokers.map(|id| (id, self.peers.get(&id))).filter(move |(_, peer)| {
             let (confirmed, parted) = peer.map_or((None, 0), |peer| (peer.contact.confirmed, peer.contact.parted));
             confirmed < Some(time)
                 && !peer.is_some_and(Peer::has_stopped)
@@ -96,37 +96,37 @@ impl Topics {
         })
     }
 
-    /// Whether a keeper that this node knows of is off, or cut off.
+    /// Whether a broker that this node knows of is off, or cut off.
     #[must_use]
-    pub fn misses_keeper(&self) -> bool {
-        self.marked_keepers().iter().any(|id| !self.peers.get(id).is_some_and(Peer::is_live))
+    pub fn misses_broker(&self) -> bool {
+        self.marked_brokers().iter().any(|id| !self.peers.get(id).is_some_and(Peer::is_live))
     }
 
-    /// The keepers that may be running behind a partition, or have yet to send their records after one. One that stays off is
+    /// The brokers that may be running behind a partition, or have yet to send their records after one. One that stays off is
     /// among them until its mark expires.
     #[must_use]
-    pub fn absent_keepers(&self) -> Vec<PeerId> {
-        let mut keepers = self.marked_keepers();
-        keepers.retain(|id| self.is_absent(id));
-        keepers
+    pub fn absent_brokers(&self) -> Vec<PeerId> {
+        let mut brokers = self.marked_brokers();
+        brokers.retain(|id| self.is_absent(id));
+        brokers
     }
 
-    pub(super) fn is_absent(&self, keeper: &PeerId) -> bool {
-        match self.peers.get(keeper) {
+    pub(super) fn is_absent(&self, broker: &PeerId) -> bool {
+        match self.peers.get(broker) {
             // A peer may open a stream before its row has come.
-            Some(peer) if peer.is_live() && peer.advert.epoch > 0 => peer.selected && !self.has_values_of(*keeper),
+            Some(peer) if peer.is_live() && peer.advert.epoch > 0 => peer.selected && !self.has_values_of(*broker),
             _ => true,
         }
     }
 
-    /// Whether every keeper that this node knows of has answered a roll call made `at` or later.
+    /// Whether every broker that this node knows of has answered a roll call made `at` or later.
     #[must_use]
     pub fn have_all_confirmed(&self, at: Instant) -> bool {
         let has_confirmed = |peer: &Peer| peer.contact.confirmed >= Some(self.time_of(at));
-        self.marked_keepers().iter().all(|id| self.peers.get(id).is_some_and(has_confirmed))
+        self.marked_brokers().iter().all(|id| self.peers.get(id).is_some_and(has_confirmed))
     }
 
-    /// Whether a keeper is unconfirmed, and a peer that seems to be in reach has yet to answer the roll call made `at`.
+    /// Whether a broker is unconfirmed, and a peer that seems to be in reach has yet to answer the roll call made `at`.
     #[must_use]
     pub fn is_roll_pending(&self, at: Instant) -> bool {
         let time = self.time_of(at);
@@ -141,9 +141,9 @@ impl Topics {
                 || self.clients.iter().any(is_silent))
     }
 
-    /// Whether a keeper that was in reach at the time `since` has yet to answer a roll call made `at` or later.
+    /// Whether a broker that was in reach at the time `since` has yet to answer a roll call made `at` or later.
     #[must_use]
-    pub fn awaits_keepers(&self, at: Instant, since: Instant) -> bool {
+    pub fn awaits_brokers(&self, at: Instant, since: Instant) -> bool {
         let mut peers = self.unconfirmed(self.time_of(at)).filter_map(|(_, peer)| peer);
         peers.any(|peer| peer.is_live() || peer.contact.parted > self.time_of(since))
     }

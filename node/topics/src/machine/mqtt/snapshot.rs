@@ -268,7 +268,7 @@ impl Topics {
         is_broken |= !left_out.keys().all(has_position);
         packer.number(is_broken).number(queue.stale);
         // For how long this node may have lacked the values of another.
-        (if self.misses_keeper() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
+        (if self.misses_broker() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
         (0..RESERVED_FIELDS).for_each(|_| Micros::put(&0, &mut packer.out, 0));
         let skipped = if packer.is_increment { queue.replicated } else { 0 };
         packer.is_increment = skipped > 0;

@@ -1,7 +1,7 @@
 //! *Unread notes*: how a reader learns that a writer has crashed with messages for it.
 //!
 //! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a partition. So while a
-//! keeper is out of reach, the other keepers note on which topics they write with QoS 1 or 2, and the number of one such
+//! broker is out of reach, the other brokers note on which topics they write with QoS 1 or 2, and the number of one such
 //! message. A note is a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number,
 //! or skips messages before it, [is broken](Topics::is_broken).
 
@@ -23,13 +23,13 @@ use crate::{
 
 /// Most topics that have a note of their own in one epoch. One further note has the first levels of all others.
 const TOPICS_MAX: usize = 256;
-/// A keeper that is noticed to be out of reach may have been so for this long.
+/// A broker that is noticed to be out of reach may have been so for this long.
 pub(super) const NOTICE_MAX: Micros = 10 * SECOND;
 
-/// What a keeper has noted in this epoch.
+/// What a broker has noted in this epoch.
 #[derive(Debug, Default)]
 pub(super) struct Unread {
-    /// The keepers that are out of reach, each with the time at which it has parted.
+    /// The brokers that are out of reach, each with the time at which it has parted.
     absent: Vec<(PeerId, Micros)>,
     /// The index of each topic's note.
     indexes: BTreeMap<Topic, usize>,
@@ -85,7 +85,7 @@ impl Note {
 }
 
 impl Topics {
-    /// Notes a message that this node has just written, if a keeper is out of reach.
+    /// Notes a message that this node has just written, if a broker is out of reach.
     pub(crate) fn note_unread(&mut self, now: Now, message: &Message) {
         if self.mqtt.unread.absent.is_empty() || !needs_note(message) {
             return;
@@ -111,17 +111,17 @@ impl Topics {
         let _ = self.put(now, Draft { expiry_s, ..Draft::record(topic, payload.into()) });
     }
 
-    /// Updates which keepers are out of reach. If another one is, notes what was written while that went unnoticed.
-    pub(crate) fn review_absent_keepers(&mut self, now: Now) {
+    /// Updates which brokers are out of reach. If another one is, notes what was written while that went unnoticed.
+    pub(crate) fn review_absent_brokers(&mut self, now: Now) {
         let mut absent = Vec::new();
-        for id in self.marked_keepers() {
+        for id in self.marked_brokers() {
             match self.peers.get(&id) {
                 Some(peer) if peer.is_live() && self.served.contains_key(&id) => {}
                 Some(peer) => absent.push((id, peer.contact.parted)),
                 None => absent.push((id, 0)),
             }
         }
-        let is_news = absent.iter().any(|keeper| !self.mqtt.unread.absent.contains(keeper));
+        let is_news = absent.iter().any(|broker| !self.mqtt.unread.absent.contains(broker));
         self.mqtt.unread.absent = absent;
         if !is_news {
             return;
@@ -141,7 +141,7 @@ impl Topics {
 
     /// Has the next tick compare the subscriptions with the notes.
     pub(super) fn schedule_notes(&mut self) {
-        if self.mqtt.keeper.is_some() {
+        if self.mqtt.broker.is_some() {
             self.mqtt.are_notes_due = true;
             self.schedule_tick();
         }

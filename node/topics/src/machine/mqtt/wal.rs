@@ -1,7 +1,7 @@
 //! The write-ahead log: the messages of this node that a *durable filter* matches, on their way to the disk.
 //!
 //! The replica of a persistent session has positions in the writers' logs, and names the filters that it reads with QoS 1 or 2.
-//! All keepers have all replicas, so a writer knows which of its messages a session needs, even one whose node is off. It saves
+//! All brokers have all replicas, so a writer knows which of its messages a session needs, even one whose node is off. It saves
 //! those in the [file of last values](crate::journal). After a crash it offers them as the log of its earlier epoch, to the
 //! subscriptions whose filters are durable, and the sessions read on from their positions.
 
@@ -33,8 +33,8 @@ pub(in crate::machine) struct Wal {
     trie: Trie,
     /// The replicas whose positions may be of any age.
     partial: BTreeSet<Topic>,
-    /// When a keeper was last found out of reach, until it has had time to catch up.
-    missed_keeper: Option<Micros>,
+    /// When a broker was last found out of reach, until it has had time to catch up.
+    missed_broker: Option<Micros>,
     /// Oldest first, across epochs.
     messages: VecDeque<Arc<Message>>,
     bytes: usize,
@@ -64,7 +64,7 @@ impl Wal {
 
     /// Whether a session relies on the logs for messages of any age, so that they evict only by size.
     pub(in crate::machine) fn keeps_old_messages(&self) -> bool {
-        !self.partial.is_empty() || self.missed_keeper.is_some()
+        !self.partial.is_empty() || self.missed_broker.is_some()
     }
 
     /// How many closed epochs of a writer a subscription must remember. A partial replica goes back to any epoch of the log.
@@ -145,12 +145,12 @@ impl Topics {
         self.trim_wal();
     }
 
-    /// Notes whether a keeper is out of reach. Its sessions and groups read on from their positions however late it returns.
+    /// Notes whether a broker is out of reach. Its sessions and groups read on from their positions however late it returns.
     pub(in crate::machine) fn sweep_wal(&mut self) {
-        if !self.wal.filters.is_empty() && self.misses_keeper() {
-            self.wal.missed_keeper = Some(self.now);
+        if !self.wal.filters.is_empty() && self.misses_broker() {
+            self.wal.missed_broker = Some(self.now);
         }
-        self.wal.missed_keeper.take_if(|at| self.now - *at > micros(self.config.log_age));
+        self.wal.missed_broker.take_if(|at| self.now - *at > micros(self.config.log_age));
         self.trim_wal();
     }
 

@@ -1,10 +1,10 @@
-//! Decides which wills of MQTT clients a keeper delivers.
+//! Decides which wills of MQTT clients a broker delivers.
 //!
 //! When a server is lost, another node publishes the wills of its clients. Such a will is only *presumed*, because the server may
 //! just be cut off. The client's record can refute it: the server still runs, the server has ended the connection itself, or the
 //! client has connected again.
 //!
-//! A keeper neither delivers a refuted will nor makes it a last value. It writes the topic's present value once more, ranked just
+//! A broker neither delivers a refuted will nor makes it a last value. It writes the topic's present value once more, ranked just
 //! above the will. This *retraction* reaches only the listeners that may have got the will.
 
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Topics {
     }
 
     fn credibility(&self, message: &Message, will: &Will) -> Credibility {
-        let (Some(keeper), Some(record)) = (&self.mqtt.keeper, self.value(&will.record)) else {
+        let (Some(broker), Some(record)) = (&self.mqtt.broker, self.value(&will.record)) else {
             return Credibility::Believed;
         };
         if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim {
@@ -50,7 +50,7 @@ impl Topics {
         }
         let server = record.id.source();
         // A connection here is no fact once another node has claimed its client: the server is about to drop it.
-        if keeper.present.contains(&will.record) && server == self.me {
+        if broker.present.contains(&will.record) && server == self.me {
             return Credibility::Refuted;
         }
         let state = RecordState::of(record.stamp);
@@ -128,27 +128,27 @@ impl Topics {
             })
     }
 
-    /// Whether a message must not become a last value now, because it is a presumed will that this keeper does not believe.
+    /// Whether a message must not become a last value now, because it is a presumed will that this broker does not believe.
     pub(crate) fn defers(&mut self, message: &Arc<Message>) -> bool {
         let Some(will) = &message.will else { return self.defers_closing(message) };
         if !self.would_win(message) || self.credibility(message, will) == Credibility::Believed {
             return false;
         }
-        let Some(keeper) = &mut self.mqtt.keeper else { return false };
-        if keeper.deferred_wills.len() >= RECORDS_MAX {
+        let Some(broker) = &mut self.mqtt.broker else { return false };
+        if broker.deferred_wills.len() >= RECORDS_MAX {
             return false;
         }
-        if keeper.deferred_wills.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
-            keeper.deferred_wills.insert(message.topic().clone(), Arc::clone(message));
+        if broker.deferred_wills.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
+            broker.deferred_wills.insert(message.topic().clone(), Arc::clone(message));
         }
-        self.wake_keeper();
+        self.wake_broker();
         self.note_contradiction(&will.record, will.claim);
         true
     }
 
     /// Whether `message` is another node's attempt to close the record of a connection whose server still runs.
     fn defers_closing(&mut self, message: &Message) -> bool {
-        if self.mqtt.keeper.is_none() || !message.is_closing_record() {
+        if self.mqtt.broker.is_none() || !message.is_closing_record() {
             return false;
         }
         let Some(open) = self.value(message.topic()) else { return false };
@@ -170,36 +170,36 @@ impl Topics {
     /// Tells the server here, if another node has taken its connection `claim` for dead.
     fn note_contradiction(&mut self, record: &Topic, claim: u64) {
         if self.value(record).is_some_and(|open| open.stamp == claim && open.id.source() == self.me)
-            && let Some(keeper) = &mut self.mqtt.keeper
+            && let Some(broker) = &mut self.mqtt.broker
         {
-            keeper.contradicted.insert(record.clone());
-            self.wake_keeper();
+            broker.contradicted.insert(record.clone());
+            self.wake_broker();
         }
     }
 
     /// The next open record of this node that another node has taken for that of a dead connection.
     pub fn poll_contradicted(&mut self) -> Option<Topic> {
-        self.mqtt.keeper.as_mut()?.contradicted.pop_first()
+        self.mqtt.broker.as_mut()?.contradicted.pop_first()
     }
 
-    /// Decides on the retained wills that were deferred, and repeats outranked wills. Call it when the keeper's listener is
+    /// Decides on the retained wills that were deferred, and repeats outranked wills. Call it when the broker's listener is
     /// woken.
     pub fn review_wills(&mut self, now: Now) {
         self.repeat_outranked(now);
-        let Some(keeper) = &mut self.mqtt.keeper else { return };
+        let Some(broker) = &mut self.mqtt.broker else { return };
         // A retraction repeats the value here, which must be the newest.
-        if keeper.deferred_wills.is_empty() || !keeper.is_informed {
+        if broker.deferred_wills.is_empty() || !broker.is_caught_up {
             return;
         }
-        for (topic, presumed) in std::mem::take(&mut keeper.deferred_wills) {
+        for (topic, presumed) in std::mem::take(&mut broker.deferred_wills) {
             let Some(will) = &presumed.will else { continue };
             if !self.would_win(&presumed) {
                 continue;
             }
             match self.credibility(&presumed, will) {
                 Credibility::Doubted => {
-                    if let Some(keeper) = &mut self.mqtt.keeper {
-                        keeper.deferred_wills.insert(topic, presumed);
+                    if let Some(broker) = &mut self.mqtt.broker {
+                        broker.deferred_wills.insert(topic, presumed);
                     }
                 }
                 Credibility::Refuted => self.retract(now, &presumed, will),

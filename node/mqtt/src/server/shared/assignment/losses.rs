@@ -57,7 +57,7 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
 impl Notes {
     /// Reads the notes on the node and the epoch that have written the record `lost`. Returns whether they have changed.
     pub(crate) fn read(&mut self, topics: &Topics, now: Now, lost: MessageId) -> bool {
-        let witnesses = topics.keepers().filter(|witness| *witness != lost.writer);
+        let witnesses = topics.brokers().filter(|witness| *witness != lost.writer);
         let mut notes: BTreeMap<_, _> = witnesses.map(|witness| (witness, None)).collect();
         let prefix = prefix(lost.writer);
         for note in topics.values_below(&prefix) {

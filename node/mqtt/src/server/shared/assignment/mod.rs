@@ -113,7 +113,7 @@ impl Assignment {
         if weight > 0 && self.own.stand_by(now, self.listens_from) {
             self.has_changed = true;
             // Another node may announce a standby at the same moment.
-            if !topics.is_informed() || topics.keepers().count() > 1 {
+            if !topics.is_caught_up() || topics.brokers().count() > 1 {
                 self.waits_until = known_by;
             }
         }
@@ -236,7 +236,7 @@ impl Assignment {
 
     /// Whether this node has all records that it can expect.
     pub(crate) fn may_divide(&self, topics: &Topics, now: Now) -> bool {
-        topics.is_informed() && self.pause(topics, now).is_none()
+        topics.is_caught_up() && self.pause(topics, now).is_none()
     }
 
     /// How long no message should be divided, because records may be on their way.

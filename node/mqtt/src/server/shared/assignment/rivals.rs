@@ -60,7 +60,7 @@ struct Loss {
 /// Whether `record` of a lost node may tell what that node has taken. Without a server in reach nobody says when it was lost.
 fn is_passed_on(topics: &Topics, record: &Message) -> bool {
     let last_sign = topics.age(record).min(topics.silence(record.id().writer).unwrap_or(Duration::MAX));
-    last_sign < Duration::from_micros(MEMORY_US) && topics.keepers().count() > 1
+    last_sign < Duration::from_micros(MEMORY_US) && topics.brokers().count() > 1
 }
 
 impl Rival {
@@ -142,7 +142,7 @@ impl Rival {
         if let Some(loss) = &mut self.loss
             && loss.weight > 0
         {
-            loss.has_restarted |= topics.has_keeper(node) && topics.has_values_of(node);
+            loss.has_restarted |= topics.has_broker(node) && topics.has_values_of(node);
             has_changed |= loss.notes.read(topics, now, record);
         }
         has_changed
@@ -206,7 +206,7 @@ impl Rivals {
     /// Updates which nodes are out of reach. Returns whether one has come back.
     pub(crate) fn review_absent(&mut self, topics: &Topics) -> bool {
         let before = std::mem::take(&mut self.absent);
-        for node in topics.absent_keepers() {
+        for node in topics.absent_brokers() {
             let absence = match self.all.get(&node) {
                 Some(rival) if rival.loss.is_none() => continue,
                 Some(_) => Absence::FormerMember,

@@ -75,7 +75,7 @@ pub(crate) fn is_open(record: &Message) -> bool {
 
 /// Whether the writer of the record `id` is in reach, and has not been started again since.
 pub(crate) fn is_current(topics: &Topics, id: MessageId) -> bool {
-    topics.has_keeper(id.writer) && topics.is_running(id.writer, id.epoch)
+    topics.has_broker(id.writer) && topics.is_running(id.writer, id.epoch)
 }
 
 impl Bid {

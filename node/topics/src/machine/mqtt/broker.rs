@@ -1,6 +1,6 @@
-//! The *keeper*: the role of a node that stores every last value of the mesh, so that it can stand in for any other node.
+//! The *broker*: the role of a node that stores every last value of the mesh, so that it can stand in for any other node.
 //!
-//! Keepers also share *records*: last values below [`RECORDS`], in which MQTT servers tell each other where their clients are.
+//! Brokers also share *records*: last values below [`RECORDS`], in which MQTT servers tell each other where their clients are.
 //! This module only carries records and reports their changes. `banyan-mqtt` says what they mean.
 
 use std::{
@@ -29,13 +29,13 @@ const REPLICA_STEP: u64 = 1 << 16;
 pub(crate) const END_MARK: u64 = 0;
 
 #[derive(Debug, Default)]
-pub(super) struct Keeper {
+pub(super) struct Broker {
     /// The listener to all records.
     listener: Handle,
     since: Micros,
     expects_peers: bool,
     is_starting: bool,
-    pub(super) is_informed: bool,
+    pub(super) is_caught_up: bool,
     /// The records that other nodes have changed.
     changed: BTreeSet<Topic>,
     /// The records of the clients that are connected to this node.
@@ -49,12 +49,12 @@ pub(super) struct Keeper {
 }
 
 impl Topics {
-    /// Makes this node a keeper. `expects_peers` says whether it has had peers before.
+    /// Makes this node a broker. `expects_peers` says whether it has had peers before.
     ///
-    /// Returns a listener that gets every record as it is written. The listener is also woken when [`Topics::is_informed`],
-    /// [`Topics::membership`] or [`Topics::poll_changed`] have news. Returns `None` if the node is a keeper already.
-    pub fn keep_all(&mut self, now: Now, expects_peers: bool) -> Option<Handle> {
-        if self.mqtt.keeper.is_some() {
+    /// Returns a listener that gets every record as it is written. The listener is also woken when [`Topics::is_caught_up`],
+    /// [`Topics::membership`] or [`Topics::poll_changed`] have news. Returns `None` if the node is a broker already.
+    pub fn become_broker(&mut self, now: Now, expects_peers: bool) -> Option<Handle> {
+        if self.mqtt.broker.is_some() {
             return None;
         }
         self.advance(now);
@@ -62,8 +62,8 @@ impl Topics {
         self.inbox.queues.entry(listener).or_default().keeps_gaps = true;
         let expects_peers =
             expects_peers || self.values.below("", None).any(|entry| entry.message.id.writer != self.me.writer);
-        self.mqtt.keeper =
-            Some(Keeper { listener, since: self.now, expects_peers, is_starting: true, ..Keeper::default() });
+        self.mqtt.broker =
+            Some(Broker { listener, since: self.now, expects_peers, is_starting: true, ..Broker::default() });
         self.values.keep_all(&self.config);
         self.config.filters += 1;
         let filter = Filter::new(&format!("{RECORDS}#")).expect("it is a filter");
@@ -73,11 +73,11 @@ impl Topics {
         // The values of other writers are served only as orphans, so they are no reason to ask this node, or to miss it.
         let own = self.values.below("", None).filter(|entry| entry.message.id.writer == self.me.writer);
         let keeps = own.fold(self.damaged_levels(), |levels, entry| levels.with(Levels::of(entry.message.topic())));
-        self.advertise(Advert { keeps, is_keeper: true, ..self.advert });
-        self.mark_keeper(now);
-        self.review_absent_keepers(now);
+        self.advertise(Advert { keeps, is_broker: true, ..self.advert });
+        self.mark_broker(now);
+        self.review_absent_brokers(now);
         self.settle();
-        self.review_keeper();
+        self.review_broker();
         Some(listener)
     }
 
@@ -87,33 +87,33 @@ impl Topics {
         Frame::Want { id: END_MARK, filters, values: false, absences: false }
     }
 
-    /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a keeper.
+    /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a broker.
     #[must_use]
-    pub fn is_informed(&self) -> bool {
-        self.mqtt.keeper.as_ref().is_none_or(|keeper| keeper.is_informed)
+    pub fn is_caught_up(&self) -> bool {
+        self.mqtt.broker.as_ref().is_none_or(|broker| broker.is_caught_up)
     }
 
-    pub(crate) fn review_keeper(&mut self) {
-        let Some(keeper) = &self.mqtt.keeper else { return };
-        let awaits_rows = self.now < self.rows_due(keeper.since);
+    pub(crate) fn review_broker(&mut self) {
+        let Some(broker) = &self.mqtt.broker else { return };
+        let awaits_rows = self.now < self.rows_due(broker.since);
         let is_listing = |(id, peer): (&PeerId, &Peer)| {
             let client = self.clients.get(id);
-            let since = if keeper.is_starting {
-                Some(keeper.since.max(self.first_met.unwrap_or(0)))
+            let since = if broker.is_starting {
+                Some(broker.since.max(self.first_met.unwrap_or(0)))
             } else {
                 // A peer that does not answer at all may be dead, and its clients are about to come here.
                 client.filter(|client| client.epoch.is_some()).map(|client| client.opened)
             };
-            let limit = LISTING_WAIT_MAX[usize::from(!keeper.is_starting)];
+            let limit = LISTING_WAIT_MAX[usize::from(!broker.is_starting)];
             (*id != self.me.writer && peer.selected && peer.advert.keeps.with(peer.advert.holds) != Levels::NONE)
                 && !client.is_some_and(|client| client.listing.has_listed)
                 && since.is_some_and(|since| self.now - since < limit && !self.is_silent(id, since))
         };
-        let waits = (keeper.is_starting && keeper.expects_peers && awaits_rows) || self.peers.iter().any(is_listing);
-        let Some(keeper) = &mut self.mqtt.keeper else { return };
-        keeper.is_starting &= waits;
-        if std::mem::replace(&mut keeper.is_informed, !waits) == waits {
-            self.woken.insert(keeper.listener);
+        let waits = (broker.is_starting && broker.expects_peers && awaits_rows) || self.peers.iter().any(is_listing);
+        let Some(broker) = &mut self.mqtt.broker else { return };
+        broker.is_starting &= waits;
+        if std::mem::replace(&mut broker.is_caught_up, !waits) == waits {
+            self.woken.insert(broker.listener);
         }
         if waits {
             self.schedule_tick();
@@ -121,7 +121,7 @@ impl Topics {
     }
 
     /// Does what has waited for the tick: the comparison with the unread notes.
-    pub(crate) fn tick_keeper(&mut self) {
+    pub(crate) fn tick_broker(&mut self) {
         if self.mqtt.are_notes_due && self.awaits_session_replicas() {
             self.schedule_tick();
         } else if std::mem::take(&mut self.mqtt.are_notes_due) {
@@ -129,9 +129,9 @@ impl Topics {
         }
     }
 
-    /// Whether a keeper is back whose replicas of sessions have yet to come. They may have what no log has any more.
+    /// Whether a broker is back whose replicas of sessions have yet to come. They may have what no log has any more.
     pub(crate) fn awaits_session_replicas(&self) -> bool {
-        self.mqtt.keeper.is_some() && self.is_reopening()
+        self.mqtt.broker.is_some() && self.is_reopening()
     }
 
     /// A number that changes whenever a peer appears, disappears or restarts.
@@ -143,11 +143,11 @@ impl Topics {
     pub(crate) fn on_membership_changed(&mut self) {
         self.mqtt.membership += 1;
         self.schedule_notes();
-        self.wake_keeper();
+        self.wake_broker();
     }
 
-    pub(super) fn wake_keeper(&mut self) {
-        self.woken.extend(self.mqtt.keeper.as_ref().map(|keeper| keeper.listener));
+    pub(super) fn wake_broker(&mut self) {
+        self.woken.extend(self.mqtt.broker.as_ref().map(|broker| broker.listener));
     }
 
     /// Whether `node` has sent all its last values on the present stream.
@@ -156,25 +156,25 @@ impl Topics {
         self.clients.get(&node).is_some_and(|client| client.listing.has_listed)
     }
 
-    /// Whether the stream to a keeper in reach is being opened, so that its latest records are unknown.
+    /// Whether the stream to a broker in reach is being opened, so that its latest records are unknown.
     #[must_use]
     pub fn is_reopening(&self) -> bool {
-        self.keepers().any(|id| {
+        self.brokers().any(|id| {
             let peer = &self.peers[&id];
             let is_awaited = peer.selected && self.now - peer.contact.unlisted_since < LISTING_WAIT_MAX[1];
             id != self.me.writer && is_awaited && !self.has_values_of(id)
         })
     }
 
-    /// The keepers that can be reached, in the order of their ids. This node is among them if it is one.
-    pub fn keepers(&self) -> impl Iterator<Item = PeerId> {
-        self.peers.iter().filter(|(_, peer)| peer.is_keeper()).map(|(id, _)| *id)
+    /// The brokers that can be reached, in the order of their ids. This node is among them if it is one.
+    pub fn brokers(&self) -> impl Iterator<Item = PeerId> {
+        self.peers.iter().filter(|(_, peer)| peer.is_broker()).map(|(id, _)| *id)
     }
 
-    /// Whether `node` is among the [`Topics::keepers`].
+    /// Whether `node` is among the [`Topics::brokers`].
     #[must_use]
-    pub fn has_keeper(&self, node: PeerId) -> bool {
-        self.peers.get(&node).is_some_and(Peer::is_keeper)
+    pub fn has_broker(&self, node: PeerId) -> bool {
+        self.peers.get(&node).is_some_and(Peer::is_broker)
     }
 
     /// Whether the rules allow `node` to write `topic`.
@@ -217,26 +217,26 @@ impl Topics {
 
     /// The next record that another node has changed.
     pub fn poll_changed(&mut self) -> Option<Topic> {
-        self.mqtt.keeper.as_mut()?.changed.pop_first()
+        self.mqtt.broker.as_mut()?.changed.pop_first()
     }
 
     /// Sets whether the client of `record` is connected to this node. If so, wills from other nodes are not delivered for it.
     pub fn set_present(&mut self, record: &Topic, is_present: bool) {
-        match &mut self.mqtt.keeper {
-            Some(keeper) if is_present => drop(keeper.present.insert(record.clone())),
-            Some(keeper) => drop(keeper.present.remove(record)),
+        match &mut self.mqtt.broker {
+            Some(broker) if is_present => drop(broker.present.insert(record.clone())),
+            Some(broker) => drop(broker.present.remove(record)),
             None => {}
         }
     }
 
     /// Handles a message that has become the last value of its topic, in place of `old`.
     pub(crate) fn on_value_kept(&mut self, message: &Message, old: Option<&Arc<Message>>) {
-        if let Some(keeper) = &mut self.mqtt.keeper
+        if let Some(broker) = &mut self.mqtt.broker
             && message.id.source() != self.me
             && message.topic().is_record()
         {
-            keeper.changed.insert(message.topic().clone());
-            self.woken.insert(keeper.listener);
+            broker.changed.insert(message.topic().clone());
+            self.woken.insert(broker.listener);
             self.on_record_changed(message);
         }
         if let Some(old) = old {
