@@ -418,7 +418,7 @@ impl Topics {
         if changed {
             self.review_interests();
         }
-        self.send_roll();
+        self.send_barrier();
     }
 
     pub(super) fn open(&mut self, peer: PeerId) {

@@ -28,7 +28,7 @@ use crate::{
 /// Delay of the answer to a wrong password.
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for the other servers to confirm a session.
-const ROLL_WAIT: Duration = Duration::from_secs(2);
+const BARRIER_WAIT: Duration = Duration::from_secs(2);
 /// Longest wait for the record of a session that has just been given to another node.
 const RECORD_WAIT: Duration = Duration::from_secs(1);
 
@@ -43,7 +43,7 @@ pub(crate) struct Waiting {
     /// When the first node has failed to give it.
     missed: Option<Instant>,
     /// When the other servers were asked to confirm the session.
-    roll: Option<Instant>,
+    barrier: Option<Instant>,
 }
 
 impl Server {
@@ -68,7 +68,7 @@ impl Server {
         connection.deadline = None;
         self.strangers.remove(&id);
         let is_behind = self.waiting.values().any(|earlier| earlier.client == client);
-        self.waiting.insert(id, Waiting { client, connect, will, asked: None, missed: None, roll: None });
+        self.waiting.insert(id, Waiting { client, connect, will, asked: None, missed: None, barrier: None });
         if !is_behind {
             self.try_admit(topics, now, id);
         }
@@ -106,7 +106,7 @@ impl Server {
         if !topics.is_caught_up() || self.stall.is_some() {
             return false;
         }
-        if self.awaits_session(topics, now, id, &client) || self.awaits_roll(topics, now, id) {
+        if self.awaits_session(topics, now, id, &client) || self.awaits_barrier(topics, now, id) {
             return false;
         }
         let Some((waiting, connection)) = self.waiting.remove(&id).zip(self.connections.get(&id)) else { return false };
@@ -181,15 +181,15 @@ impl Server {
     }
 
     /// Whether a connection that would resume a session must wait for the other servers to confirm that it is the client's last.
-    fn awaits_roll(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
+    fn awaits_barrier(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
         let Some(waiting) = self.waiting.get_mut(&id) else { return false };
         if waiting.connect.clean_start || self.sessions.get(&waiting.client).is_none_or(|session| session.expiry_s == 0)
         {
             return false;
         }
-        let called = *waiting.roll.get_or_insert_with(|| topics.call_roll(now));
-        let until = called + ROLL_WAIT;
-        let waits = now.at < until && topics.is_roll_pending(called);
+        let called = *waiting.barrier.get_or_insert_with(|| topics.start_barrier(now));
+        let until = called + BARRIER_WAIT;
+        let waits = now.at < until && topics.is_barrier_pending(called);
         if waits {
             self.set_timeout(until);
         }
@@ -198,7 +198,7 @@ impl Server {
 
     /// Binds a connection to its session, and claims the client id.
     fn admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, waiting: Waiting, is_resumed: bool) {
-        let Waiting { client, connect, will, roll, .. } = waiting;
+        let Waiting { client, connect, will, barrier, .. } = waiting;
         let (Some(connection), Some(session)) = (self.connections.get_mut(&id), self.sessions.get_mut(&client)) else {
             return;
         };
@@ -226,7 +226,7 @@ impl Server {
         session.has_moved = false;
         session.expiry_s = expiry_s.min(self.limits.expiry_s);
         connection.is_unconfirmed =
-            session.is_outdated || roll.is_some_and(|called| !topics.have_all_confirmed(called));
+            session.is_outdated || barrier.is_some_and(|called| !topics.have_all_confirmed(called));
         if std::mem::take(&mut session.is_outdated) {
             session.spent = Some((now.at + TRANSIT, Duration::ZERO));
         }

@@ -21,7 +21,7 @@ const HOLD_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stall {
     began: Instant,
-    /// When the server went on, and made its roll call.
+    /// When the server went on, and made its barrier.
     ended: Instant,
     /// Whether the held input is being read.
     is_released: bool,
@@ -42,7 +42,7 @@ impl Server {
         if self.failover.is_none() || !topics.awaits_brokers(now.at, began) {
             return;
         }
-        self.stall = Some(Stall { began, ended: topics.call_roll(now), is_released: false });
+        self.stall = Some(Stall { began, ended: topics.start_barrier(now), is_released: false });
         self.set_timeout(now.at + HOLD_MIN);
         // The silence was this server's own.
         for connection in self.connections.values_mut() {

@@ -163,9 +163,9 @@ impl Server {
         }
         session.update_replica(topics, now, true);
         self.write_group_replicas_of(topics, now, &client);
-        // The writers must know the filters before the client counts on them. A roll call follows the replica.
+        // The writers must know the filters before the client counts on them. A barrier follows the replica.
         topics.push_values();
-        let subscribed = (topics.value_mark(), topics.call_roll(now));
+        let subscribed = (topics.value_mark(), topics.start_barrier(now));
         self.sessions.entry(Arc::clone(&client)).and_modify(|session| session.subscribed = Some(subscribed));
         self.awaited = self.awaited.max(subscribed.0);
         !self.awaits_replica(topics, now, id, &client)
@@ -183,7 +183,7 @@ impl Server {
             return true;
         }
         let until = called + CONFIRMATION_WAIT;
-        if now.at < until && topics.is_roll_pending(called) {
+        if now.at < until && topics.is_barrier_pending(called) {
             self.awaiting_peers.insert(id);
             self.set_timeout(until);
             return true;

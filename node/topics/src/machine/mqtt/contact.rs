@@ -9,9 +9,9 @@ pub(crate) struct Contact {
     pub(super) clock_agrees: bool,
     /// When the first of its stamps came that have not, up to the last.
     pub(super) disagrees_since: Option<Micros>,
-    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered a new stream or a roll call.
+    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered a new stream or a barrier.
     pub(super) was_absent: bool,
-    /// When the last roll call was sent that the peer has answered.
+    /// When the last barrier was sent that the peer has answered.
     pub(super) confirmed: Option<Micros>,
     /// When this node's stream to the peer last ended.
     pub(super) parted: Micros,
@@ -26,8 +26,8 @@ pub(crate) struct Contact {
 /// How far a peer has sent its last values on one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
-    /// An unanswered roll call: when it was sent, and whether the peer had been asked for all last values.
-    pub(super) roll: Option<(Micros, bool)>,
+    /// An unanswered barrier: when it was sent, and whether the peer had been asked for all last values.
+    pub(super) barrier: Option<(Micros, bool)>,
     /// Whether the peer has sent a broker all its last values.
     pub(super) has_listed: bool,
 }

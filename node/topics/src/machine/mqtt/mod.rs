@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`broker`] | all last values of the mesh, and the records of the other servers |
 //! | [`wills`], [`outranked`] | the wills that are to be believed, in their right rank |
-//! | [`roll`] | whether the other servers have sent all their records |
+//! | [`barrier`] | whether the other servers have sent all their records |
 //! | [`unread`] | whether a crashed writer had messages for a session |
 //! | [`wal`] | the messages that sessions need, across a crash of their writer |
 //! | [`reach`] | when a peer was last heard, and whether its clock agrees |
@@ -21,17 +21,17 @@
 //! | a last value arrives, is stored, or is owed to a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_readings` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
-//! | a stream to a peer is reviewed, answered or ended | `send_roll`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_parted` |
+//! | a stream to a peer is reviewed, answered or ended | `send_barrier`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_parted` |
 //! | a peer's stream ends | `on_peer_unserved` |
 //! | a timer expires | `sweep_wal`, `mark_broker`, `tick_broker`, `review_absent_brokers`, `review_broker` |
 
+mod barrier;
 mod broker;
 mod contact;
 mod outranked;
 mod positions;
 mod queues;
 mod reach;
-mod roll;
 mod snapshot;
 mod unread;
 mod wal;
@@ -59,8 +59,8 @@ pub(super) struct Mqtt {
     /// Set once this node is a broker.
     broker: Option<Broker>,
     unread: Unread,
-    /// When the last roll call was made.
-    roll_called: Option<Micros>,
+    /// When the last barrier was made.
+    barrier_started: Option<Micros>,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
     /// The brokers that were absent when a peer came back from the same partition, and when that was.

@@ -1,4 +1,4 @@
-//! A read barrier, the *roll call*, by which a broker makes sure that it has the records of all other brokers.
+//! A read barrier, the *barrier*, by which a broker makes sure that it has the records of all other brokers.
 //!
 //! A client that cannot reach its session resumes it at another broker, and nothing in its packets shows that when it returns.
 //! So before a session is resumed, each reachable broker *confirms* that it has sent all its records.
@@ -46,15 +46,15 @@ impl Topics {
     }
 
     /// Asks all peers that this node reads from to confirm, and returns the time of the call. The broker's listener is woken by each answer.
-    pub fn call_roll(&mut self, now: Now) -> Instant {
+    pub fn start_barrier(&mut self, now: Now) -> Instant {
         self.advance(now);
-        self.mqtt.roll_called = Some(self.now);
-        self.send_roll();
+        self.mqtt.barrier_started = Some(self.now);
+        self.send_barrier();
         now.at
     }
 
     /// Asks for the end mark, which follows all last values that a peer has at that time. Each stream has one request at most.
-    pub(crate) fn send_roll(&mut self) {
+    pub(crate) fn send_barrier(&mut self) {
         let mut due = Vec::new();
         for (id, client) in
             self.clients.iter_mut().filter(|(id, _)| **id != self.me.writer && self.mqtt.broker.is_some())
@@ -63,9 +63,9 @@ impl Topics {
             let keeps = client.keep == Levels::ALL;
             // A broker's answer counts only after it has been asked for its values.
             let is_due = (keeps && !client.listing.has_listed)
-                || ((keeps || !peer.advert.is_broker) && peer.contact.confirmed < self.mqtt.roll_called);
-            if is_due && client.listing.roll.is_none() {
-                client.listing.roll = Some((self.now, keeps));
+                || ((keeps || !peer.advert.is_broker) && peer.contact.confirmed < self.mqtt.barrier_started);
+            if is_due && client.listing.barrier.is_none() {
+                client.listing.barrier = Some((self.now, keeps));
                 due.push(*id);
             }
         }
@@ -74,11 +74,11 @@ impl Topics {
 
     pub(crate) fn on_end_mark(&mut self, peer: PeerId) {
         let (Some(client), Some(known)) = (self.clients.get_mut(&peer), self.peers.get_mut(&peer)) else { return };
-        let Some((asked, keeps)) = client.listing.roll.take() else { return };
+        let Some((asked, keeps)) = client.listing.barrier.take() else { return };
         (known.contact.confirmed, client.listing.has_listed) = (Some(asked), client.listing.has_listed || keeps);
         known.contact.was_absent = false;
         self.request(peer, Frame::Unwant { id: END_MARK });
-        self.send_roll();
+        self.send_barrier();
         self.wake_broker();
         self.review_broker();
     }
@@ -119,20 +119,20 @@ impl Topics {
         }
     }
 
-    /// Whether every broker that this node knows of has answered a roll call made `at` or later.
+    /// Whether every broker that this node knows of has answered a barrier made `at` or later.
     #[must_use]
     pub fn have_all_confirmed(&self, at: Instant) -> bool {
         let has_confirmed = |peer: &Peer| peer.contact.confirmed >= Some(self.time_of(at));
         self.marked_brokers().iter().all(|id| self.peers.get(id).is_some_and(has_confirmed))
     }
 
-    /// Whether a broker is unconfirmed, and a peer that seems to be in reach has yet to answer the roll call made `at`.
+    /// Whether a broker is unconfirmed, and a peer that seems to be in reach has yet to answer the barrier made `at`.
     #[must_use]
-    pub fn is_roll_pending(&self, at: Instant) -> bool {
+    pub fn is_barrier_pending(&self, at: Instant) -> bool {
         let time = self.time_of(at);
         let is_silent = |(id, client): (&PeerId, &Client)| {
             *id != self.me.writer
-                && client.listing.roll.is_some()
+                && client.listing.barrier.is_some()
                 && self.peers.get(id).is_some_and(|peer| peer.contact.confirmed < Some(time))
         };
         let mut unconfirmed = self.unconfirmed(time).peekable();
@@ -141,7 +141,7 @@ impl Topics {
                 || self.clients.iter().any(is_silent))
     }
 
-    /// Whether a broker that was in reach at the time `since` has yet to answer a roll call made `at` or later.
+    /// Whether a broker that was in reach at the time `since` has yet to answer a barrier made `at` or later.
     #[must_use]
     pub fn awaits_brokers(&self, at: Instant, since: Instant) -> bool {
         let mut peers = self.unconfirmed(self.time_of(at)).filter_map(|(_, peer)| peer);
