@@ -99,7 +99,7 @@ impl Topics {
         let client = self.clients.get(writer)?;
         let mut interests = Vec::new();
         for (id, awaited) in &client.wants {
-            if awaited.is_none() && self.interests.get(id).is_some_and(|interest| interest.asked.values) {
+            if awaited.is_none() && self.interests.get(id).is_some_and(|interest| interest.options.values) {
                 interests.push(*id);
             }
         }
@@ -143,17 +143,17 @@ impl Topics {
         if is_missed && interest.may_lack(&absence) {
             // The epoch ends like any other: with its saved log, with copies, or with a gap.
             let is_certain = is_own && absence.seen > interest.since;
-            self.place_ended(&mut interest, absence.source, is_certain);
+            self.add_ended_epoch(&mut interest, absence.source, is_certain);
             self.due.interests.insert(id);
         }
         if is_missed
             && is_own
-            && let Some(place) = interest.places.get_mut(&absence.source)
-            && !(place.is_short || place.has_copies)
-            && absence.seen > if place.span.is_some() { place.lost.unwrap_or(self.now) } else { interest.since }
+            && let Some(position) = interest.positions.get_mut(&absence.source)
+            && !(position.is_short || position.has_copies)
+            && absence.seen > if position.span.is_some() { position.lost.unwrap_or(self.now) } else { interest.since }
         {
             // A gap that was told as a doubt is told again.
-            (place.is_short, place.gap_reported) = (true, false);
+            (position.is_short, position.gap_reported) = (true, false);
             self.due.interests.insert(id);
         }
         self.interests.insert(id, interest);
@@ -168,7 +168,7 @@ impl Topics {
         for (id, interest) in &mut self.interests {
             if interest.is_told_of_absences() && advert.writes.overlaps(interest.levels) && !interest.has_passed(source)
             {
-                interest.places.entry(source).or_default();
+                interest.positions.entry(source).or_default();
                 self.due.interests.insert(*id);
             }
         }
@@ -181,11 +181,11 @@ impl Topics {
         for writer in silent {
             let is_followed = self.peers.get(&writer).is_some_and(|peer| {
                 let source = Source { writer, epoch: peer.advert.epoch };
-                self.has_followed(source, peer.advert.keeps, &interest.asked.filters)
+                self.has_followed(source, peer.advert.keeps, &interest.options.filters)
             });
             missed.add(writer, interest.has_history() || !is_followed);
         }
-        for absence in self.absences(&interest.asked.filters) {
+        for absence in self.absences(&interest.options.filters) {
             interest.add_absence(absence);
         }
         let absences = std::mem::take(&mut interest.absences);
@@ -193,7 +193,7 @@ impl Topics {
             // Only the last epoch has the writer's present values.
             let is_last = absences.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| last == source);
             let lacks_values = is_last && !absence.has_stand_in;
-            if is_last && absence.has_stand_in && interest.asked.values {
+            if is_last && absence.has_stand_in && interest.options.values {
                 interest.stands_in.insert(source.writer, source.epoch);
             }
             if self.is_asked(*source, interest.levels) {
@@ -240,14 +240,18 @@ impl Topics {
                 lost.push(source.writer);
             }
         }
-        let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.asked.filters == filters;
+        let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.options.filters == filters;
         if let Some(interest) =
             self.interests.values().filter(is_meant).min_by_key(|interest| interest.since.abs_diff(start))
         {
             // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
-            for (source, place) in &interest.places {
-                let is_cut_off = place.span.is_some() || !self.is_current(*source);
-                if place.state == State::Idle && !place.gap_reported && is_cut_off && !self.is_written_off(*source) {
+            for (source, position) in &interest.positions {
+                let is_cut_off = position.span.is_some() || !self.is_current(*source);
+                if position.state == State::Idle
+                    && !position.gap_reported
+                    && is_cut_off
+                    && !self.is_written_off(*source)
+                {
                     lost.push(source.writer);
                 }
             }
@@ -310,17 +314,17 @@ impl Topics {
             let value = Topic::new(filter.as_str()).ok().and_then(|topic| self.value(&topic));
             value.is_some_and(|value| value.born > absence.gone.min(absence.quiet))
         };
-        interest.asked.filters.iter().filter(is_concerned).all(is_replaced)
+        interest.options.filters.iter().filter(is_concerned).all(is_replaced)
     }
 
     fn has_value_for_each_filter(&self, interest: &Interest) -> bool {
         let has_value = |filter: &Filter| self.values_below(filter.prefix()).any(|value| filter.matches(value.topic()));
-        interest.asked.filters.iter().all(has_value)
+        interest.options.filters.iter().all(has_value)
     }
 
     /// Whether each filter of `interest` has a value, and all of them were written since this node's start.
     fn has_only_new_values(&self, interest: &Interest) -> bool {
-        interest.asked.filters.iter().all(|filter| {
+        interest.options.filters.iter().all(|filter| {
             let values = self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic()));
             values.map(|value| value.born).min() >= Some(0)
         })
@@ -330,12 +334,12 @@ impl Topics {
 impl Interest {
     /// Whether the subscription runs, and has asked for reports on absent writers. Those of MQTT sessions have not.
     pub(super) fn is_told_of_absences(&self) -> bool {
-        self.asked.synced && self.phase != Phase::Retired
+        self.options.synced && self.phase != Phase::Retired
     }
 
     /// Whether the listener waits for this subscription's [`Item::Synced`](crate::Item::Synced).
     pub(super) fn is_syncing(&self) -> bool {
-        self.asked.synced && self.phase < Phase::Synced
+        self.options.synced && self.phase < Phase::Synced
     }
 
     /// Whether the subscription has asked for past messages.
@@ -367,9 +371,9 @@ impl Interest {
 
     /// Whether the subscription asks for messages that the absent epoch may have, and has neither got them nor a gap.
     fn may_lack(&self, absence: &Absence) -> bool {
-        let place = self.places.get(&absence.source);
+        let position = self.positions.get(&absence.source);
         self.since < absence.gone.min(absence.quiet)
             && absence.writes.overlaps(self.levels)
-            && !place.is_some_and(|place| place.state == State::Closed || place.gap_reported)
+            && !position.is_some_and(|position| position.state == State::Closed || position.gap_reported)
     }
 }

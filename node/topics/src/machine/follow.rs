@@ -1,6 +1,6 @@
 //! Decides where a subscription gets the messages of each writer: from the writer, from a node with copies, or not at all.
 //!
-//! A subscription has a position, a [`Place`], in each epoch of each writer. The epochs of a writer are read one after
+//! A subscription has a position, a [`LogPosition`], in each epoch of each writer. The epochs of a writer are read one after
 //! the other. Each position has one *provider* at a time: the writer, or a node with copies. So each message is delivered
 //! once and in order.
 
@@ -34,7 +34,7 @@ pub(super) const EPOCHS_MAX: usize = 16;
 
 /// The position of one subscription in one epoch of one writer.
 #[derive(Debug, Default)]
-pub(super) struct Place {
+pub(super) struct LogPosition {
     pub(super) state: State,
     /// The range of messages received so far. `None` until the sending node has converted the start time to a message number.
     pub(super) span: Option<Span>,
@@ -95,7 +95,7 @@ pub(super) struct Offer {
     pub(super) is_log: bool,
 }
 
-impl Place {
+impl LogPosition {
     pub(super) fn in_state(state: State) -> Self {
         Self { state, ..Self::default() }
     }
@@ -115,14 +115,14 @@ impl Place {
     }
 
     /// The number of the next message to deliver, if known. `cursor` is the log cursor of the stream to the writer.
-    pub(super) fn position(&self, cursor: u64) -> Option<u64> {
+    pub(super) fn next_number(&self, cursor: u64) -> Option<u64> {
         let is_attached = matches!(self.state, State::Attached { .. });
         self.span.map(|span| if is_attached { span.next.max(cursor) } else { span.next })
     }
 
-    /// The span, extended to [`Place::position`].
+    /// The span, extended to [`LogPosition::next_number`].
     pub(super) fn span_at(&self, cursor: u64) -> Option<Span> {
-        Some(Span { next: self.position(cursor)?, ..self.span? })
+        Some(Span { next: self.next_number(cursor)?, ..self.span? })
     }
 }
 
@@ -136,15 +136,15 @@ impl Interest {
     /// `cursor` is that of the peer's stream.
     pub(super) fn detach(&mut self, peer: PeerId, cursor: u64) {
         self.offers.retain(|(_, holder), _| *holder != peer);
-        for (source, place) in &mut self.places {
-            let provider = match place.state {
+        for (source, position) in &mut self.positions {
+            let provider = match position.state {
                 State::Asked | State::Attached { .. } => source.writer,
                 State::Recalling { holder, .. } => holder,
                 State::Idle | State::Closed => continue,
             };
             if provider == peer {
-                place.span = place.span_at(cursor);
-                place.state = State::Idle;
+                position.span = position.span_at(cursor);
+                position.state = State::Idle;
             }
         }
     }
@@ -153,19 +153,19 @@ impl Interest {
         self.offers.get(&(source, source.writer)).filter(|offer| offer.is_log)
     }
 
-    fn has_later_place(&self, source: Source) -> bool {
-        self.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source)
+    fn has_later_position(&self, source: Source) -> bool {
+        self.positions.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source)
     }
 
     /// Whether the position in `source`, which the subscription lacks, may have been closed and forgotten.
     pub(super) fn may_have_forgotten(&self, source: Source) -> bool {
-        self.has_passed(source) && self.places.range(source..=*epochs(source.writer).end()).count() >= EPOCHS_MAX
+        self.has_passed(source) && self.positions.range(source..=*epochs(source.writer).end()).count() >= EPOCHS_MAX
     }
 
     /// Whether the subscription has begun a later epoch of the same writer. Messages of `source` would then be out of order.
     pub(super) fn has_passed(&self, source: Source) -> bool {
-        let mut later = self.places.range(epochs(source.writer)).filter(|(other, _)| **other > source);
-        later.any(|(_, place)| place.span.is_some() || place.state != State::Idle)
+        let mut later = self.positions.range(epochs(source.writer)).filter(|(other, _)| **other > source);
+        later.any(|(_, position)| position.span.is_some() || position.state != State::Idle)
     }
 }
 
@@ -193,18 +193,18 @@ impl Topics {
         let mut interest = self.interests.remove(&id).expect("it was just found");
         // A node that has just started or woken does not know all writers yet, and may have stale values.
         let waits_from =
-            if interest.asked.synced { interest.created.max(self.fresh_rows_due()) } else { interest.created };
+            if interest.options.synced { interest.created.max(self.fresh_rows_due()) } else { interest.created };
         let is_early = self.now < waits_from;
         let mut review = Review { listing: is_early, offering: is_early, ..Review::default() };
         self.register(id, &mut interest, &mut review);
-        self.place_farewells(&mut interest);
-        self.place_offers(&mut interest);
+        self.add_departed_epochs(&mut interest);
+        self.add_offered_epochs(&mut interest);
         let mut busy = None;
-        for source in interest.places.keys().copied().collect::<Vec<_>>() {
+        for source in interest.positions.keys().copied().collect::<Vec<_>>() {
             self.note_if_over(&mut interest, source);
             if busy == Some(source.writer) {
-                interest.places.entry(source).and_modify(|place| place.asked = None);
-            } else if !self.advance_place(id, &mut interest, source, &mut review) {
+                interest.positions.entry(source).and_modify(|position| position.asked = None);
+            } else if !self.advance_position(id, &mut interest, source, &mut review) {
                 busy = Some(source.writer);
             }
         }
@@ -219,7 +219,7 @@ impl Topics {
             (true, false) => Phase::Synced,
         };
         let reported = std::mem::replace(&mut interest.refused, review.refused.clone());
-        let (reached, tells_synced) = (interest.phase, interest.asked.synced);
+        let (reached, tells_synced) = (interest.phase, interest.options.synced);
         let is_synced_now = reached == Phase::Synced && phase != reached && tells_synced;
         let missed = if is_synced_now { Some(self.missed_writers(&mut interest, review.unreached)) } else { None };
         self.interests.insert(id, interest);
@@ -240,14 +240,14 @@ impl Topics {
             self.due.timed.insert(id);
             self.schedule_tick();
         }
-        self.merge_readings(listener);
+        self.merge_subscriptions(listener);
     }
 
     /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.
     fn register(&mut self, id: u64, interest: &mut Interest, review: &mut Review) {
         let mut fresh = Vec::new();
         for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_live()) {
-            let names_absent = interest.asked.synced && peer.advert.misses.overlaps(interest.levels);
+            let names_absent = interest.options.synced && peer.advert.misses.overlaps(interest.levels);
             if !names_absent && !peer.advert.offers().overlaps(interest.levels) {
                 continue;
             }
@@ -256,7 +256,7 @@ impl Topics {
             // The news that an epoch has ended may overtake its advert.
             let has_ended_since = source.epoch <= peer.over && peer.over_at > interest.since;
             if peer.advert.writes.overlaps(interest.levels) && (self.is_current(source) || has_ended_since) {
-                interest.places.entry(source).or_default();
+                interest.positions.entry(source).or_default();
             }
             if is_writer && (peer.refused || !peer.selected) {
                 review.refused.push(*peer_id);
@@ -287,24 +287,24 @@ impl Topics {
         }
         for peer in fresh {
             self.clients.entry(peer).and_modify(|client| _ = client.wants.insert(id, Some(self.now)));
-            let (filters, values) = (interest.asked.filters.clone(), interest.asked.values);
-            self.request(peer, Frame::Want { id, filters, values, absences: interest.asked.synced });
+            let (filters, values) = (interest.options.filters.clone(), interest.options.values);
+            self.request(peer, Frame::Want { id, filters, values, absences: interest.options.synced });
         }
     }
 
     /// Creates a position in the last epoch of each writer that has left since the subscription was made.
-    fn place_farewells(&self, interest: &mut Interest) {
+    fn add_departed_epochs(&self, interest: &mut Interest) {
         for (writer, peer) in &self.peers {
             let Some((advert, at)) = peer.drain_subscribers else { continue };
             let source = Source { writer: *writer, epoch: advert.epoch };
             if at > interest.created && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
-                interest.places.entry(source).or_default();
+                interest.positions.entry(source).or_default();
             }
         }
     }
 
     /// Creates a position for each epoch that holders offer copies of, if the subscription has missed messages of that epoch.
-    fn place_offers(&mut self, interest: &mut Interest) {
+    fn add_offered_epochs(&mut self, interest: &mut Interest) {
         let is_news = |source: &Source, offer: &Offer| {
             // While a writer is live, do not believe other nodes that claim a later epoch for it.
             let is_doubtful = self.peers.get(&source.writer).is_some_and(|peer| {
@@ -312,25 +312,25 @@ impl Topics {
             });
             // A copy seems younger than it is, by its time in transit.
             let newest = interest.offered_log(*source).unwrap_or(offer).newest;
-            newest >= interest.since && !interest.places.contains_key(source) && !is_doubtful
+            newest >= interest.since && !interest.positions.contains_key(source) && !is_doubtful
         };
         let news = interest.offers.iter().filter(|((source, _), offer)| is_news(source, offer));
         for source in news.map(|((source, _), _)| *source).collect::<Vec<_>>() {
-            self.place_ended(interest, source, true);
+            self.add_ended_epoch(interest, source, true);
         }
     }
 
     /// Creates a position in an epoch that has ended. If it is too late for the epoch's messages, they are a gap, which
     /// `is_certain` if the epoch is known to have messages of the subscription's time.
-    pub(super) fn place_ended(&mut self, interest: &mut Interest, source: Source, is_certain: bool) {
-        if interest.places.contains_key(&source) || interest.may_have_forgotten(source) {
+    pub(super) fn add_ended_epoch(&mut self, interest: &mut Interest, source: Source, is_certain: bool) {
+        if interest.positions.contains_key(&source) || interest.may_have_forgotten(source) {
             return;
         }
         let has_passed = interest.has_passed(source);
         let state = if has_passed { State::Closed } else { State::Idle };
-        interest.places.insert(source, Place::in_state(state));
+        interest.positions.insert(source, LogPosition::in_state(state));
         if has_passed {
-            if interest.asked.reliable && interest.offered_log(source).is_some() {
+            if interest.options.reliable && interest.offered_log(source).is_some() {
                 self.set_broken(interest.listener);
             }
             self.report_gap(interest, Gap::of_lost_writer(source, true, interest.has_history(), is_certain));
@@ -340,19 +340,19 @@ impl Topics {
     /// Notes when the epoch `source` was known to have ended. The waits for copies of several epochs thus run at the same time.
     fn note_if_over(&self, interest: &mut Interest, source: Source) {
         let is_over = self.peers.get(&source.writer).is_some_and(|peer| source.epoch <= peer.over)
-            || interest.has_later_place(source);
-        if let Some(place) = interest.places.get_mut(&source) {
-            place.over = is_over.then(|| place.over.unwrap_or(self.now));
+            || interest.has_later_position(source);
+        if let Some(position) = interest.positions.get_mut(&source) {
+            position.over = is_over.then(|| position.over.unwrap_or(self.now));
         }
     }
 
     /// Advances the subscription in the epoch `source`. Returns whether that epoch is closed, so that the next may begin.
-    fn advance_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
+    fn advance_position(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
         let now = self.now;
-        let Some(place) = interest.places.get_mut(&source) else { return true };
-        place.lost = (!self.is_current(source)).then(|| place.lost.unwrap_or(now));
-        let asked = *place.asked.get_or_insert(now);
-        let provider = match place.state {
+        let Some(position) = interest.positions.get_mut(&source) else { return true };
+        position.lost = (!self.is_current(source)).then(|| position.lost.unwrap_or(now));
+        let asked = *position.asked.get_or_insert(now);
+        let provider = match position.state {
             State::Closed => return true,
             State::Attached { caught_up: true } => return false,
             State::Asked | State::Attached { .. } => source.writer,
@@ -369,7 +369,7 @@ impl Topics {
 
     /// Requests the epoch `source` from its writer or a holder, or gives up on it. Returns whether the epoch was closed.
     fn find_provider(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
-        let Place { span, lost, over, gap_reported, is_short, has_copies, .. } = interest.places[&source];
+        let LogPosition { span, lost, over, gap_reported, is_short, has_copies, .. } = interest.positions[&source];
         let direct = self.clients.get(&source.writer);
         if direct.is_some_and(|client| client.epoch == Some(source.epoch) && client.wants.contains_key(&id)) {
             self.follow(id, interest, source, review);
@@ -383,7 +383,7 @@ impl Topics {
             interest.close(source, self.wal.epochs_to_remember());
             return true;
         }
-        if over.is_some() && interest.asked.reliable && self.awaits_session_replicas() {
+        if over.is_some() && interest.options.reliable && self.awaits_session_replicas() {
             (review.timed, review.syncing) = (true, true);
             return false;
         }
@@ -392,7 +392,7 @@ impl Topics {
         let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };
         let is_settled = over.is_some_and(|since| self.now - since >= grace) && !review.offering;
         // A listener that asks for the past takes what there is. A resumed session is owed all of it, and waits as at a position.
-        let takes_any = span.is_none() && interest.has_history() && !interest.asked.reliable && !review.offering;
+        let takes_any = span.is_none() && interest.has_history() && !interest.options.reliable && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)
         });
@@ -404,10 +404,10 @@ impl Topics {
             let is_next = span.is_some() || !review.offering;
             if (is_whole(&offer) && is_next) || is_settled || takes_any || self.now - offer.received >= GAP_WAIT_MAX {
                 interest.offers.remove(&(source, holder));
-                let place = interest.places.entry(source).or_default();
-                place.state = State::Recalling { holder, untrusted: false };
-                place.recalls_log = offer.is_log;
-                place.asked = Some(self.now);
+                let position = interest.positions.entry(source).or_default();
+                position.state = State::Recalling { holder, untrusted: false };
+                position.recalls_log = offer.is_log;
+                position.asked = Some(self.now);
                 let start = span.map_or(Start::Time(interest.since + offer.offset), |span| Start::Number(span.next));
                 self.request(holder, Frame::Recall { id, source, start });
                 review.syncing = true;
@@ -415,15 +415,15 @@ impl Topics {
             }
             review.timed = true;
         }
-        let is_followed = interest.has_later_place(source);
+        let is_followed = interest.has_later_position(source);
         let is_late = lost.is_some_and(|since| self.now - since >= micros(self.config.log_age));
         if (is_settled || is_late) && !gap_reported {
-            interest.places.entry(source).or_default().gap_reported = true;
+            interest.positions.entry(source).or_default().gap_reported = true;
             let is_of_past = span.is_none() && interest.has_history();
             self.report_gap(interest, Gap::of_lost_writer(source, over.is_some(), is_of_past, is_short && !has_copies));
         }
         // The writer may return with its saved log, until a later epoch begins. An MQTT session does not wait for that.
-        let is_closed = is_settled && (is_followed || !interest.asked.synced);
+        let is_closed = is_settled && (is_followed || !interest.options.synced);
         if is_closed {
             interest.close(source, self.wal.epochs_to_remember());
         }
@@ -434,18 +434,19 @@ impl Topics {
 
     /// Asks the writer for its log.
     fn follow(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) {
-        let asked = interest.places[&source].asked.unwrap_or(interest.created);
+        let asked = interest.positions[&source].asked.unwrap_or(interest.created);
         if self.is_silent(&source.writer, asked) && interest.phase != Phase::Synced {
             review.unreached.push(source.writer);
         } else {
             review.syncing = true;
         }
-        let (Some(client), Some(place)) = (self.clients.get_mut(&source.writer), interest.places.get_mut(&source))
+        let (Some(client), Some(position)) =
+            (self.clients.get_mut(&source.writer), interest.positions.get_mut(&source))
         else {
             return;
         };
         let (offset, measured) = client.offset;
-        let start = match place.span {
+        let start = match position.span {
             Some(span) => Start::Number(span.next),
             // The subscription is older than this epoch. Wait, because copies of the previous epoch may still be offered.
             None if interest.since + offset < 0 && review.offering => {
@@ -461,12 +462,12 @@ impl Topics {
             }
             None => Start::Time(interest.since + offset),
         };
-        (place.state, client.needs_go) = (State::Asked, true);
+        (position.state, client.needs_go) = (State::Asked, true);
         self.request(source.writer, Frame::Follow { id, start });
     }
 
     pub(super) fn report_gap(&mut self, interest: &Interest, gap: Gap) {
-        self.queue_gap(interest.listener, interest.asked.reliable, gap);
+        self.queue_gap(interest.listener, interest.options.reliable, gap);
     }
 
     pub(super) fn queue_gap(&mut self, listener: super::Handle, reliable: bool, gap: Gap) {
@@ -481,13 +482,13 @@ impl Topics {
 impl Interest {
     /// Closes `source`, and forgets all but the last `remembered` closed epochs of its writer.
     fn close(&mut self, source: Source, remembered: usize) {
-        self.places.entry(source).or_default().state = State::Closed;
+        self.positions.entry(source).or_default().state = State::Closed;
         self.offers.retain(|(of, _), _| *of != source);
         // All epochs before a closed one are closed too.
         let closed: Vec<Source> =
-            self.places.range(*epochs(source.writer).start()..=source).map(|(of, _)| *of).collect();
+            self.positions.range(*epochs(source.writer).start()..=source).map(|(of, _)| *of).collect();
         for old in &closed[..closed.len().saturating_sub(remembered)] {
-            self.places.remove(old);
+            self.positions.remove(old);
         }
     }
 }

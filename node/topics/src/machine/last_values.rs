@@ -216,7 +216,7 @@ impl Topics {
     fn value_listeners(&self, value: &Message, old: Option<&Message>, phase: Phase) -> Vec<Handle> {
         let interests = self.trie.covering(value.topic().as_str()).into_iter().filter_map(|id| self.interests.get(&id));
         let is_new = |interest: &Interest, value: &Message| {
-            interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
+            interest.positions.get(&value.id.source()).is_none_or(|position| value.id.number >= position.inherited)
         };
         // A node delivers a retraction only if it has delivered the will. So a listener may be past one that it has never got.
         let is_retraction = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
@@ -232,7 +232,7 @@ impl Topics {
                 .is_some_and(|it| it.ahead.get(value.topic()) == Some(&FALLEN_BACK) || (it.is_replica && old.is_some()))
         };
         interests
-            .filter(|interest| interest.asked.values && interest.phase >= phase)
+            .filter(|interest| interest.options.values && interest.phase >= phase)
             .filter(|interest| {
                 let is_news = is_new(interest, value) || old.is_some_and(|old| is_new(interest, old));
                 is_news || is_retraction || was_doubted(interest) || may_be_behind(interest)
@@ -271,18 +271,20 @@ impl Topics {
     /// Whether a subscription will still get this message from a log.
     fn expects(&self, interest: &Interest, message: &Message) -> bool {
         let source = message.id.source();
-        let Some(place) = interest.places.get(&source) else {
+        let Some(position) = interest.positions.get(&source) else {
             // A broker gets the first value below a first level before the row that makes it follow the writer's log.
             let is_fresh = message.born >= interest.since && self.now - message.born < ADVERT_PROPAGATION;
             return is_fresh && self.is_current(source);
         };
-        let is_served = match place.state {
+        let is_served = match position.state {
             State::Idle => self.is_current(source) && !self.is_silent(&source.writer, interest.created),
             State::Asked | State::Attached { .. } | State::Recalling { .. } => true,
             State::Closed => false,
         };
         is_served
-            && place.position(self.cursor(source)).map_or(message.born >= interest.since, |at| message.id.number >= at)
+            && position
+                .next_number(self.cursor(source))
+                .map_or(message.born >= interest.since, |at| message.id.number >= at)
     }
 
     /// Queues the pending last values of `listener` that are due by `due` and that no log will deliver.
@@ -302,7 +304,7 @@ impl Topics {
             // A node that has just started may learn of a value only after the subscription that it precedes.
             let is_first = !value.is_will()
                 && !value.is_void(self.now)
-                && own.all(|interest| value.born < interest.since && interest.asked.values);
+                && own.all(|interest| value.born < interest.since && interest.options.values);
             self.inbox.push(listener, Entry::value(value, is_first), false);
             self.woken.insert(listener);
             false
@@ -317,8 +319,8 @@ impl Topics {
     /// Queues the last values for subscription `id`. If no [`Item::Synced`](crate::Item) must follow, the scan for the
     /// values waits until the listener reads. So a client cannot trigger more scans than it consumes.
     pub(super) fn list_values(&mut self, id: u64) {
-        let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
-        if interest.asked.synced {
+        let Some(interest) = self.interests.get(&id).filter(|interest| interest.options.values) else { return };
+        if interest.options.synced {
             self.queue_values(id, false);
         } else if let Some(queue) = self.inbox.queues.get_mut(&interest.listener) {
             queue.unlisted.entry(id).or_default();
@@ -328,7 +330,7 @@ impl Topics {
 
     /// Inserts the last values that match subscription `id` at the front of its listener's queue.
     pub(super) fn queue_values(&mut self, id: u64, with_removals: bool) {
-        let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
+        let Some(interest) = self.interests.get(&id).filter(|interest| interest.options.values) else { return };
         let Some(queue) = self.inbox.queues.get(&interest.listener) else { return };
         let queued = queue.entries.iter().filter_map(|entry| match entry {
             Entry::Message(message, ..) if message.is_retained() => Some((message.topic(), message.id)),
@@ -336,7 +338,7 @@ impl Topics {
         });
         let queued: BTreeMap<&Topic, MessageId> = queued.collect();
         let (mut now, mut later) = (BTreeMap::new(), Vec::new());
-        for filter in &interest.asked.filters {
+        for filter in &interest.options.filters {
             let values = self.values.below(filter.prefix(), None).map(|entry| &entry.message);
             for value in values.filter(|value| filter.matches(value.topic())) {
                 match queued.get(value.topic()) {

@@ -7,7 +7,7 @@ use banyan_tree::Right;
 
 use super::{
     Handle, Now, Topics,
-    follow::{Offer, Place},
+    follow::{LogPosition, Offer},
 };
 use crate::{
     Filter, Item, Message, Micros, SUBSCRIPTION_FILTERS_MAX, Topic, TopicError,
@@ -49,13 +49,13 @@ impl Subscription {
 #[derive(Debug)]
 pub(super) struct Interest {
     pub(super) listener: Handle,
-    pub(super) asked: Subscription,
+    pub(super) options: Subscription,
     pub(super) levels: Levels,
     pub(super) created: Micros,
     /// The subscription gets the messages written from this time on.
     pub(super) since: Micros,
     pub(super) phase: Phase,
-    pub(super) places: BTreeMap<Source, Place>,
+    pub(super) positions: BTreeMap<Source, LogPosition>,
     /// Copies that other nodes offer, keyed by (writer and epoch, holder).
     pub(super) offers: BTreeMap<(Source, PeerId), Offer>,
     /// Writers that have been reported to the listener as refused.
@@ -140,9 +140,9 @@ impl Topics {
             levels,
             created: self.now,
             since: self.now - micros(asked.since),
-            asked,
+            options: asked,
             phase: Phase::Holding,
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
             offers: BTreeMap::new(),
             refused: Vec::new(),
             absences: BTreeMap::new(),
@@ -184,12 +184,12 @@ impl Topics {
                 self.woken.insert(client.stream.handle);
             }
         }
-        for filter in &interest.asked.filters {
+        for filter in &interest.options.filters {
             self.trie.remove(filter, id);
             self.retired_trie.insert(filter, id);
         }
-        self.filters -= interest.asked.filters.len();
-        self.retired_filters += interest.asked.filters.len();
+        self.filters -= interest.options.filters.len();
+        self.retired_filters += interest.options.filters.len();
         self.retired.push_back((self.now, id));
         while self.retired_filters > RETIRED_FILTERS_MAX {
             self.forget_retired();
@@ -206,8 +206,8 @@ impl Topics {
     pub(super) fn forget_retired(&mut self) {
         let Some((_, id)) = self.retired.pop_front() else { return };
         let Some(interest) = self.interests.remove(&id) else { return };
-        interest.asked.filters.iter().for_each(|filter| self.retired_trie.remove(filter, id));
-        self.retired_filters -= interest.asked.filters.len();
+        interest.options.filters.iter().for_each(|filter| self.retired_trie.remove(filter, id));
+        self.retired_filters -= interest.options.filters.len();
     }
 
     /// The next item for `listener`. The listener's handle is woken when there may be more items.

@@ -205,8 +205,8 @@ impl Topics {
         }
         let mut covered = Span { start, next: u64::MAX, since };
         for filter in filters {
-            let places = self.covering_interests(filter).filter_map(|interest| interest.places.get(&source));
-            let mut spans: Vec<Span> = places.filter_map(|place| place.span_at(self.cursor(source))).collect();
+            let positions = self.covering_interests(filter).filter_map(|interest| interest.positions.get(&source));
+            let mut spans: Vec<Span> = positions.filter_map(|position| position.span_at(self.cursor(source))).collect();
             sort::by_key(&mut spans, |span| (span.start, span.since));
             let join = |joined: Span, span: Span| {
                 if span.start <= joined.next { Span { next: joined.next.max(span.next), ..joined } } else { span }
@@ -332,8 +332,10 @@ impl Topics {
             self.copies.account(source, |log| *log = Log::default());
             self.copies.all.remove(&source);
             // The writer may still come back with this epoch.
-            let places = self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source));
-            places.filter_map(|place| place.span.as_mut()).for_each(|span| (span.start, span.since) = (span.next, now));
+            let positions = self.interests.values_mut().filter_map(|interest| interest.positions.get_mut(&source));
+            positions
+                .filter_map(|position| position.span.as_mut())
+                .for_each(|span| (span.start, span.since) = (span.next, now));
             self.served.values_mut().for_each(|served| served.lending.forget_offers(source));
             self.interests.values_mut().for_each(|interest| interest.offers.retain(|(of, _), _| *of != source));
             self.due.orphans = true;

@@ -378,7 +378,7 @@ impl Topics {
             client.wants.entry(id).and_modify(|asked| *asked = None);
         }
         if let (Some(interest), Some(peer)) = (self.interests.get_mut(&id), self.peers.get(&source.writer))
-            && interest.asked.synced
+            && interest.options.synced
         {
             interest.reported.insert(source.writer, (source.epoch, peer.arrived));
             self.due.streams |= peer.advert.misses != Levels::NONE;

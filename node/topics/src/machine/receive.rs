@@ -7,7 +7,7 @@ use banyan_tree::Right;
 
 use super::{
     Handle, Topics,
-    follow::{Offer, Place, Span, State},
+    follow::{LogPosition, Offer, Span, State},
     listeners::Phase,
     mqtt::END_MARK,
     peers::PEERS_MAX,
@@ -73,10 +73,10 @@ impl Topics {
             Frame::Lost { first, end, topic, is_lossy } => self.on_lost(source, first..end, &topic, is_lossy, Via::Log),
             Frame::Forgotten { end, lossy } => self.on_forgotten(source, cursor, end, lossy),
             Frame::CaughtUp { id } => {
-                if let Some(place) =
-                    self.place(id, source).filter(|place| matches!(place.state, State::Attached { .. }))
+                if let Some(position) =
+                    self.position_mut(id, source).filter(|position| matches!(position.state, State::Attached { .. }))
                 {
-                    place.state = State::Attached { caught_up: true };
+                    position.state = State::Attached { caught_up: true };
                     self.due.interests.insert(id);
                 }
             }
@@ -119,9 +119,9 @@ impl Topics {
                 else {
                     return;
                 };
-                let is_closed = interest.places.get(&source).is_some_and(|place| place.state == State::Closed);
+                let is_closed = interest.positions.get(&source).is_some_and(|position| position.state == State::Closed);
                 // Any other subscription would take a write-ahead log for all that was written, and report no gap.
-                let is_enough = !is_wal || (interest.asked.reliable && self.wal.covers(&interest.asked.filters));
+                let is_enough = !is_wal || (interest.options.reliable && self.wal.covers(&interest.options.filters));
                 if is_known && is_credible && is_enough && !is_closed && interest.offers.len() < OFFERS_MAX {
                     self.peers.entry(source.writer).or_default();
                     interest.offers.insert((source, holder), offer);
@@ -131,35 +131,37 @@ impl Topics {
             Frame::Resumed { id, source, from, unsure } => self.on_started(id, source, recalling, from, unsure),
             Frame::Copy { id, message } => {
                 let is_trusted = self.trusts(&holder, message.topic());
-                let Some(place) = self.place(id, message.id.source()).filter(|place| place.state == recalling) else {
+                let Some(position) =
+                    self.position_mut(id, message.id.source()).filter(|position| position.state == recalling)
+                else {
                     return;
                 };
                 if !is_trusted {
-                    place.state = State::Recalling { holder, untrusted: true };
-                } else if place.span.is_some_and(|span| span.next <= message.id.number) {
+                    position.state = State::Recalling { holder, untrusted: true };
+                } else if position.span.is_some_and(|span| span.next <= message.id.number) {
                     self.on_message(holder, &message, Via::Recall(id));
                     self.recalled_to(id, message.id.source(), message.id.number + 1);
                 }
             }
             Frame::CopyLost { id, source, first, end, topic, is_lossy }
-                if self.place(id, source).is_some_and(|place| place.state == recalling) =>
+                if self.position_mut(id, source).is_some_and(|position| position.state == recalling) =>
             {
                 if first < end && self.trusts(&holder, &topic) {
                     self.on_lost(source, first..end, &topic, is_lossy, Via::Recall(id));
                     self.recalled_to(id, source, end);
-                } else if let Some(place) = self.place(id, source) {
-                    place.state = State::Recalling { holder, untrusted: true };
+                } else if let Some(position) = self.position_mut(id, source) {
+                    position.state = State::Recalling { holder, untrusted: true };
                 }
             }
             Frame::Recalled { id, source, end, last } => {
                 let is_complete = last && !self.is_current(source);
-                let Some(place) = self.place(id, source) else { return };
-                let State::Recalling { holder: asked, untrusted } = place.state else { return };
+                let Some(position) = self.position_mut(id, source) else { return };
+                let State::Recalling { holder: asked, untrusted } = position.state else { return };
                 if asked != holder {
                     return;
                 }
-                place.state =
-                    if (place.recalls_log || is_complete) && !untrusted { State::Closed } else { State::Idle };
+                position.state =
+                    if (position.recalls_log || is_complete) && !untrusted { State::Closed } else { State::Idle };
                 if !untrusted {
                     self.recalled_to(id, source, end);
                     if is_complete {
@@ -183,18 +185,18 @@ impl Topics {
     /// without a gap, so the holder needs the writer's right to publish on all topics of the subscription.
     pub(super) fn may_speak_for(&self, holder: &PeerId, writer: &PeerId, id: u64) -> bool {
         let tagged = |peer| (peer, self.tags_of(peer));
-        let mut filters = self.interests.get(&id).into_iter().flat_map(|interest| &interest.asked.filters);
+        let mut filters = self.interests.get(&id).into_iter().flat_map(|interest| &interest.options.filters);
         *holder == self.me.writer
             || filters.all(|filter| self.rules.allow_proxy(filter.prefix(), tagged(writer), tagged(holder)))
     }
 
-    fn place(&mut self, id: u64, source: Source) -> Option<&mut Place> {
-        self.interests.get_mut(&id)?.places.get_mut(&source)
+    fn position_mut(&mut self, id: u64, source: Source) -> Option<&mut LogPosition> {
+        self.interests.get_mut(&id)?.positions.get_mut(&source)
     }
 
     fn recalled_to(&mut self, id: u64, source: Source, end: u64) {
-        if let Some(Place { span: Some(span), gap_reported, .. }) =
-            self.place(id, source).filter(|place| place.span.is_some())
+        if let Some(LogPosition { span: Some(span), gap_reported, .. }) =
+            self.position_mut(id, source).filter(|position| position.span.is_some())
         {
             *gap_reported &= end <= span.next;
             span.next = span.next.max(end);
@@ -204,8 +206,8 @@ impl Topics {
     /// Saves the positions of the subscriptions that follow the log.
     /// Called when the writer moves the stream's cursor back from `was`, for a new subscription.
     fn on_rewind(&mut self, source: Source, was: u64) {
-        for place in self.interests.values_mut().filter_map(|interest| interest.places.get_mut(&source)) {
-            place.span = place.span_at(was);
+        for position in self.interests.values_mut().filter_map(|interest| interest.positions.get_mut(&source)) {
+            position.span = position.span_at(was);
         }
     }
 
@@ -214,29 +216,31 @@ impl Topics {
     fn on_started(&mut self, id: u64, source: Source, asked: State, from: u64, unsure: bool) {
         let now = self.now;
         let Some(interest) = self.interests.get_mut(&id) else { return };
-        let Some(place) = interest.places.get_mut(&source).filter(|place| place.state == asked) else { return };
-        let has_hole = place.span.map_or(unsure, |span| from > span.next);
+        let Some(position) = interest.positions.get_mut(&source).filter(|position| position.state == asked) else {
+            return;
+        };
+        let has_hole = position.span.map_or(unsure, |span| from > span.next);
         // Without a position it is unknown whether the earlier messages are of the subscription's time.
-        let has_skipped = place.span.is_some();
+        let has_skipped = position.span.is_some();
         if has_hole {
-            place.skipped = place.span.map_or(0, |span| span.next)..from;
+            position.skipped = position.span.map_or(0, |span| span.next)..from;
         }
-        if has_hole || place.span.is_none() {
+        if has_hole || position.span.is_none() {
             let since = if has_hole { now } else { interest.since };
-            place.span = Some(Span { start: from, next: from, since: if from == 0 { -TIME_MAX } else { since } });
+            position.span = Some(Span { start: from, next: from, since: if from == 0 { -TIME_MAX } else { since } });
         }
         if asked == State::Asked {
-            (place.state, place.gap_reported) = (State::Attached { caught_up: false }, false);
+            (position.state, position.gap_reported) = (State::Attached { caught_up: false }, false);
         } else {
-            place.has_copies = true;
+            position.has_copies = true;
         }
-        let gap = if asked == State::Asked || place.recalls_log {
+        let gap = if asked == State::Asked || position.recalls_log {
             Gap::certain(source.writer, None, GapReason::Expired)
         } else {
-            Gap::of_lost_writer(source, place.over.is_some(), !has_skipped && interest.has_history(), has_skipped)
+            Gap::of_lost_writer(source, position.over.is_some(), !has_skipped && interest.has_history(), has_skipped)
         };
         if has_hole {
-            let (listener, reliable) = (interest.listener, interest.asked.reliable);
+            let (listener, reliable) = (interest.listener, interest.options.reliable);
             self.queue_gap(listener, reliable, gap);
         }
         if source != self.me {
@@ -257,8 +261,8 @@ impl Topics {
     /// Whether a subscription has yet to get the log of `source` from its writer.
     fn lacks_log(&self, source: Source) -> bool {
         let ids = self.clients.get(&source.writer).into_iter().flat_map(|client| client.wants.keys());
-        let mut places = ids.filter_map(|id| self.interests.get(id)?.places.get(&source));
-        places.any(|place| matches!(place.state, State::Idle | State::Asked))
+        let mut positions = ids.filter_map(|id| self.interests.get(id)?.positions.get(&source));
+        positions.any(|position| matches!(position.state, State::Idle | State::Asked))
     }
 
     pub(super) fn cursor(&self, source: Source) -> u64 {
@@ -271,19 +275,19 @@ impl Topics {
         let mut routes = Vec::new();
         self.trie.any(topic.as_str(), &mut |id| {
             let Some(interest) = self.interests.get(&id) else { return false };
-            let Some(place) = interest.places.get(&source) else { return false };
-            let (Some(span), Some(position)) = (place.span, place.position(cursor)) else { return false };
-            let is_meant = position < numbers.end
+            let Some(position) = interest.positions.get(&source) else { return false };
+            let Some(Span { start, next, .. }) = position.span_at(cursor) else { return false };
+            let is_meant = next < numbers.end
                 && match via {
-                    Via::Log => matches!(place.state, State::Attached { .. }),
+                    Via::Log => matches!(position.state, State::Attached { .. }),
                     Via::Recall(recalled) => recalled == id,
                 };
             routes.push(Route {
                 listener: interest.listener,
-                count: if is_meant { numbers.end.saturating_sub(position.max(numbers.start)) } else { 0 },
-                had: position.min(numbers.end).saturating_sub(span.start.max(numbers.start)),
-                reliable: is_meant && interest.asked.reliable,
-                values: is_meant && interest.asked.values,
+                count: if is_meant { numbers.end.saturating_sub(next.max(numbers.start)) } else { 0 },
+                had: next.min(numbers.end).saturating_sub(start.max(numbers.start)),
+                reliable: is_meant && interest.options.reliable,
+                values: is_meant && interest.options.values,
             });
             false
         });
@@ -366,12 +370,12 @@ impl Topics {
     fn on_forgotten(&mut self, source: Source, cursor: u64, end: u64, lossy: u64) {
         let mut listeners = Vec::new();
         for interest in self.interests.values_mut() {
-            let Some(place) = interest.places.get_mut(&source) else { continue };
-            if matches!(place.state, State::Attached { .. })
-                && let Some(at) = place.position(cursor).filter(|at| *at < end)
+            let Some(position) = interest.positions.get_mut(&source) else { continue };
+            if matches!(position.state, State::Attached { .. })
+                && let Some(at) = position.next_number(cursor).filter(|at| *at < end)
             {
-                place.span = Some(Span { start: end, next: end, since: self.now });
-                listeners.push((interest.listener, interest.asked.reliable && end - at > lossy));
+                position.span = Some(Span { start: end, next: end, since: self.now });
+                listeners.push((interest.listener, interest.options.reliable && end - at > lossy));
             }
         }
         for (listener, reliable) in listeners {

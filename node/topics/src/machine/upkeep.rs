@@ -92,7 +92,7 @@ impl Topics {
         for id in gone {
             self.peers.remove(&id);
             for interest in self.interests.values_mut() {
-                interest.places.retain(|source, _| !epochs(id).contains(source));
+                interest.positions.retain(|source, _| !epochs(id).contains(source));
                 interest.stands_in.remove(&id);
                 interest.reported.remove(&id);
             }

@@ -216,7 +216,7 @@ impl Topics {
         let Some(client) = self.clients.get(&source.writer) else { return };
         for (id, awaited) in &client.wants {
             if let Some(interest) = self.interests.get_mut(id)
-                && interest.asked.values
+                && interest.options.values
                 && awaited.is_none()
             {
                 interest.stands_in.insert(source.writer, source.epoch);

@@ -19,7 +19,7 @@
 //! | a message is written | `append_to_wal`, `note_unread` |
 //! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
 //! | a last value arrives, is stored, or is owed to a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
-//! | a subscription has advanced | `merge_readings` |
+//! | a subscription has advanced | `merge_subscriptions` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
 //! | a stream to a peer is reviewed, answered or ended | `send_barrier`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_parted` |
 //! | a peer's stream ends | `on_peer_unserved` |

@@ -14,7 +14,7 @@ use crate::{
     inbox::Entry,
     machine::{
         Handle, Now, Subscription, Topics,
-        follow::{Place, Span, State},
+        follow::{LogPosition, Span, State},
         listeners::{Interest, Phase},
     },
     message::Source,
@@ -23,39 +23,39 @@ use crate::{
 };
 
 /// Most subscriptions of one listener that go on at positions.
-const READINGS_MAX: usize = 16;
+const SUBSCRIPTIONS_MAX: usize = 16;
 /// Time in which a new subscription learns of all writers in reach.
 const ADVERT_WAIT: Micros = 5 * SECOND;
 
 /// How far a listener has read, on another node or before a restart.
 #[derive(Debug, Clone, Default)]
-pub struct Positions(Vec<Reading>);
+pub struct Positions(Vec<SubscriptionPositions>);
 
 /// How far one subscription has read.
 #[derive(Debug, Clone)]
-struct Reading {
+struct SubscriptionPositions {
     /// When the subscription began, on this node's clock.
     since: Micros,
-    marks: BTreeMap<Source, Mark>,
+    epochs: BTreeMap<Source, SavedPosition>,
 }
 
 /// The position in one epoch of one writer.
 #[derive(Debug, Clone)]
-struct Mark {
+struct SavedPosition {
     /// The state as in a snapshot.
     state: u64,
     /// The numbers of the messages that were read; `None` if the writer has not said where the subscription begins.
     read: Option<Range<u64>>,
 }
 
-impl Mark {
-    fn place(&self, now: Micros) -> Place {
+impl SavedPosition {
+    fn to_position(&self, now: Micros) -> LogPosition {
         let span = self.read.as_ref().map(|read| Span { start: read.end, next: read.end, since: now });
-        Place::inherited(span, self.state == CLOSED)
+        LogPosition::inherited(span, self.state == CLOSED)
     }
 }
 
-impl Place {
+impl LogPosition {
     /// Adds the messages that an ended subscription has read up to the same position, so that no later one delivers them again.
     fn absorb(&mut self, other: Option<Span>) {
         match (&mut self.span, other) {
@@ -71,29 +71,31 @@ impl Place {
 impl Interest {
     /// The first unread number of the epoch `source`. `None` if a node is sending that, or the position may be forgotten.
     fn stranded_at(&self, source: Source) -> Option<u64> {
-        match self.places.get(&source) {
-            Some(Place { state: State::Idle | State::Closed, span, .. }) => Some(span.map_or(0, |span| span.next)),
+        match self.positions.get(&source) {
+            Some(LogPosition { state: State::Idle | State::Closed, span, .. }) => {
+                Some(span.map_or(0, |span| span.next))
+            }
             None if !self.may_have_forgotten(source) => Some(0),
             _ => None,
         }
     }
 
     fn wants(&self, message: &Message) -> bool {
-        message.born >= self.since && self.asked.filters.iter().any(|filter| filter.matches(message.topic()))
+        message.born >= self.since && self.options.filters.iter().any(|filter| filter.matches(message.topic()))
     }
 }
 
-impl Reading {
+impl SubscriptionPositions {
     fn has_read(&self, id: MessageId) -> bool {
-        matches!(self.marks.get(&id.source()), Some(Mark { read: Some(read), .. }) if read.contains(&id.number))
+        matches!(self.epochs.get(&id.source()), Some(SavedPosition { read: Some(read), .. }) if read.contains(&id.number))
     }
 
     /// Whether the message `id` lies ahead.
     fn awaits(&self, id: MessageId) -> bool {
-        match self.marks.get(&id.source()) {
-            Some(Mark { state: CLOSED, .. }) => false,
-            Some(Mark { read: Some(read), .. }) => read.end <= id.number,
-            Some(Mark { read: None, .. }) | None => true,
+        match self.epochs.get(&id.source()) {
+            Some(SavedPosition { state: CLOSED, .. }) => false,
+            Some(SavedPosition { read: Some(read), .. }) => read.end <= id.number,
+            Some(SavedPosition { read: None, .. }) | None => true,
         }
     }
 }
@@ -108,15 +110,15 @@ impl Positions {
     /// A number that changes whenever the positions pass the end of a writer's epoch.
     #[must_use]
     pub fn closed_epochs(&self) -> u64 {
-        let closed = self.0.iter().flat_map(|reading| &reading.marks).filter(|(_, mark)| mark.state == CLOSED);
+        let closed = self.0.iter().flat_map(|saved| &saved.epochs).filter(|(_, epoch)| epoch.state == CLOSED);
         closed.fold(0, |sum, (source, _)| sum.wrapping_add(source.epoch))
     }
 
     /// Moves the positions back, so that the message `id` is read again.
     pub fn rewind(&mut self, id: MessageId) {
-        for mark in self.0.iter_mut().filter_map(|reading| reading.marks.get_mut(&id.source())) {
-            mark.state = OPEN;
-            if let Some(read) = &mut mark.read {
+        for epoch in self.0.iter_mut().filter_map(|saved| saved.epochs.get_mut(&id.source())) {
+            epoch.state = OPEN;
+            if let Some(read) = &mut epoch.read {
                 *read = read.start.min(id.number)..read.end.min(id.number);
             }
         }
@@ -125,7 +127,7 @@ impl Positions {
     /// Whether the former node has not read the message `id`, and leaves it to the next.
     #[must_use]
     pub fn leaves(&self, id: MessageId) -> bool {
-        self.0.iter().any(|reading| reading.awaits(id)) && !self.0.iter().any(|reading| reading.has_read(id))
+        self.0.iter().any(|saved| saved.awaits(id)) && !self.0.iter().any(|saved| saved.has_read(id))
     }
 }
 
@@ -150,7 +152,7 @@ impl Topics {
     pub(super) fn lacks(&self, listener: Handle, message: &Message) -> bool {
         let readers = self.subscriptions_of(listener).filter(|(_, own)| own.wants(message));
         readers
-            .filter_map(|(_, own)| own.places.get(&message.id.source())?.span)
+            .filter_map(|(_, own)| own.positions.get(&message.id.source())?.span)
             .any(|span| span.next <= message.id.number)
     }
 
@@ -165,28 +167,28 @@ impl Topics {
     /// The positions of `listener`, for the node `to`. Its subscriptions must all have the same filters.
     #[must_use]
     pub fn positions(&self, listener: Handle, to: PeerId) -> Positions {
-        let mut readings = Vec::new();
+        let mut all = Vec::new();
         for (_, interest) in self.subscriptions_of(listener) {
-            let mut marks = BTreeMap::new();
-            for (source, place) in &interest.places {
-                let read = place.span_at(self.cursor(*source)).map(|span| span.start..span.next);
-                marks.insert(*source, Mark { state: self.packed_state(*source, place, to), read });
+            let mut epochs = BTreeMap::new();
+            for (source, position) in &interest.positions {
+                let read = position.span_at(self.cursor(*source)).map(|span| span.start..span.next);
+                epochs.insert(*source, SavedPosition { state: self.packed_state(*source, position, to), read });
             }
-            readings.push(Reading { since: interest.since, marks });
+            all.push(SubscriptionPositions { since: interest.since, epochs });
         }
-        Positions(readings)
+        Positions(all)
     }
 
     /// Appends `positions` to a snapshot.
     pub fn pack_positions(&self, positions: &Positions, packer: &mut Packer) {
         packer.number(positions.0.len() as u64);
-        for reading in &positions.0 {
-            packer.number((self.now - reading.since).max(0).unsigned_abs()).number(reading.marks.len() as u64);
-            for (source, mark) in &reading.marks {
+        for saved in &positions.0 {
+            packer.number((self.now - saved.since).max(0).unsigned_abs()).number(saved.epochs.len() as u64);
+            for (source, epoch) in &saved.epochs {
                 let mut name = Vec::new();
                 source.put(&mut name, 0);
-                packer.bytes(name).number(mark.state).number(mark.read.is_some());
-                if let Some(read) = &mark.read {
+                packer.bytes(name).number(epoch.state).number(epoch.read.is_some());
+                if let Some(read) = &epoch.read {
                     packer.number(read.start).number(read.end);
                 }
             }
@@ -196,22 +198,22 @@ impl Topics {
     /// Reads what [`Topics::pack_positions`] has written `age` ago.
     pub fn unpack_positions(&self, age: Duration, snapshot: &mut Unpacker<'_>) -> Option<Positions> {
         let count: usize = snapshot.number()?;
-        if count > READINGS_MAX {
+        if count > SUBSCRIPTIONS_MAX {
             return None;
         }
-        let mut readings = Vec::new();
+        let mut all = Vec::new();
         for _ in 0..count {
             let lasted = micros(Duration::from_micros(snapshot.number()?).saturating_add(age));
-            let mut marks = BTreeMap::new();
+            let mut epochs = BTreeMap::new();
             for _ in 0..snapshot.number::<usize>()? {
                 let source = Source::take(&mut snapshot.bytes()?, 0)?;
                 let state = snapshot.number()?;
                 let read = if snapshot.flag()? { Some(snapshot.number()?..snapshot.number()?) } else { None };
-                marks.insert(source, Mark { state, read });
+                epochs.insert(source, SavedPosition { state, read });
             }
-            readings.push(Reading { since: (self.now - lasted).max(-TIME_MAX), marks });
+            all.push(SubscriptionPositions { since: (self.now - lasted).max(-TIME_MAX), epochs });
         }
-        Some(Positions(readings))
+        Some(Positions(all))
     }
 
     /// Makes `listener` get what is unread at `positions`, besides what it gets already. Its subscriptions must all be like `asked`.
@@ -226,21 +228,27 @@ impl Topics {
         positions: &Positions,
     ) -> Result<(), TopicError> {
         self.advance(now);
-        let result = positions.0.iter().try_for_each(|reading| self.add_reading(listener, asked, reading));
+        let result = positions.0.iter().try_for_each(|saved| self.add_subscription_at(listener, asked, saved));
         self.release_listener(listener);
         self.schedule_notes();
         self.settle();
         result
     }
 
-    fn add_reading(&mut self, listener: Handle, asked: &Subscription, reading: &Reading) -> Result<(), TopicError> {
-        if self.subscriptions_of(listener).count() >= READINGS_MAX {
+    fn add_subscription_at(
+        &mut self,
+        listener: Handle,
+        asked: &Subscription,
+        saved: &SubscriptionPositions,
+    ) -> Result<(), TopicError> {
+        if self.subscriptions_of(listener).count() >= SUBSCRIPTIONS_MAX {
             return Err(TopicError::Full("subscriptions of one group"));
         }
         let id = self.add_interest(listener, asked.clone())?;
         if let Some(interest) = self.interests.get_mut(&id) {
-            interest.since = reading.since;
-            interest.places = reading.marks.iter().map(|(source, mark)| (*source, mark.place(self.now))).collect();
+            interest.since = saved.since;
+            interest.positions =
+                saved.epochs.iter().map(|(source, epoch)| (*source, epoch.to_position(self.now))).collect();
         }
         self.inbox.queues.entry(listener).and_modify(|queue| queue.is_continued = true);
         Ok(())
@@ -265,9 +273,9 @@ impl Topics {
         }
         let mut steps = Vec::new();
         for (id, own) in self.subscriptions_of(listener) {
-            let alike = self.subscriptions_of(other).filter(|(_, it)| it.asked.filters == own.asked.filters);
-            for (source, place) in alike.flat_map(|(_, it)| &it.places) {
-                if let Some((at, next)) = own.stranded_at(*source).zip(place.position(self.cursor(*source)))
+            let alike = self.subscriptions_of(other).filter(|(_, it)| it.options.filters == own.options.filters);
+            for (source, position) in alike.flat_map(|(_, it)| &it.positions) {
+                if let Some((at, next)) = own.stranded_at(*source).zip(position.next_number(self.cursor(*source)))
                     && at < next
                 {
                     steps.push((id, *source, next));
@@ -279,12 +287,12 @@ impl Topics {
         }
         for (id, source, next) in steps {
             let Some(own) = self.interests.get_mut(&id) else { continue };
-            let before = own.places.remove(&source).unwrap_or_default();
+            let before = own.positions.remove(&source).unwrap_or_default();
             let is_closed = own.has_passed(source) || before.state == State::Closed;
-            let mut place = Place::inherited(Some(Span { start: next, next, since: self.now }), is_closed);
+            let mut position = LogPosition::inherited(Some(Span { start: next, next, since: self.now }), is_closed);
             // Messages that were skipped before stay lost, and the note that proves it may not have been read yet.
-            (place.skipped, place.has_broken) = (before.skipped, before.has_broken);
-            own.places.insert(source, place);
+            (position.skipped, position.has_broken) = (before.skipped, before.has_broken);
+            own.positions.insert(source, position);
             self.due.interests.insert(id);
         }
         for message in unread {
@@ -301,7 +309,7 @@ impl Topics {
     }
 
     /// Ends the subscriptions of `listener` that have met its oldest one.
-    pub(crate) fn merge_readings(&mut self, listener: Handle) {
+    pub(crate) fn merge_subscriptions(&mut self, listener: Handle) {
         if !self.inbox.queues.get(&listener).is_some_and(|queue| queue.is_continued) {
             return;
         }
@@ -311,11 +319,11 @@ impl Topics {
         let met = self.subscriptions_of(listener).filter(|(id, _)| *id != oldest && self.has_met(*id, oldest));
         for id in met.map(|(id, _)| id).collect::<Vec<_>>() {
             self.retire(id);
-            let ended = self.interests.get_mut(&id).map(|interest| std::mem::take(&mut interest.places));
+            let ended = self.interests.get_mut(&id).map(|interest| std::mem::take(&mut interest.positions));
             let (Some(ended), Some(interest)) = (ended, self.interests.get_mut(&oldest)) else { continue };
-            for (source, place) in ended {
-                let own = interest.places.entry(source).or_insert_with(|| Place::in_state(State::Closed));
-                own.absorb(place.span);
+            for (source, position) in ended {
+                let own = interest.positions.entry(source).or_insert_with(|| LogPosition::in_state(State::Closed));
+                own.absorb(position.span);
             }
         }
     }
@@ -324,12 +332,12 @@ impl Topics {
     fn has_met(&self, id: Handle, older: Handle) -> bool {
         let (interest, older) = (&self.interests[&id], &self.interests[&older]);
         let may_lack_adverts = self.now - interest.since < ADVERT_WAIT;
-        for source in interest.places.keys().chain(older.places.keys()) {
-            let (place, other) = (interest.places.get(source), older.places.get(source));
-            let position = |place: Option<&Place>| place?.position(self.cursor(*source));
-            let is_same = match (place.map(|place| place.state), other.map(|place| place.state)) {
+        for source in interest.positions.keys().chain(older.positions.keys()) {
+            let (position, other) = (interest.positions.get(source), older.positions.get(source));
+            let next = |position: Option<&LogPosition>| position?.next_number(self.cursor(*source));
+            let is_same = match (position.map(|position| position.state), other.map(|position| position.state)) {
                 (Some(State::Attached { caught_up: true }), Some(State::Attached { caught_up: true })) => true,
-                (Some(State::Idle), Some(State::Idle)) => position(place) == position(other),
+                (Some(State::Idle), Some(State::Idle)) => next(position) == next(other),
                 (Some(State::Closed) | None, Some(State::Closed) | None) => true,
                 (None, _) => !may_lack_adverts,
                 (Some(_), _) => false,
@@ -358,16 +366,16 @@ mod tests {
             let listener = topics.add_listener();
             let asked = Subscription::new(vec![Filter::new("data/#").expect("it is a filter")]);
             let id = topics.subscribe(now, listener, asked).expect("there is room");
-            let mut place = Place::inherited(Some(Span { start: next, next, since: 0 }), false);
-            place.skipped = skipped;
-            topics.interests.get_mut(&id).expect("it was just made").places.insert(source, place);
+            let mut position = LogPosition::inherited(Some(Span { start: next, next, since: 0 }), false);
+            position.skipped = skipped;
+            topics.interests.get_mut(&id).expect("it was just made").positions.insert(source, position);
             (listener, id)
         };
         let (listener, id) = listen_at(20, 0..10);
         let (other, _) = listen_at(30, 0..0);
         topics.take_unread(listener, other, &[]);
-        let place = &topics.interests[&id].places[&source];
-        assert_eq!(place.position(0), Some(30));
-        assert!(place.has_lost(5));
+        let position = &topics.interests[&id].positions[&source];
+        assert_eq!(position.position(0), Some(30));
+        assert!(position.has_lost(5));
     }
 }

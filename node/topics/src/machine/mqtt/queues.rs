@@ -15,11 +15,11 @@ impl Topics {
     pub fn resubscribe(&mut self, now: Now, subscription: Handle, reliable: bool, values: bool) {
         self.advance(now);
         let Some(interest) = self.interests.get_mut(&subscription) else { return };
-        interest.asked.reliable = reliable;
-        if values && !interest.asked.values {
+        interest.options.reliable = reliable;
+        if values && !interest.options.values {
             // The peers have not sent their values for this subscription yet. Any that differ are delivered on arrival.
-            interest.asked.values = true;
-            let filters = interest.asked.filters.clone();
+            interest.options.values = true;
+            let filters = interest.options.filters.clone();
             let asked = self.clients.iter().filter(|(_, client)| client.wants.contains_key(&subscription));
             for peer in asked.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.request(peer, Frame::Want { id: subscription, filters: filters.clone(), values, absences: false });

@@ -18,7 +18,7 @@ use crate::{
     inbox::{Entry, Share},
     machine::{
         Handle, Now, Subscription, Topics,
-        follow::{Place, Span, State},
+        follow::{LogPosition, Span, State},
         listeners::Phase,
     },
     message::Source,
@@ -264,7 +264,8 @@ impl Topics {
                 }
             }
         }
-        let has_position = |source| queue.subscriptions.iter().any(|id| self.interests[id].places.contains_key(source));
+        let has_position =
+            |source| queue.subscriptions.iter().any(|id| self.interests[id].positions.contains_key(source));
         is_broken |= !left_out.keys().all(has_position);
         packer.number(is_broken).number(queue.stale);
         // For how long this node may have lacked the values of another.
@@ -291,19 +292,19 @@ impl Topics {
         owed.iter().for_each(|topic| topic.put(&mut packer.out, 0));
         packer.number(queue.subscriptions.len() as u64);
         for (id, interest) in queue.subscriptions.iter().map(|id| (id, &self.interests[id])) {
-            let asked = &interest.asked;
+            let asked = &interest.options;
             packer.number(*id).number(asked.values).number(asked.reliable).number(interest.phase == Phase::Holding);
             asked.filters.put(&mut packer.out, 0);
             (self.now - interest.since).put(&mut packer.out, 0);
-            packer.number(interest.places.len() as u64);
-            for (source, place) in &interest.places {
+            packer.number(interest.positions.len() as u64);
+            for (source, position) in &interest.positions {
                 source.put(&mut packer.out, 0);
-                let position = place.position(self.cursor(*source));
+                let next = position.next_number(self.cursor(*source));
                 let (state, next) = match left_out.get(source) {
-                    None => (self.packed_state(*source, place, to), position),
+                    None => (self.packed_state(*source, position, to), next),
                     // Without a position the subscription begins at its own time.
                     Some(first) if first.born < interest.since => (OPEN, None),
-                    Some(first) => (OPEN, position.map(|next| next.min(first.id.number))),
+                    Some(first) => (OPEN, next.map(|next| next.min(first.id.number))),
                 };
                 packer.number(state).number(next.map_or(0, |next| next.saturating_add(1)));
             }
@@ -321,9 +322,9 @@ impl Topics {
         }
     }
 
-    pub(super) fn packed_state(&self, source: Source, place: &Place, to: PeerId) -> u64 {
+    pub(super) fn packed_state(&self, source: Source, position: &LogPosition, to: PeerId) -> u64 {
         // The listener has all that this node has written, and after a restart that epoch is over.
-        if place.state == State::Closed || (to == self.me.writer && source == self.me) { CLOSED } else { OPEN }
+        if position.state == State::Closed || (to == self.me.writer && source == self.me) { CLOSED } else { OPEN }
     }
 
     /// The last values that `listener` has got or will get, by the hashes of their topics.
@@ -331,9 +332,9 @@ impl Topics {
         let filters = self
             .subscriptions_of(listener)
             .map(|(_, interest)| interest)
-            .filter(|interest| interest.asked.values && interest.phase != Phase::Holding)
-            .filter(|interest| interest.asked.reliable || !only_reliable)
-            .flat_map(|interest| &interest.asked.filters);
+            .filter(|interest| interest.options.values && interest.phase != Phase::Holding)
+            .filter(|interest| interest.options.reliable || !only_reliable)
+            .flat_map(|interest| &interest.options.filters);
         let values =
             filters.flat_map(|filter| self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())));
         values.map(|value| (hash(value.topic()), Arc::clone(value))).collect()
@@ -490,20 +491,20 @@ impl Topics {
             (snapshot.number()?, snapshot.flag()?, snapshot.flag()?, snapshot.flag()?);
         let filters: Vec<Filter> = snapshot.field()?;
         let since = Duration::from_micros((snapshot.field::<Micros>()?.max(0) + snapshot.age).unsigned_abs());
-        let mut places = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         for _ in 0..snapshot.number::<usize>()? {
             let (source, state, next) =
                 (snapshot.field()?, snapshot.number::<u64>()?, snapshot.number::<u64>()?.checked_sub(1));
             // `add_interest` advances the clock by 1.
             let span = next.map(|next| Span { start: next, next, since: self.now + 1 });
-            places.insert(source, Place::inherited(span, state == CLOSED));
+            positions.insert(source, LogPosition::inherited(span, state == CLOSED));
         }
         let Ok(id) = self.add_interest(listener, Subscription { filters, since, values, synced: false, reliable })
         else {
             return Some((old, None));
         };
         let interest = self.interests.get_mut(&id)?;
-        interest.places = places;
+        interest.positions = positions;
         if !is_holding {
             interest.phase = Phase::Released;
             self.inbox.queues.get_mut(&listener)?.holding -= 1;

@@ -15,7 +15,7 @@ use crate::{
     advert::Levels,
     machine::{
         Handle, Now, Topics,
-        follow::{Place, State},
+        follow::{LogPosition, State},
         listeners::Phase,
     },
     wire::Field,
@@ -199,22 +199,22 @@ impl Topics {
     /// Breaks the subscription `id` if it will never get the message `number` that `record` notes.
     fn compare_with_note(&mut self, id: u64, record: &Message, number: u64) {
         let Some(interest) = self.interests.get_mut(&id) else { return };
-        if !interest.asked.reliable || interest.phase == Phase::Retired || record.born < interest.since {
+        if !interest.options.reliable || interest.phase == Phase::Retired || record.born < interest.since {
             return;
         }
         let source = record.id.source();
-        if !interest.places.contains_key(&source) {
+        if !interest.positions.contains_key(&source) {
             if interest.may_have_forgotten(source) {
                 return;
             }
             // The subscription has missed that whole epoch. It looks for copies, unless they would be out of order.
             let state = if interest.has_passed(source) { State::Closed } else { State::Idle };
-            interest.places.insert(source, Place::in_state(state));
+            interest.positions.insert(source, LogPosition::in_state(state));
             self.due.interests.insert(id);
         }
-        let Some(place) = interest.places.get_mut(&source) else { return };
-        if !place.has_broken && place.has_lost(number) {
-            place.has_broken = true;
+        let Some(position) = interest.positions.get_mut(&source) else { return };
+        if !position.has_broken && position.has_lost(number) {
+            position.has_broken = true;
             let listener = interest.listener;
             self.set_broken(listener);
         }
