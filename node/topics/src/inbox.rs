@@ -127,7 +127,7 @@ pub(crate) enum Entry {
         is_first: bool,
     },
     Gap(Box<Gap>),
-    Note(Box<Item>),
+    Notice(Box<Item>),
 }
 
 /// The queue and state of one listener.
@@ -141,7 +141,7 @@ pub(crate) struct Queue {
     pub(crate) replicated: usize,
     /// Gaps for the entries that were dropped from the front. They are delivered before `entries`.
     gaps: BTreeMap<(PeerId, GapReason), Gap>,
-    notes: VecDeque<Item>,
+    notices: VecDeque<Item>,
     pub(crate) subscriptions: BTreeSet<u64>,
     /// Whether the subscriptions all have the same filters, and differ only in their positions; see `machine/mqtt/positions.rs`.
     pub(crate) is_continued: bool,
@@ -223,8 +223,8 @@ impl Inbox {
         let queue = self.queues.get_mut(&listener)?;
         let entry = if let Some((_, gap)) = queue.gaps.pop_first() {
             Entry::Gap(Box::new(gap))
-        } else if let Some(note) = queue.notes.pop_front() {
-            Entry::Note(Box::new(note))
+        } else if let Some(notice) = queue.notices.pop_front() {
+            Entry::Notice(Box::new(notice))
         } else {
             queue.pop(&mut self.bytes)?
         };
@@ -240,7 +240,7 @@ impl Inbox {
                 }
             }
         }
-        if matches!(&entry, Entry::Note(note) if matches!(**note, Item::Synced { .. })) {
+        if matches!(&entry, Entry::Notice(notice) if matches!(**notice, Item::Synced { .. })) {
             queue.keeps_gaps = false;
         }
         Some(entry)
@@ -361,9 +361,9 @@ impl Queue {
                 self.stale = true;
                 return;
             }
-            Entry::Note(note) => {
-                if !self.notes.contains(&note) {
-                    self.notes.push_back(*note);
+            Entry::Notice(notice) => {
+                if !self.notices.contains(&notice) {
+                    self.notices.push_back(*notice);
                 }
                 return;
             }

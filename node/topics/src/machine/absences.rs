@@ -1,6 +1,6 @@
 //! Decides of which absent writers a listener is told.
 //!
-//! A new subscription collects the [notes](super::writers) of this node and of some peers, as [`Absence`]s.
+//! A new subscription collects the [entries](super::writers) of this node and of some peers, as [`Absence`]s.
 //! [`Topics::missed_writers`] judges them. A writer that has stopped gracefully is not missed if a node *stands in* for it: one
 //! that has read it to its end.
 //!
@@ -18,7 +18,7 @@ use super::{
     follow::{State, epochs},
     listeners::{Interest, Phase},
     peers::Peer,
-    writers::{NOTES_MAX, Note},
+    writers::{ENTRIES_MAX, WriterEntry},
 };
 use crate::{
     Filter, Gap, GapReason, TIME_MAX, Topic,
@@ -59,36 +59,36 @@ impl Topics {
     pub(super) fn absences(&self, filters: &[Filter]) -> Vec<Absence> {
         let levels = Levels::matching_any(filters);
         let mut absences = Vec::new();
-        for (source, note) in self.absent_notes() {
-            if !note.keeps.overlaps(levels.without_records()) && !self.has_written(source, note, levels) {
+        for (source, entry) in self.absent_entries() {
+            if !entry.keeps.overlaps(levels.without_records()) && !self.has_written(source, entry, levels) {
                 continue;
             }
-            let is_covered = |filter: &Filter| self.has_values(source, note, filter);
-            let gone = note.gone.unwrap_or(self.now);
-            let ended = if note.has_left { gone } else { TIME_MAX };
+            let is_covered = |filter: &Filter| self.has_values(source, entry, filter);
+            let gone = entry.gone.unwrap_or(self.now);
+            let ended = if entry.has_left { gone } else { TIME_MAX };
             absences.push(Absence {
                 source,
-                keeps: note.keeps,
-                writes: note.writes,
+                keeps: entry.keeps,
+                writes: entry.writes,
                 gone,
-                seen: gone - note.unwatched,
+                seen: gone - entry.unwatched,
                 quiet: self.quiet_since(source, filters).unwrap_or(ended),
-                has_stand_in: note.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
-                was_followed: !note.has_left && self.has_followed(source, note.keeps, filters),
+                has_stand_in: entry.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
+                was_followed: !entry.has_left && self.has_followed(source, entry.keeps, filters),
             });
         }
         absences
     }
 
-    /// Whether `source` has written other messages than records below `levels`. A node's notes on itself have no records, so
+    /// Whether `source` has written other messages than records below `levels`. A node's entries for itself have no records, so
     /// there a first level that shares their bit is not mistaken for them.
-    pub(super) fn has_written(&self, source: Source, note: &Note, levels: Levels) -> bool {
-        note.writes.overlaps(if source.writer == self.me.writer { levels } else { levels.without_records() })
+    pub(super) fn has_written(&self, source: Source, entry: &WriterEntry, levels: Levels) -> bool {
+        entry.writes.overlaps(if source.writer == self.me.writer { levels } else { levels.without_records() })
     }
 
     /// Whether this node has every value that the writer of `source` has had for `filter`.
-    fn has_values(&self, source: Source, note: &Note, filter: &Filter) -> bool {
-        if !note.keeps.without(note.stood_in).overlaps(Levels::matching(filter)) {
+    fn has_values(&self, source: Source, entry: &WriterEntry, filter: &Filter) -> bool {
+        if !entry.keeps.without(entry.stood_in).overlaps(Levels::matching(filter)) {
             return true;
         }
         self.covering_interests(filter).any(|interest| interest.stands_in.get(&source.writer) == Some(&source.epoch))
@@ -233,10 +233,10 @@ impl Topics {
         let levels = Levels::matching_any(filters);
         let start = self.now - micros(time);
         let mut lost = self.unheard_peers();
-        for (source, note) in self.absent_notes() {
-            let is_recent = self.is_dead(&source.writer) || note.gone > Some(start);
+        for (source, entry) in self.absent_entries() {
+            let is_recent = self.is_dead(&source.writer) || entry.gone > Some(start);
             let is_asked = self.is_asked(source, levels.without_records());
-            if is_recent && !note.has_left && self.has_written(source, note, levels) && !is_asked {
+            if is_recent && !entry.has_left && self.has_written(source, entry, levels) && !is_asked {
                 lost.push(source.writer);
             }
         }
@@ -364,7 +364,7 @@ impl Interest {
             known.quiet = known.quiet.min(absence.quiet);
             known.has_stand_in |= absence.has_stand_in;
             known.was_followed |= absence.was_followed;
-        } else if self.absences.len() < NOTES_MAX {
+        } else if self.absences.len() < ENTRIES_MAX {
             self.absences.insert(absence.source, absence);
         }
     }

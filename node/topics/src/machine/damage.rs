@@ -4,7 +4,7 @@
 
 use super::{
     Now, Topics,
-    writers::{MEMORY, Note},
+    writers::{MEMORY, WriterEntry},
 };
 use crate::{
     Filter, Micros, TIME_MAX,
@@ -13,7 +13,7 @@ use crate::{
     wire::Absence,
 };
 
-/// The epoch of a node's note on values that it may have lost. No start has it.
+/// The epoch of a node's entry for values that it may have lost. No start has it.
 pub(super) const UNSURE: u64 = 0;
 
 /// The first levels below which last values may be lost, and when the loss was noticed.
@@ -24,8 +24,8 @@ pub(super) struct Damage {
 }
 
 impl Topics {
-    /// Says that this node has lost stored values, or, unless it `is_certain`, that it may have lost values or its notes. Call it
-    /// after [`Topics::unpack_writers`]. Returns whether it has had any. The notes must then be saved before the values, whose
+    /// Says that this node has lost stored values, or, unless it `is_certain`, that it may have lost values or its entries. Call it
+    /// after [`Topics::unpack_writers`]. Returns whether it has had any. The entries must then be saved before the values, whose
     /// rewrite ends the evidence.
     pub fn note_damaged_values(&mut self, now: Now, is_certain: bool) -> bool {
         self.advance(now);
@@ -39,8 +39,8 @@ impl Topics {
         if is_certain {
             self.set_damage(Damage { levels, at: self.now });
         } else {
-            let note = Note { keeps: levels, gone: Some(self.now), ..Note::default() };
-            self.writers.set(Source { epoch: UNSURE, ..self.me }, note);
+            let entry = WriterEntry { keeps: levels, gone: Some(self.now), ..WriterEntry::default() };
+            self.writers.set(Source { epoch: UNSURE, ..self.me }, entry);
             self.review_writers();
         }
         self.settle();

@@ -54,7 +54,7 @@ pub(super) struct LogPosition {
     pub(super) recalls_log: bool,
     /// The messages that were skipped because the copies begin behind them.
     pub(super) skipped: std::ops::Range<u64>,
-    /// Whether an unread note (`mqtt/unread.rs`) of this epoch has broken the listener.
+    /// Whether an unread marker (`mqtt/unread.rs`) of this epoch has broken the listener.
     pub(super) has_broken: bool,
 }
 
@@ -100,7 +100,7 @@ impl LogPosition {
         Self { state, ..Self::default() }
     }
 
-    /// Whether the noted message `number` has not come and is not expected any more, or lies behind skipped ones. A note names
+    /// Whether the noted message `number` has not come and is not expected any more, or lies behind skipped ones. A marker names
     /// only one message of an absence.
     pub(super) fn has_lost(&self, number: u64) -> bool {
         let is_given_up = self.state == State::Closed || (self.state == State::Idle && self.gap_reported);
@@ -224,7 +224,7 @@ impl Topics {
         let missed = if is_synced_now { Some(self.missed_writers(&mut interest, review.unreached)) } else { None };
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
-            self.note(listener, Item::Refused(writer));
+            self.marker(listener, Item::Refused(writer));
         }
         if phase == Phase::Holding && reached != phase {
             self.list_values(id);
@@ -234,7 +234,7 @@ impl Topics {
         if let Some(Missed { unreached, missing }) = missed {
             self.due.streams = true;
             self.send_owed_values(listener, TIME_MAX);
-            self.note(listener, Item::Synced { unreached, missing });
+            self.marker(listener, Item::Synced { unreached, missing });
         }
         if review.timed || reached != Phase::Synced {
             self.due.timed.insert(id);

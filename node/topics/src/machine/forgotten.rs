@@ -1,6 +1,6 @@
 //! The writers that are gone for good, and those that the user may want to declare so.
 //!
-//! The driver names the members that the mesh has forgotten. No listener is told of them, and the [notes](super::writers) on
+//! The driver names the members that the mesh has forgotten. No listener is told of them, and the [entries](super::writers) on
 //! them are emptied.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, sort};
 
 use super::{
     Now, Topics,
-    writers::{MEMORY, NOTES_MAX},
+    writers::{ENTRIES_MAX, MEMORY},
 };
 use crate::{Micros, SECOND};
 
@@ -24,7 +24,7 @@ impl Topics {
         writers.retain(|writer| !self.writers.forgotten.contains(writer));
         let missed = &mut self.writers.missed;
         for writer in writers.iter().copied() {
-            if writer != self.me.writer && (missed.len() < NOTES_MAX || missed.contains_key(&writer)) {
+            if writer != self.me.writer && (missed.len() < ENTRIES_MAX || missed.contains_key(&writer)) {
                 missed.insert(writer, self.now);
             }
         }

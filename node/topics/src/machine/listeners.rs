@@ -246,7 +246,7 @@ impl Topics {
                     Item::Value(Arc::clone(value))
                 }
                 Some(Entry::Gap(gap)) => Item::Gap(*gap),
-                Some(Entry::Note(item)) => *item,
+                Some(Entry::Notice(item)) => *item,
                 None => {
                     let queue = self.inbox.queues.get_mut(&listener)?;
                     if !std::mem::take(&mut queue.stale) {
@@ -279,8 +279,8 @@ impl Topics {
         self.age(message).as_secs().try_into().unwrap_or(u32::MAX)
     }
 
-    pub(super) fn note(&mut self, listener: Handle, item: Item) {
-        self.inbox.push(listener, Entry::Note(Box::new(item)), false);
+    pub(super) fn queue_notice(&mut self, listener: Handle, item: Item) {
+        self.inbox.push(listener, Entry::Notice(Box::new(item)), false);
         self.woken.insert(listener);
     }
 }

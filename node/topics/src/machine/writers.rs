@@ -1,7 +1,7 @@
-//! A node's notes on writers and responders, from which [`absences`](super::absences) tells a listener what it may lack.
+//! A node's entries for writers and responders, from which [`absences`](super::absences) tells a listener what it may lack.
 //!
 //! The peer table forgets an absent node after minutes, and at a restart. So each node notes the first levels of every writer
-//! itself, and the driver keeps these notes on disk. A node also notes its own epochs, whose logs a crash destroys.
+//! itself, and the driver keeps these entries for disk. A node also notes its own epochs, whose logs a crash destroys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,29 +26,29 @@ use crate::{
 
 /// How long an absent writer is remembered. A night's outage is shorter, and a retired node is not missed for ever.
 pub(super) const MEMORY: Micros = 24 * 3600 * SECOND;
-/// The least and the most time by which a node's note on its own epoch reaches beyond its last message, by default.
+/// The least and the most time by which a node's entry for its own epoch reaches beyond its last message, by default.
 const REACH: (Micros, Micros) = (SECOND, 60 * SECOND);
-/// Most notes of a node, and most absences of a subscription.
-pub(super) const NOTES_MAX: usize = 4096;
+/// Most entries of a node, and most absences of a subscription.
+pub(super) const ENTRIES_MAX: usize = 4096;
 /// Only this many nodes, those with the lowest ids, advertise absent writers. Otherwise each death would change all rows.
 pub(super) const ADVERTISERS: usize = 16;
 
-/// The notes on the last epochs of each writer, this node included.
+/// The entries for the last epochs of each writer, this node included.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
-    notes: BTreeMap<Source, Note>,
+    entries: BTreeMap<Source, WriterEntry>,
     pub(super) is_unsaved: bool,
-    /// Whether the note on this node's present epoch is among the unsaved ones.
+    /// Whether the entry for this node's present epoch is among the unsaved ones.
     is_own_unsaved: bool,
-    /// The number of messages so far that this note did not cover when they were written.
+    /// The number of messages so far that this entry did not cover when they were written.
     uncovered: u64,
-    /// The least reach of that note, if the driver wants it longer than [`REACH`] has it.
+    /// The least reach of that entry, if the driver wants it longer than [`REACH`] has it.
     least_reach: Micros,
     /// When this node wrote its first message.
     first_written: Option<Micros>,
     /// Whether a last value was dropped for want of room. The node then stands in for nobody.
     pub(super) has_dropped: bool,
-    /// The first levels of this node's stored values before its start; `None` without saved notes.
+    /// The first levels of this node's stored values before its start; `None` without saved entries.
     pub(super) kept_before: Option<Levels>,
     pub(super) damage: Damage,
     /// The nodes that a listener has missed and that have not been seen since, each with when that last happened.
@@ -58,7 +58,7 @@ pub(super) struct Writers {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Note {
+pub(super) struct WriterEntry {
     pub(super) keeps: Levels,
     pub(super) writes: Levels,
     pub(super) answers: Levels,
@@ -73,46 +73,48 @@ pub(super) struct Note {
     pub(super) stood_in: Levels,
 }
 
-impl Note {
+impl WriterEntry {
     fn levels(&self) -> Levels {
         self.keeps.with(self.writes).with(self.answers)
     }
 }
 
 impl Writers {
-    /// Stores a note. Beyond the limits, a writer's oldest epoch becomes part of its next, and the writer that has been
+    /// Stores an entry. Beyond the limits, a writer's oldest epoch becomes part of its next, and the writer that has been
     /// absent longest is forgotten.
-    pub(super) fn set(&mut self, source: Source, note: Note) {
-        let former = self.notes.insert(source, note);
-        self.is_unsaved |= former != Some(note);
-        if let Some((&first, &Note { writes, .. })) = self.notes.range(epochs(source.writer)).nth_back(EPOCHS_MAX) {
-            self.notes.remove(&first);
-            if let Some((_, next)) = self.notes.range_mut(epochs(source.writer)).next() {
+    pub(super) fn set(&mut self, source: Source, entry: WriterEntry) {
+        let former = self.entries.insert(source, entry);
+        self.is_unsaved |= former != Some(entry);
+        if let Some((&first, &WriterEntry { writes, .. })) =
+            self.entries.range(epochs(source.writer)).nth_back(EPOCHS_MAX)
+        {
+            self.entries.remove(&first);
+            if let Some((_, next)) = self.entries.range_mut(epochs(source.writer)).next() {
                 next.writes = next.writes.with(writes);
             }
         }
-        if self.notes.len() > NOTES_MAX
-            && let Some((&oldest, _)) = self.notes.iter().min_by_key(|(_, note)| note.gone.unwrap_or(Micros::MAX))
+        if self.entries.len() > ENTRIES_MAX
+            && let Some((&oldest, _)) = self.entries.iter().min_by_key(|(_, entry)| entry.gone.unwrap_or(Micros::MAX))
         {
-            self.notes.remove(&oldest);
+            self.entries.remove(&oldest);
         }
     }
 
     /// Notes that the values are gone which this node has stored for absent writers.
     pub(super) fn stand_in_for_nobody(&mut self) {
-        for note in self.notes.values_mut() {
-            self.is_unsaved |= std::mem::take(&mut note.stood_in) != Levels::NONE;
+        for entry in self.entries.values_mut() {
+            self.is_unsaved |= std::mem::take(&mut entry.stood_in) != Levels::NONE;
         }
     }
 
-    /// Removes the note on the epoch before `source`, if that has only answered, and returns the levels of its questions. So
-    /// restarts of responders do not push out the notes on dead writers.
+    /// Removes the entry for the epoch before `source`, if that has only answered, and returns the levels of its questions. So
+    /// restarts of responders do not push out the entries for dead writers.
     fn take_earlier_responder(&mut self, source: Source) -> Levels {
-        let earlier = self.notes.range(*epochs(source.writer).start()..source).next_back();
+        let earlier = self.entries.range(*epochs(source.writer).start()..source).next_back();
         match earlier {
-            Some((&earlier, &note)) if note.keeps.with(note.writes) == Levels::NONE => {
-                self.notes.remove(&earlier);
-                note.answers
+            Some((&earlier, &entry)) if entry.keeps.with(entry.writes) == Levels::NONE => {
+                self.entries.remove(&earlier);
+                entry.answers
             }
             _ => Levels::NONE,
         }
@@ -120,8 +122,8 @@ impl Writers {
 }
 
 impl Topics {
-    /// Notes the `advert` in a writer's row. A row may be older than the note, so it takes nothing away.
-    /// Returns whether the note is new.
+    /// Notes the `advert` in a writer's row. A row may be older than the entry, so it takes nothing away.
+    /// Returns whether the entry is new.
     pub(super) fn note_row(&mut self, row: &PeerRow<'_>, advert: Advert) -> bool {
         if advert.keeps.with(advert.writes).with(advert.answers) == Levels::NONE {
             return false;
@@ -130,15 +132,15 @@ impl Topics {
         if row.presence != Presence::Live && self.is_written_off(source) {
             return false;
         }
-        let (known, was_noted) = (self.writers.notes.get(&source).copied(), self.has_noted(row.peer));
-        let mut note = known.unwrap_or_default();
-        (note.keeps, note.writes) = (note.keeps.with(advert.keeps), note.writes.with(advert.writes));
+        let (known, was_noted) = (self.writers.entries.get(&source).copied(), self.has_noted(row.peer));
+        let mut entry = known.unwrap_or_default();
+        (entry.keeps, entry.writes) = (entry.keeps.with(advert.keeps), entry.writes.with(advert.writes));
         if row.presence != Presence::Left {
-            note.answers = note.answers.with(advert.answers).with(self.writers.take_earlier_responder(source));
-        } else if !note.has_left {
-            (note.has_left, note.gone) = (true, Some(self.now));
+            entry.answers = entry.answers.with(advert.answers).with(self.writers.take_earlier_responder(source));
+        } else if !entry.has_left {
+            (entry.has_left, entry.gone) = (true, Some(self.now));
         }
-        self.writers.set(source, note);
+        self.writers.set(source, entry);
         // A writer in a new epoch was seen, even if it has gone again before this node hears of it.
         if known.is_none() && (was_noted || row.presence == Presence::Live) {
             self.writers.missed.remove(&row.peer);
@@ -148,42 +150,43 @@ impl Topics {
 
     /// Notes which writers have gone or returned.
     pub(super) fn review_writers(&mut self) {
-        self.empty_forgotten_notes();
+        self.empty_forgotten_entries();
         let mut changed = Vec::new();
-        for (source, note) in self.writers.notes.iter().filter(|(source, _)| source.writer != self.me.writer) {
-            let is_up_to_date = |peer: &Peer| note.writes.without(peer.advert.writes) == Levels::NONE;
-            let is_present =
-                !note.has_left && self.is_current(*source) && self.peers.get(&source.writer).is_some_and(is_up_to_date);
-            let gone = if is_present { None } else { note.gone.or(Some(self.now)) };
+        for (source, entry) in self.writers.entries.iter().filter(|(source, _)| source.writer != self.me.writer) {
+            let is_up_to_date = |peer: &Peer| entry.writes.without(peer.advert.writes) == Levels::NONE;
+            let is_present = !entry.has_left
+                && self.is_current(*source)
+                && self.peers.get(&source.writer).is_some_and(is_up_to_date);
+            let gone = if is_present { None } else { entry.gone.or(Some(self.now)) };
             // Nobody waits for the answer of a node that has left, whichever epoch has crashed before.
             let has_left = self.rows.get(&source.writer) == Some(&Presence::Left);
-            let answers = if has_left { Levels::NONE } else { note.answers };
-            if (gone, answers) != (note.gone, note.answers) {
-                let unwatched = if is_present { 0 } else { note.unwatched };
-                changed.push((*source, Note { gone, unwatched, answers, ..*note }));
+            let answers = if has_left { Levels::NONE } else { entry.answers };
+            if (gone, answers) != (entry.gone, entry.answers) {
+                let unwatched = if is_present { 0 } else { entry.unwatched };
+                changed.push((*source, WriterEntry { gone, unwatched, answers, ..*entry }));
             }
         }
-        for (source, note) in changed {
+        for (source, entry) in changed {
             // A writer that is back may write values of which no stream tells.
-            if note.gone.is_none()
+            if entry.gone.is_none()
                 && let Some(peer) = self.peers.get_mut(&source.writer)
             {
                 peer.followed = None;
             }
-            self.writers.set(source, note);
+            self.writers.set(source, entry);
         }
         let mut lower = self.rows.range(..self.me.writer).filter(|(_, presence)| **presence == Presence::Live);
         let is_advertiser = lower.nth(ADVERTISERS - 1).is_none();
         let mut misses = Levels::NONE;
-        for (source, note) in self.absent_notes() {
+        for (source, entry) in self.absent_entries() {
             if is_advertiser || source.writer == self.me.writer {
-                misses = misses.with(note.keeps).with(note.writes);
+                misses = misses.with(entry.keeps).with(entry.writes);
             }
         }
         self.advertise(Advert { misses, ..self.advert });
     }
 
-    /// Notes a message of this node. The note reaches ahead, so that it is saved only now and then: by as long as the node has
+    /// Notes a message of this node. The entry reaches ahead, so that it is saved only now and then: by as long as the node has
     /// been writing.
     pub(super) fn note_written(&mut self, message: &Message) {
         if message.topic().is_record() {
@@ -191,11 +194,11 @@ impl Topics {
         }
         let first = *self.writers.first_written.get_or_insert(self.now);
         let ahead = (self.now - first).clamp(REACH.0, REACH.1).max(self.writers.least_reach);
-        let note = self.writers.notes.get(&self.me).copied().unwrap_or_default();
-        let writes = note.writes.with(Levels::of(message.topic()));
-        if writes != note.writes || note.gone < Some(self.now + ahead / 2) {
-            self.writers.uncovered += u64::from(writes != note.writes || note.gone <= Some(self.now));
-            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), unwatched: ahead, ..note });
+        let entry = self.writers.entries.get(&self.me).copied().unwrap_or_default();
+        let writes = entry.writes.with(Levels::of(message.topic()));
+        if writes != entry.writes || entry.gone < Some(self.now + ahead / 2) {
+            self.writers.uncovered += u64::from(writes != entry.writes || entry.gone <= Some(self.now));
+            self.writers.set(self.me, WriterEntry { writes, gone: Some(self.now + ahead), unwatched: ahead, ..entry });
             self.writers.is_own_unsaved = true;
         }
     }
@@ -203,10 +206,12 @@ impl Topics {
     /// Notes that this node writes no more.
     pub(super) fn note_leaving(&mut self) {
         // The log's newest message may be a record, which no listener misses.
-        if let Some(&note @ Note { gone: Some(gone), .. }) = self.writers.notes.get(&self.me) {
+        if let Some(&entry @ WriterEntry { gone: Some(gone), .. }) = self.writers.entries.get(&self.me) {
             let early = (gone - self.log.newest).max(0);
-            self.writers
-                .set(self.me, Note { gone: Some(gone - early), unwatched: (note.unwatched - early).max(0), ..note });
+            self.writers.set(
+                self.me,
+                WriterEntry { gone: Some(gone - early), unwatched: (entry.unwatched - early).max(0), ..entry },
+            );
         }
     }
 
@@ -222,26 +227,26 @@ impl Topics {
                 interest.stands_in.insert(source.writer, source.epoch);
             }
         }
-        if let Some(note) = self.writers.notes.get(&source) {
+        if let Some(entry) = self.writers.entries.get(&source) {
             let stood_in = if is_kept { client.keep } else { Levels::NONE };
-            self.writers.set(source, Note { has_left: true, stood_in, ..*note });
+            self.writers.set(source, WriterEntry { has_left: true, stood_in, ..*entry });
         }
         // At once, because only orphans are served.
         self.review_orphans();
     }
 
-    /// The notes on epochs that their writers do not serve. A writer that has restarted speaks of its earlier epochs itself.
-    pub(super) fn absent_notes(&self) -> impl Iterator<Item = (Source, &Note)> {
-        let notes = self.writers.notes.iter().map(|(source, note)| (*source, note));
-        notes.filter(|(source, note)| {
-            note.gone.is_some_and(|gone| self.now - gone <= MEMORY)
+    /// The entries for epochs that their writers do not serve. A writer that has restarted speaks of its earlier epochs itself.
+    pub(super) fn absent_entries(&self) -> impl Iterator<Item = (Source, &WriterEntry)> {
+        let entries = self.writers.entries.iter().map(|(source, entry)| (*source, entry));
+        entries.filter(|(source, entry)| {
+            entry.gone.is_some_and(|gone| self.now - gone <= MEMORY)
                 && self.has_restarted(*source) == (source.writer == self.me.writer)
         })
     }
 
     /// The first levels below which this node has seen `source` write.
     pub(super) fn noted_writes(&self, source: Source) -> Levels {
-        self.writers.notes.get(&source).map_or(Levels::NONE, |note| note.writes)
+        self.writers.entries.get(&source).map_or(Levels::NONE, |entry| entry.writes)
     }
 
     /// Whether the writer of `source` is live in a later epoch.
@@ -254,8 +259,8 @@ impl Topics {
     pub fn forgotten_responders(&mut self, now: Now, name: &Topic) -> Vec<PeerId> {
         self.advance(now);
         let mut responders = Vec::new();
-        for (source, note) in self.absent_notes() {
-            if note.answers.overlaps(Levels::of(name)) && !self.rows.contains_key(&source.writer) {
+        for (source, entry) in self.absent_entries() {
+            if entry.answers.overlaps(Levels::of(name)) && !self.rows.contains_key(&source.writer) {
                 responders.push(source.writer);
             }
         }
@@ -267,12 +272,12 @@ impl Topics {
     #[must_use]
     pub fn dead_writers(&self) -> Vec<PeerId> {
         let mut dead = Vec::new();
-        for (source, note) in self.absent_notes() {
+        for (source, entry) in self.absent_entries() {
             let is_last =
-                self.writers.notes.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last == source);
+                self.writers.entries.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last == source);
             let is_here = source.writer == self.me.writer || self.has_live_row(&source.writer);
-            let levels = note.keeps.with(note.writes).with(note.answers.without_viewer_questions());
-            if is_last && !is_here && !note.has_left && levels.overlaps(Levels::ALL.without_records()) {
+            let levels = entry.keeps.with(entry.writes).with(entry.answers.without_viewer_questions());
+            if is_last && !is_here && !entry.has_left && levels.overlaps(Levels::ALL.without_records()) {
                 dead.push(source.writer);
             }
         }
@@ -284,49 +289,49 @@ impl Topics {
     pub fn take_losses(&mut self) -> Vec<Gap> {
         let mut losses = Vec::new();
         for (writer, gap) in std::mem::take(&mut self.inbox.losses) {
-            let note = gap.ended_epoch.and_then(|epoch| self.writers.notes.get_key_value(&Source { writer, epoch }));
-            if gap.is_certain || note.is_some_and(|(source, note)| self.has_written(*source, note, Levels::ALL)) {
+            let entry = gap.ended_epoch.and_then(|epoch| self.writers.entries.get_key_value(&Source { writer, epoch }));
+            if gap.is_certain || entry.is_some_and(|(source, entry)| self.has_written(*source, entry, Levels::ALL)) {
                 losses.push(gap);
             }
         }
         losses
     }
 
-    /// Lets the notes on forgotten writers name no level. One with a live row keeps its notes, since it may only be slow.
-    fn empty_forgotten_notes(&mut self) {
-        for (source, note) in &mut self.writers.notes {
+    /// Lets the entries for forgotten writers name no level. One with a live row keeps its entries, since it may only be slow.
+    fn empty_forgotten_entries(&mut self) {
+        for (source, entry) in &mut self.writers.entries {
             if self.writers.forgotten.contains(&source.writer) && self.rows.get(&source.writer) != Some(&Presence::Live)
             {
-                let empty = Note { gone: note.gone, ..Note::default() };
-                self.writers.is_unsaved |= *note != empty;
-                *note = empty;
+                let empty = WriterEntry { gone: entry.gone, ..WriterEntry::default() };
+                self.writers.is_unsaved |= *entry != empty;
+                *entry = empty;
             }
         }
     }
 
     /// Whether the last noted epoch of `writer` is [written off](Self::is_written_off).
     pub(super) fn is_last_written_off(&self, writer: PeerId) -> bool {
-        self.writers.notes.range(epochs(writer)).next_back().is_some_and(|(last, _)| self.is_written_off(*last))
+        self.writers.entries.range(epochs(writer)).next_back().is_some_and(|(last, _)| self.is_written_off(*last))
     }
 
     /// Whether nothing of `source` is missed here, whatever other nodes say: its writer is forgotten, or was after that epoch.
     pub(super) fn is_written_off(&self, source: Source) -> bool {
-        let mut from_then_on = self.writers.notes.range(source..=*epochs(source.writer).end());
+        let mut from_then_on = self.writers.entries.range(source..=*epochs(source.writer).end());
         self.is_forgotten(&source.writer)
-            || from_then_on.any(|(_, note)| note.levels() == Levels::NONE && !note.has_left)
+            || from_then_on.any(|(_, entry)| entry.levels() == Levels::NONE && !entry.has_left)
     }
 
-    /// Whether this node has a note on `peer`.
+    /// Whether this node has a entry for `peer`.
     #[must_use]
     pub fn has_noted(&self, peer: PeerId) -> bool {
-        self.writers.notes.range(epochs(peer)).next().is_some()
+        self.writers.entries.range(epochs(peer)).next().is_some()
     }
 
     /// Forgets the writers that have been absent for too long.
     pub(super) fn sweep_writers(&mut self) {
-        let before = self.writers.notes.len();
-        self.writers.notes.retain(|_, note| note.gone.is_none_or(|gone| self.now - gone <= MEMORY));
-        self.writers.is_unsaved |= self.writers.notes.len() < before;
+        let before = self.writers.entries.len();
+        self.writers.entries.retain(|_, entry| entry.gone.is_none_or(|gone| self.now - gone <= MEMORY));
+        self.writers.is_unsaved |= self.writers.entries.len() < before;
         self.review_writers();
     }
 
@@ -342,7 +347,7 @@ impl Topics {
         self.writers.is_own_unsaved
     }
 
-    /// A count that rises with each message whose loss by a crash would go unreported until the notes are saved again.
+    /// A count that rises with each message whose loss by a crash would go unreported until the entries are saved again.
     #[must_use]
     pub const fn epoch_mark(&self) -> u64 {
         self.writers.uncovered
@@ -353,7 +358,7 @@ impl Topics {
         self.writers.least_reach = micros(interval).min(MEMORY) * 2;
     }
 
-    /// The notes on writers, for [`Topics::unpack_writers`].
+    /// The entries for writers, for [`Topics::unpack_writers`].
     pub fn pack_writers(&mut self, now: Now) -> Vec<u8> {
         self.advance(now);
         (self.writers.is_unsaved, self.writers.is_own_unsaved) = (false, false);
@@ -361,28 +366,29 @@ impl Topics {
         self.advert.keeps.put(&mut out, 0);
         self.damaged_levels().put(&mut out, 0);
         (self.writers.damage.at - self.now).put(&mut out, 0);
-        for (source, note) in &self.writers.notes {
+        for (source, entry) in &self.writers.entries {
             source.put(&mut out, 0);
             // Only a broker has the values of others on disk.
             let is_stored = self.mqtt.is_broker() && !self.writers.has_dropped;
-            for levels in [note.keeps, note.writes, note.answers, if is_stored { note.stood_in } else { Levels::NONE }]
+            for levels in
+                [entry.keeps, entry.writes, entry.answers, if is_stored { entry.stood_in } else { Levels::NONE }]
             {
                 levels.put(&mut out, 0);
             }
-            note.has_left.put(&mut out, 0);
-            note.gone.map_or(TIME_MAX, |gone| gone - self.now).put(&mut out, 0);
-            note.unwatched.put(&mut out, 0);
+            entry.has_left.put(&mut out, 0);
+            entry.gone.map_or(TIME_MAX, |gone| gone - self.now).put(&mut out, 0);
+            entry.unwatched.put(&mut out, 0);
         }
         out
     }
 
-    /// Takes the notes that this node has packed `age` ago, before a restart. Returns `None` if they are malformed.
+    /// Takes the entries that this node has packed `age` ago, before a restart. Returns `None` if they are malformed.
     pub fn unpack_writers(&mut self, now: Now, age: Duration, mut input: &[u8]) -> Option<()> {
         self.advance(now);
         let kept = Levels::take(&mut input, 0)?;
         let damaged = Levels::take(&mut input, 0)?;
         let damaged_at = self.now + (Micros::take(&mut input, 0)? - micros(age)).min(0);
-        let mut notes = Vec::new();
+        let mut entries = Vec::new();
         while !input.is_empty() {
             let source = Source::take(&mut input, 0)?;
             let mut levels = || Levels::take(&mut input, 0);
@@ -394,10 +400,10 @@ impl Topics {
             let gone = Some(self.now - micros(age) + after_saving);
             let added = if source.writer == self.me.writer { after_saving - reach } else { after_saving.max(0) };
             let unwatched = (Micros::take(&mut input, 0)? + added).max(0);
-            notes.push((source, Note { keeps, writes, answers, gone, unwatched, has_left, stood_in }));
+            entries.push((source, WriterEntry { keeps, writes, answers, gone, unwatched, has_left, stood_in }));
         }
-        for (source, note) in notes {
-            self.writers.set(source, note);
+        for (source, entry) in entries {
+            self.writers.set(source, entry);
         }
         self.writers.kept_before = Some(kept);
         if damaged != Levels::NONE {

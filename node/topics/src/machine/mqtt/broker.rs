@@ -120,12 +120,12 @@ impl Topics {
         }
     }
 
-    /// Does what has waited for the tick: the comparison with the unread notes.
+    /// Does what has waited for the tick: the comparison with the unread markers.
     pub(crate) fn tick_broker(&mut self) {
-        if self.mqtt.are_notes_due && self.awaits_session_replicas() {
+        if self.mqtt.are_markers_due && self.awaits_session_replicas() {
             self.schedule_tick();
-        } else if std::mem::take(&mut self.mqtt.are_notes_due) {
-            self.review_notes();
+        } else if std::mem::take(&mut self.mqtt.are_markers_due) {
+            self.review_markers();
         }
     }
 
@@ -142,7 +142,7 @@ impl Topics {
 
     pub(crate) fn on_membership_changed(&mut self) {
         self.mqtt.membership += 1;
-        self.schedule_notes();
+        self.schedule_marker_review();
         self.wake_broker();
     }
 

@@ -67,8 +67,8 @@ pub(super) struct Mqtt {
     left_behind: BTreeMap<PeerId, Micros>,
     /// Counts the changes among the peers.
     membership: u64,
-    /// Whether the next tick compares the subscriptions with the unread notes.
-    are_notes_due: bool,
+    /// Whether the next tick compares the subscriptions with the unread markers.
+    are_markers_due: bool,
 }
 
 impl Mqtt {

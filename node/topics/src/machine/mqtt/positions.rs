@@ -230,7 +230,7 @@ impl Topics {
         self.advance(now);
         let result = positions.0.iter().try_for_each(|saved| self.add_subscription_at(listener, asked, saved));
         self.release_listener(listener);
-        self.schedule_notes();
+        self.schedule_marker_review();
         self.settle();
         result
     }
@@ -290,7 +290,7 @@ impl Topics {
             let before = own.positions.remove(&source).unwrap_or_default();
             let is_closed = own.has_passed(source) || before.state == State::Closed;
             let mut position = LogPosition::inherited(Some(Span { start: next, next, since: self.now }), is_closed);
-            // Messages that were skipped before stay lost, and the note that proves it may not have been read yet.
+            // Messages that were skipped before stay lost, and the marker that proves it may not have been read yet.
             (position.skipped, position.has_broken) = (before.skipped, before.has_broken);
             own.positions.insert(source, position);
             self.due.interests.insert(id);

@@ -91,7 +91,7 @@ impl Topics {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.contact.unserved = Some(self.now);
         }
-        self.schedule_notes();
+        self.schedule_marker_review();
     }
 
     /// Notes the brokers that are still behind a partition, from which a peer has come back. It has begun at the time `parted`.

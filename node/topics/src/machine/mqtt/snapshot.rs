@@ -397,7 +397,7 @@ impl Topics {
         if handles.is_none() {
             self.remove_listener(now, listener);
         }
-        self.schedule_notes();
+        self.schedule_marker_review();
         self.settle();
         Some((listener, handles?))
     }

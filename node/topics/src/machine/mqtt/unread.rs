@@ -1,8 +1,8 @@
-//! *Unread notes*: how a reader learns that a writer has crashed with messages for it.
+//! *Unread markers*: how a reader learns that a writer has crashed with messages for it.
 //!
 //! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a partition. So while a
 //! broker is out of reach, the other brokers note on which topics they write with QoS 1 or 2, and the number of one such
-//! message. A note is a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number,
+//! message. A marker is a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number,
 //! or skips messages before it, [is broken](Topics::is_broken).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use crate::{
     wire::Field,
 };
 
-/// Most topics that have a note of their own in one epoch. One further note has the first levels of all others.
+/// Most topics that have a marker of their own in one epoch. One further marker has the first levels of all others.
 const TOPICS_MAX: usize = 256;
 /// A broker that is noticed to be out of reach may have been so for this long.
 pub(super) const NOTICE_MAX: Micros = 10 * SECOND;
@@ -31,20 +31,20 @@ pub(super) const NOTICE_MAX: Micros = 10 * SECOND;
 pub(super) struct Unread {
     /// The brokers that are out of reach, each with the time at which it has parted.
     absent: Vec<(PeerId, Micros)>,
-    /// The index of each topic's note.
+    /// The index of each topic's marker.
     indexes: BTreeMap<Topic, usize>,
     /// The first levels of the topics beyond [`TOPICS_MAX`].
     other_levels: Levels,
-    /// The notes that name a message which none of the `absent` can have read. They need no update.
+    /// The markers that name a message which none of the `absent` can have read. They need no update.
     settled: BTreeSet<usize>,
 }
 
-/// The contents of a note.
+/// The contents of a marker.
 #[derive(Debug)]
-struct Note {
+struct Marker {
     number: u64,
     levels: Levels,
-    /// `None` if the note stands for all topics below `levels`.
+    /// `None` if the marker stands for all topics below `levels`.
     topic: Option<Topic>,
 }
 
@@ -52,13 +52,13 @@ fn prefix() -> String {
     format!("{RECORDS}unread/")
 }
 
-/// Whether a note is due if `message` may be unread. A will is published again by another node, or is only presumed.
-fn needs_note(message: &Message) -> bool {
+/// Whether a marker is due if `message` may be unread. A will is published again by another node, or is only presumed.
+fn needs_marker(message: &Message) -> bool {
     message.draft.qos > 0 && message.will.is_none() && !message.topic().is_record()
 }
 
 impl Unread {
-    /// The index of the note that covers `topic`.
+    /// The index of the marker that covers `topic`.
     fn index_of(&mut self, topic: &Topic) -> usize {
         if let Some(index) = self.indexes.get(topic) {
             return *index;
@@ -74,7 +74,7 @@ impl Unread {
     }
 }
 
-impl Note {
+impl Marker {
     fn decode(mut input: &[u8]) -> Option<Self> {
         Some(Self {
             number: u64::take(&mut input, 0)?,
@@ -87,16 +87,16 @@ impl Note {
 impl Topics {
     /// Notes a message that this node has just written, if a broker is out of reach.
     pub(crate) fn note_unread(&mut self, now: Now, message: &Message) {
-        if self.mqtt.unread.absent.is_empty() || !needs_note(message) {
+        if self.mqtt.unread.absent.is_empty() || !needs_marker(message) {
             return;
         }
         let index = self.mqtt.unread.index_of(message.topic());
         if self.mqtt.unread.settled.insert(index) {
-            self.write_note(now, index, message);
+            self.write_marker(now, index, message);
         }
     }
 
-    fn write_note(&mut self, now: Now, index: usize, message: &Message) {
+    fn write_marker(&mut self, now: Now, index: usize, message: &Message) {
         let mut payload = Vec::new();
         message.id.number.put(&mut payload, 0);
         if index < TOPICS_MAX {
@@ -130,59 +130,59 @@ impl Topics {
         let mut newest = BTreeMap::new();
         for held in self.log.reliable_since(self.now - NOTICE_MAX) {
             let message = held.decode(self.me);
-            if needs_note(&message) {
+            if needs_marker(&message) {
                 newest.entry(self.mqtt.unread.index_of(message.topic())).or_insert(message);
             }
         }
         for (index, message) in newest {
-            self.write_note(now, index, &message);
+            self.write_marker(now, index, &message);
         }
     }
 
-    /// Has the next tick compare the subscriptions with the notes.
-    pub(super) fn schedule_notes(&mut self) {
+    /// Has the next tick compare the subscriptions with the markers.
+    pub(super) fn schedule_marker_review(&mut self) {
         if self.mqtt.broker.is_some() {
-            self.mqtt.are_notes_due = true;
+            self.mqtt.are_markers_due = true;
             self.schedule_tick();
         }
     }
 
-    /// Handles a gap in a reliable subscription of `listener`. Unless the messages have expired, only a note shows a loss.
+    /// Handles a gap in a reliable subscription of `listener`. Unless the messages have expired, only a marker shows a loss.
     pub(crate) fn on_reliable_gap(&mut self, listener: Handle, reason: GapReason) {
         if reason == GapReason::Expired {
             self.set_broken(listener);
         } else {
             self.inbox.queues.entry(listener).and_modify(|queue| queue.is_in_doubt |= reason == GapReason::WriterLost);
-            self.schedule_notes();
+            self.schedule_marker_review();
         }
     }
 
     /// Handles a record that another node has changed.
     pub(super) fn on_record_changed(&mut self, record: &Message) {
         if record.topic().as_str().starts_with(&prefix()) && !self.is_current(record.id.source()) {
-            self.schedule_notes();
+            self.schedule_marker_review();
         }
     }
 
     /// Breaks the subscriptions that have lost a noted message.
-    pub(super) fn review_notes(&mut self) {
+    pub(super) fn review_markers(&mut self) {
         let prefix = prefix();
         let of_lost_writers = self.values_below(&prefix).filter(|record| !self.is_current(record.id.source()));
         for record in of_lost_writers.cloned().collect::<Vec<_>>() {
             if !record.is_void(self.now)
-                && let Some(note) = Note::decode(record.payload())
+                && let Some(marker) = Marker::decode(record.payload())
             {
-                for id in self.readers_of(&note) {
-                    self.compare_with_note(id, &record, note.number);
+                for id in self.readers_of(&marker) {
+                    self.compare_with_marker(id, &record, marker.number);
                 }
             }
         }
     }
 
-    /// The subscriptions that may want the message of `note`.
-    fn readers_of(&self, note: &Note) -> Vec<u64> {
-        let Some(topic) = &note.topic else {
-            let readers = self.interests.iter().filter(|(_, interest)| interest.levels.overlaps(note.levels));
+    /// The subscriptions that may want the message of `marker`.
+    fn readers_of(&self, marker: &Marker) -> Vec<u64> {
+        let Some(topic) = &marker.topic else {
+            let readers = self.interests.iter().filter(|(_, interest)| interest.levels.overlaps(marker.levels));
             return readers.map(|(id, _)| *id).collect();
         };
         if !self.allows(Right::Subscribe, topic, &self.me.writer) {
@@ -197,7 +197,7 @@ impl Topics {
     }
 
     /// Breaks the subscription `id` if it will never get the message `number` that `record` notes.
-    fn compare_with_note(&mut self, id: u64, record: &Message, number: u64) {
+    fn compare_with_marker(&mut self, id: u64, record: &Message, number: u64) {
         let Some(interest) = self.interests.get_mut(&id) else { return };
         if !interest.options.reliable || interest.phase == Phase::Retired || record.born < interest.since {
             return;

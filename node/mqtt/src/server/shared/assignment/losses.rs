@@ -9,22 +9,22 @@ use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topi
 
 use super::{clock::Clock, share, times::MEMORY_US};
 
-/// What the servers in reach have noted on one node. Each note has its id, and its time of day in microseconds.
+/// What the servers in reach have reported on one node. Each report has its id, and its time of day in microseconds.
 #[derive(Debug, Default)]
-pub(crate) struct Notes(BTreeMap<PeerId, Option<(MessageId, u64)>>);
+pub(crate) struct LossReports(BTreeMap<PeerId, Option<(MessageId, u64)>>);
 
-/// The beginning of the topics of the notes on the node `lost`. Each witness adds its id.
+/// The beginning of the topics of the reports on the node `lost`. Each witness adds its id.
 fn prefix(lost: PeerId) -> String {
     format!("{RECORDS}losses/{lost}/")
 }
 
-/// The epoch of the lost node, and the microseconds from the end of its stream to `note`; `None` if the note is removed.
-fn decode(note: &Message) -> Option<(u64, u64)> {
-    let mut input = Unpacker::new(note.payload(), Duration::ZERO);
+/// The epoch of the lost node, and the microseconds from the end of its stream to `report`; `None` if the report is removed.
+fn decode(report: &Message) -> Option<(u64, u64)> {
+    let mut input = Unpacker::new(report.payload(), Duration::ZERO);
     Some((input.number()?, input.number()?))
 }
 
-/// Notes the nodes with members that are out of reach, and removes the notes on those that are back without a restart.
+/// Reports the nodes with members that are out of reach, and removes the reports on those that are back without a restart.
 pub(crate) fn review(topics: &mut Topics, now: Now) {
     let me = topics.me().0;
     // For each node: its latest record, and whether one of that epoch says that it has members.
@@ -38,42 +38,42 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
     }
     for (node, (record, has_members)) in nodes {
         let Ok(topic) = Topic::new(&format!("{}{me}", prefix(node))) else { continue };
-        let is_noted =
-            topics.value(&topic).and_then(|note| decode(note)).is_some_and(|(epoch, _)| epoch == record.epoch);
-        let mut note = Packer::default();
-        match (share::is_current(topics, record), is_noted) {
+        let is_reported =
+            topics.value(&topic).and_then(|report| decode(report)).is_some_and(|(epoch, _)| epoch == record.epoch);
+        let mut report = Packer::default();
+        match (share::is_current(topics, record), is_reported) {
             (false, false) if has_members => {
-                note.number(record.epoch).number(topics.unserved_for(node).as_micros() as u64);
+                report.number(record.epoch).number(topics.unserved_for(node).as_micros() as u64);
             }
             (true, true) => {}
             _ => continue,
         }
         let expiry_s = Some((MEMORY_US / 1_000_000) as u32);
         // Where the rules forbid records, there is no failover either.
-        let _ = topics.put(now, Draft { expiry_s, ..Draft::record(topic, note.finish().into()) });
+        let _ = topics.put(now, Draft { expiry_s, ..Draft::record(topic, report.finish().into()) });
     }
 }
 
-impl Notes {
-    /// Reads the notes on the node and the epoch that have written the record `lost`. Returns whether they have changed.
+impl LossReports {
+    /// Reads the reports on the node and the epoch that have written the record `lost`. Returns whether they have changed.
     pub(crate) fn read(&mut self, topics: &Topics, now: Now, lost: MessageId) -> bool {
         let witnesses = topics.brokers().filter(|witness| *witness != lost.writer);
-        let mut notes: BTreeMap<_, _> = witnesses.map(|witness| (witness, None)).collect();
+        let mut reports: BTreeMap<_, _> = witnesses.map(|witness| (witness, None)).collect();
         let prefix = prefix(lost.writer);
-        for note in topics.values_below(&prefix) {
-            let Some((_, unserved)) = decode(note).filter(|(epoch, _)| *epoch == lost.epoch) else { continue };
-            let id = note.id();
-            // A note may have been removed behind a partition.
+        for report in topics.values_below(&prefix) {
+            let Some((_, unserved)) = decode(report).filter(|(epoch, _)| *epoch == lost.epoch) else { continue };
+            let id = report.id();
+            // A report may have been removed behind a partition.
             let is_current = id.writer == topics.me().0 || topics.has_values_of(id.writer);
-            if is_current && let Some(slot) = notes.get_mut(&id.writer) {
+            if is_current && let Some(slot) = reports.get_mut(&id.writer) {
                 // Another clock is converted only once, since each conversion differs a little.
                 *slot = match self.0.get(&id.writer) {
                     Some(Some((known, time))) if *known == id => Some((id, *time)),
-                    _ => Some((id, Clock::of(topics, now, note).time.saturating_sub(unserved))),
+                    _ => Some((id, Clock::of(topics, now, report).time.saturating_sub(unserved))),
                 };
             }
         }
-        std::mem::replace(&mut self.0, notes) != self.0
+        std::mem::replace(&mut self.0, reports) != self.0
     }
 
     /// When `witness` has lost the node; the greatest number if it has not. `None` unless the witness is a server in reach.

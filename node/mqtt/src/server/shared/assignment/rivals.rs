@@ -1,7 +1,7 @@
 //! What a node knows of the other [shares](super::share) of a group: their records, and which of their nodes are out of reach.
 //!
 //! The share of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
-//! later one, with what the node has taken behind a partition. The [notes](super::losses) of the writers may end the share
+//! later one, with what the node has taken behind a partition. The [reports](super::losses) of the writers may end the share
 //! earlier.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -11,7 +11,7 @@ use banyan_topics::{Message, MessageId, Now, Topics};
 
 use super::{
     clock::Clock,
-    losses::Notes,
+    losses::LossReports,
     share::{self, AWAY, Bid, Share},
     takeovers::Absence,
     times::{MEMORY_US, NOTICE_US},
@@ -51,10 +51,10 @@ struct Loss {
     /// Whether the log has been told of the loss.
     is_told: bool,
     /// Whether the record was read only after the loss, so that `noticed` says nothing about the node.
-    is_hearsay: bool,
+    is_secondhand: bool,
     /// Whether the node is running again after a crash, without the members that it had.
     has_restarted: bool,
-    notes: Notes,
+    reports: LossReports,
 }
 
 /// Whether `record` of a lost node may tell what that node has taken. Without a server in reach nobody says when it was lost.
@@ -67,9 +67,9 @@ impl Rival {
     /// When the loss of the node has ended its share for the messages of `writer`. This node is `me`.
     fn end_for(&self, me: PeerId, writer: PeerId) -> u64 {
         let Some(loss) = &self.loss else { return u64::MAX };
-        match loss.notes.of(writer) {
-            Some(noted) => loss.noticed.min(noted),
-            None if loss.is_hearsay => loss.noticed.min(loss.notes.latest(me, self.written)),
+        match loss.reports.of(writer) {
+            Some(reported) => loss.noticed.min(reported),
+            None if loss.is_secondhand => loss.noticed.min(loss.reports.latest(me, self.written)),
             None => loss.noticed,
         }
     }
@@ -79,14 +79,14 @@ impl Rival {
         self.loss.as_ref().filter(|loss| loss.weight > 0 && !loss.has_restarted)
     }
 
-    fn lose(&mut self, now: Now, is_hearsay: bool) {
+    fn lose(&mut self, now: Now, is_secondhand: bool) {
         self.loss = Some(Loss {
             noticed: now.unix_us,
             weight: self.share.weight_at(now.unix_us.saturating_sub(1)),
-            is_told: is_hearsay,
-            is_hearsay,
+            is_told: is_secondhand,
+            is_secondhand,
             has_restarted: false,
-            notes: Notes::default(),
+            reports: LossReports::default(),
         });
         self.share.shrink(now.unix_us, 0);
     }
@@ -99,9 +99,9 @@ impl Rival {
             && read.epoch != id.epoch
         {
             // The record of a node that has crashed says nothing about its former share.
-            let mut notes = Notes::default();
-            notes.read(topics, now, read);
-            let mut end = now.unix_us.min(notes.latest(topics.me().0, self.written));
+            let mut reports = LossReports::default();
+            reports.read(topics, now, read);
+            let mut end = now.unix_us.min(reports.latest(topics.me().0, self.written));
             if self.loss.as_ref().map_or(self.share.last(), |loss| loss.weight) > 0 {
                 // A group that goes on from its replica ends its former share where its standby begins.
                 let mut next = Share::default();
@@ -129,7 +129,7 @@ impl Rival {
         true
     }
 
-    /// Notices the loss of the `node`, and reads the notes on it. Returns whether that is a change.
+    /// Notices the loss of the `node`, and reads the reports on it. Returns whether that is a change.
     fn review_loss(&mut self, topics: &Topics, now: Now, node: PeerId) -> bool {
         let Some(record) = self.record else { return false };
         if share::is_current(topics, record) {
@@ -143,7 +143,7 @@ impl Rival {
             && loss.weight > 0
         {
             loss.has_restarted |= topics.has_broker(node) && topics.has_values_of(node);
-            has_changed |= loss.notes.read(topics, now, record);
+            has_changed |= loss.reports.read(topics, now, record);
         }
         has_changed
     }
@@ -230,7 +230,7 @@ impl Rivals {
             rival.written = clock.local(rival.written);
             if let Some(loss) = &mut rival.loss {
                 loss.noticed = clock.local(loss.noticed);
-                loss.notes.shift(clock);
+                loss.reports.shift(clock);
             }
             for waiver in &mut rival.waivers {
                 waiver.shift(clock);
