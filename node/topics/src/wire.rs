@@ -63,7 +63,7 @@ frames! {
     /// Requests the last values of all topics with these first levels, now and whenever they change.
     6 Keep { levels: Levels }
     /// Asks for copies that were offered.
-    7 Recall { id: u64, source: Source, start: Start }
+    7 Replay { id: u64, source: Source, start: Start }
     /// Acknowledges a message.
     8 Ack { number: u64 }
     /// Confirms [`Frame::End`].
@@ -105,7 +105,7 @@ frames! {
     47 Copy { id: u64, message: Arc<Message> }
     48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic, is_lossy: bool }
     /// All copies before `end` have been sent. `last` means that the writer's epoch ends there.
-    49 Recalled { id: u64, source: Source, end: u64, last: bool }
+    49 Replayed { id: u64, source: Source, end: u64, last: bool }
     /// `outcome` is 0 for an answer, 1 if there is no responder, 2 for a failure with its reason as the payload.
     50 Answer { id: u64, outcome: u64, payload: Bytes }
     /// Names an absent writer that may concern subscription `id`, or the sender if it has lost values. Comes after the last values,

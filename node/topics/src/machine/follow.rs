@@ -51,7 +51,7 @@ pub(super) struct LogPosition {
     /// The messages before this number were delivered before the listener was moved here.
     pub(super) inherited: u64,
     /// Whether the copies that were last asked for are [the writer's own log](Offer::is_log).
-    pub(super) recalls_log: bool,
+    pub(super) replays_log: bool,
     /// The messages that were skipped because the copies begin behind them.
     pub(super) skipped: std::ops::Range<u64>,
     /// Whether an unread marker (`mqtt/unread.rs`) of this epoch has broken the listener.
@@ -67,7 +67,7 @@ pub(super) enum State {
     /// The writer is sending its log. The position is `span.next` or the stream's cursor, whichever is greater.
     Attached { caught_up: bool },
     /// `holder` is sending its copies. `untrusted` is set once the access rules forbid a copy; later copies are then ignored.
-    Recalling { holder: PeerId, untrusted: bool },
+    Replaying { holder: PeerId, untrusted: bool },
     /// No more messages of this epoch will be delivered.
     Closed,
 }
@@ -139,7 +139,7 @@ impl Interest {
         for (source, position) in &mut self.positions {
             let provider = match position.state {
                 State::Asked | State::Attached { .. } => source.writer,
-                State::Recalling { holder, .. } => holder,
+                State::Replaying { holder, .. } => holder,
                 State::Idle | State::Closed => continue,
             };
             if provider == peer {
@@ -356,7 +356,7 @@ impl Topics {
             State::Closed => return true,
             State::Attached { caught_up: true } => return false,
             State::Asked | State::Attached { .. } => source.writer,
-            State::Recalling { holder, .. } => holder,
+            State::Replaying { holder, .. } => holder,
             State::Idle => return self.find_provider(id, interest, source, review),
         };
         if self.is_silent(&provider, asked) {
@@ -405,11 +405,11 @@ impl Topics {
             if (is_whole(&offer) && is_next) || is_settled || takes_any || self.now - offer.received >= GAP_WAIT_MAX {
                 interest.offers.remove(&(source, holder));
                 let position = interest.positions.entry(source).or_default();
-                position.state = State::Recalling { holder, untrusted: false };
-                position.recalls_log = offer.is_log;
+                position.state = State::Replaying { holder, untrusted: false };
+                position.replays_log = offer.is_log;
                 position.asked = Some(self.now);
                 let start = span.map_or(Start::Time(interest.since + offer.offset), |span| Start::Number(span.next));
-                self.request(holder, Frame::Recall { id, source, start });
+                self.request(holder, Frame::Replay { id, source, start });
                 review.syncing = true;
                 return false;
             }

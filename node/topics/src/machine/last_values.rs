@@ -278,7 +278,7 @@ impl Topics {
         };
         let is_served = match position.state {
             State::Idle => self.is_current(source) && !self.is_silent(&source.writer, interest.created),
-            State::Asked | State::Attached { .. } | State::Recalling { .. } => true,
+            State::Asked | State::Attached { .. } | State::Replaying { .. } => true,
             State::Closed => false,
         };
         is_served

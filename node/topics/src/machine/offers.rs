@@ -23,8 +23,8 @@ use crate::{
     wire::{Frame, Malformed, Start},
 };
 
-/// Limit per stream on remembered offers of copies. The same limit applies to queued recalls (requests for copies).
-const RECALLS_MAX: usize = 65_536;
+/// Limit per stream on remembered offers of copies. The same limit applies to queued replays (requests for copies).
+const REPLAYS_MAX: usize = 65_536;
 /// Maximum number of (writer, epoch) pairs for which copies are kept.
 const SOURCES_MAX: usize = 4096;
 
@@ -129,19 +129,19 @@ impl Copies {
     }
 }
 
-/// The state of one stream's offers of copies, and of the peer's requests for them (recalls).
+/// The state of one stream's offers of copies, and of the peer's requests for them (replays).
 #[derive(Debug, Default)]
-pub(super) struct Lending {
+pub(super) struct Replays {
     /// Subscriptions whose offers may be out of date.
     due: BTreeSet<u64>,
     /// By (subscription id, writer and epoch): the message number at which the last offer ended.
     offered: BTreeMap<(u64, Source), u64>,
-    /// By (writer and epoch, next message number, subscription id): where the recall ends. The first is served first, so a
+    /// By (writer and epoch, next message number, subscription id): where the replay ends. The first is served first, so a
     /// listener with several subscriptions gets the copies of one writer in order.
-    recalls: BTreeMap<(Source, u64, u64), u64>,
+    pending: BTreeMap<(Source, u64, u64), u64>,
 }
 
-impl Lending {
+impl Replays {
     pub(super) fn want(&mut self, id: u64) {
         self.due.insert(id);
     }
@@ -154,7 +154,7 @@ impl Lending {
     pub(super) fn forget(&mut self, id: u64) {
         self.due.remove(&id);
         self.offered.retain(|(of, _), _| *of != id);
-        self.recalls.retain(|(_, _, of), _| *of != id);
+        self.pending.retain(|(_, _, of), _| *of != id);
     }
 }
 
@@ -190,7 +190,7 @@ impl Topics {
 
     pub(super) fn offer_again(&mut self) {
         for served in self.served.values_mut().filter(|served| served.has_subscriptions()) {
-            served.lending.due.extend(served.wants.keys());
+            served.replays.due.extend(served.wants.keys());
             self.woken.insert(served.stream.handle);
         }
     }
@@ -229,12 +229,12 @@ impl Topics {
     }
 
     pub(super) fn next_offer(&self, served: &mut Served) -> Option<Frame> {
-        while let Some(id) = served.lending.due.pop_first() {
+        while let Some(id) = served.replays.due.pop_first() {
             let Some(want) = served.wants.get(&id) else { continue };
             for (source, log) in self.copies.lost() {
                 let Some(Span { start, next: end, since }) = self.coverage(source, &want.filters) else { continue };
-                let offered = &mut served.lending.offered;
-                if offered.len() < RECALLS_MAX && offered.insert((id, source), end) != Some(end) {
+                let offered = &mut served.replays.offered;
+                if offered.len() < REPLAYS_MAX && offered.insert((id, source), end) != Some(end) {
                     let copied = &self.copies.all[&source];
                     served.out.push(Frame::Offer {
                         id,
@@ -256,15 +256,15 @@ impl Topics {
         None
     }
 
-    pub(super) fn on_recall(&mut self, peer: PeerId, id: u64, source: Source, start: Start) -> Result<(), Malformed> {
+    pub(super) fn on_replay(&mut self, peer: PeerId, id: u64, source: Source, start: Start) -> Result<(), Malformed> {
         let want = self.served.get(&peer).and_then(|served| served.wants.get(&id));
         let covered = want.and_then(|want| self.coverage(source, &want.filters));
         let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
         let Some((covered, copied)) = covered.zip(self.copies.all.get(&source)) else {
-            served.out.push(Frame::Recalled { id, source, end: 0, last: false });
+            served.out.push(Frame::Replayed { id, source, end: 0, last: false });
             return Ok(());
         };
-        if served.lending.recalls.len() >= RECALLS_MAX {
+        if served.replays.pending.len() >= REPLAYS_MAX {
             return Err(Malformed);
         }
         let (from, unsure) = copied.log.resolve(start, covered.next, None);
@@ -276,19 +276,19 @@ impl Topics {
         };
         if ends_earlier && !is_last {
             // The copies end before that time. Their end would be too early a position, and bring old messages from others.
-            served.out.push(Frame::Recalled { id, source, end: 0, last: false });
+            served.out.push(Frame::Replayed { id, source, end: 0, last: false });
             return Ok(());
         }
         let is_cut = from < covered.start && !matches!(start, Start::Time(time) if covered.since <= time);
         let next = from.max(covered.start);
         served.out.push(Frame::Resumed { id, source, from: next, unsure: unsure || is_cut });
-        served.lending.recalls.insert((source, next, id), covered.next);
+        served.replays.pending.insert((source, next, id), covered.next);
         Ok(())
     }
 
     pub(super) fn next_copy(&self, served: &mut Served) -> Option<Frame> {
         loop {
-            let ((source, next, id), until) = served.lending.recalls.pop_first()?;
+            let ((source, next, id), until) = served.replays.pending.pop_first()?;
             let log = self.copies.all.get(&source).map(|copied| &copied.log).filter(|_| next < until);
             let (end, topic, frame) = match log.map(|log| log.step(next)) {
                 Some(Some(Step::Message(message))) if message.number() < until => {
@@ -301,10 +301,10 @@ impl Topics {
                 step => {
                     let end = if matches!(step, None | Some(Some(Step::Forgotten { .. }))) { next } else { until };
                     let last = self.copies.all.get(&source).is_some_and(|copied| copied.end == Some(end));
-                    return Some(Frame::Recalled { id, source, end, last });
+                    return Some(Frame::Replayed { id, source, end, last });
                 }
             };
-            served.lending.recalls.insert((source, end, id), until);
+            served.replays.pending.insert((source, end, id), until);
             if served.wants.get(&id).is_some_and(|want| want.filters.iter().any(|filter| filter.matches_name(topic))) {
                 let is_allowed = self.allows_name(Right::Subscribe, topic, &served.stream.peer);
                 return Some(if is_allowed { frame } else { Frame::Withheld { source } });
@@ -336,7 +336,7 @@ impl Topics {
             positions
                 .filter_map(|position| position.span.as_mut())
                 .for_each(|span| (span.start, span.since) = (span.next, now));
-            self.served.values_mut().for_each(|served| served.lending.forget_offers(source));
+            self.served.values_mut().for_each(|served| served.replays.forget_offers(source));
             self.interests.values_mut().for_each(|interest| interest.offers.retain(|(of, _), _| *of != source));
             self.due.orphans = true;
         }

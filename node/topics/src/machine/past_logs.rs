@@ -86,7 +86,7 @@ impl Topics {
     pub(super) fn add_past_log(&mut self, source: Source, log: Log, end: u64, is_wal: bool) {
         self.copies.add_own_past(source, &self.config, log, end, is_wal);
         for served in self.served.values_mut() {
-            served.lending.forget_offers(source);
+            served.replays.forget_offers(source);
         }
         self.review_losses();
         self.offer_again();

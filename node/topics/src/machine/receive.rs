@@ -29,7 +29,7 @@ enum Via {
     /// From the writer's log: for all subscriptions that follow the log.
     Log,
     /// From a holder's copies: only for the subscription with this id.
-    Recall(u64),
+    Replay(u64),
 }
 
 impl Topics {
@@ -106,7 +106,7 @@ impl Topics {
     }
 
     fn on_holder_reply(&mut self, holder: PeerId, frame: Frame) {
-        let recalling = State::Recalling { holder, untrusted: false };
+        let replaying = State::Replaying { holder, untrusted: false };
         match frame {
             Frame::Offer { id, source, start, end, since, newest, clock, is_wal, is_log } => {
                 let offset = clock - self.now;
@@ -128,42 +128,42 @@ impl Topics {
                     self.due.interests.insert(id);
                 }
             }
-            Frame::Resumed { id, source, from, unsure } => self.on_started(id, source, recalling, from, unsure),
+            Frame::Resumed { id, source, from, unsure } => self.on_started(id, source, replaying, from, unsure),
             Frame::Copy { id, message } => {
                 let is_trusted = self.trusts(&holder, message.topic());
                 let Some(position) =
-                    self.position_mut(id, message.id.source()).filter(|position| position.state == recalling)
+                    self.position_mut(id, message.id.source()).filter(|position| position.state == replaying)
                 else {
                     return;
                 };
                 if !is_trusted {
-                    position.state = State::Recalling { holder, untrusted: true };
+                    position.state = State::Replaying { holder, untrusted: true };
                 } else if position.span.is_some_and(|span| span.next <= message.id.number) {
-                    self.on_message(holder, &message, Via::Recall(id));
-                    self.recalled_to(id, message.id.source(), message.id.number + 1);
+                    self.on_message(holder, &message, Via::Replay(id));
+                    self.replayed_to(id, message.id.source(), message.id.number + 1);
                 }
             }
             Frame::CopyLost { id, source, first, end, topic, is_lossy }
-                if self.position_mut(id, source).is_some_and(|position| position.state == recalling) =>
+                if self.position_mut(id, source).is_some_and(|position| position.state == replaying) =>
             {
                 if first < end && self.trusts(&holder, &topic) {
-                    self.on_lost(source, first..end, &topic, is_lossy, Via::Recall(id));
-                    self.recalled_to(id, source, end);
+                    self.on_lost(source, first..end, &topic, is_lossy, Via::Replay(id));
+                    self.replayed_to(id, source, end);
                 } else if let Some(position) = self.position_mut(id, source) {
-                    position.state = State::Recalling { holder, untrusted: true };
+                    position.state = State::Replaying { holder, untrusted: true };
                 }
             }
-            Frame::Recalled { id, source, end, last } => {
+            Frame::Replayed { id, source, end, last } => {
                 let is_complete = last && !self.is_current(source);
                 let Some(position) = self.position_mut(id, source) else { return };
-                let State::Recalling { holder: asked, untrusted } = position.state else { return };
+                let State::Replaying { holder: asked, untrusted } = position.state else { return };
                 if asked != holder {
                     return;
                 }
                 position.state =
-                    if (position.recalls_log || is_complete) && !untrusted { State::Closed } else { State::Idle };
+                    if (position.replays_log || is_complete) && !untrusted { State::Closed } else { State::Idle };
                 if !untrusted {
-                    self.recalled_to(id, source, end);
+                    self.replayed_to(id, source, end);
                     if is_complete {
                         self.on_end(source, end);
                     }
@@ -194,7 +194,7 @@ impl Topics {
         self.interests.get_mut(&id)?.positions.get_mut(&source)
     }
 
-    fn recalled_to(&mut self, id: u64, source: Source, end: u64) {
+    fn replayed_to(&mut self, id: u64, source: Source, end: u64) {
         if let Some(LogPosition { span: Some(span), gap_reported, .. }) =
             self.position_mut(id, source).filter(|position| position.span.is_some())
         {
@@ -234,7 +234,7 @@ impl Topics {
         } else {
             position.has_copies = true;
         }
-        let gap = if asked == State::Asked || position.recalls_log {
+        let gap = if asked == State::Asked || position.replays_log {
             Gap::certain(source.writer, None, GapReason::Expired)
         } else {
             Gap::of_lost_writer(source, position.over.is_some(), !has_skipped && interest.has_history(), has_skipped)
@@ -280,7 +280,7 @@ impl Topics {
             let is_meant = next < numbers.end
                 && match via {
                     Via::Log => matches!(position.state, State::Attached { .. }),
-                    Via::Recall(recalled) => recalled == id,
+                    Via::Replay(replayed) => replayed == id,
                 };
             routes.push(Route {
                 listener: interest.listener,
@@ -316,7 +316,7 @@ impl Topics {
             if !message.topic().is_record() {
                 self.stats.received += 1;
                 self.stats.received_bytes += message.payload().len() as u64;
-                self.stats.recovered += u64::from(matches!(via, Via::Recall(_)));
+                self.stats.recovered += u64::from(matches!(via, Via::Replay(_)));
             }
             self.copies.change(source, &self.config, |log| log.insert(message));
             if self.takes_value(message) {

@@ -12,7 +12,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
-use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, offers::Lending, peers::PEERS_MAX};
+use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, offers::Replays, peers::PEERS_MAX};
 use crate::{
     Filter, Message, RECORDS, Topic,
     advert::Levels,
@@ -55,7 +55,7 @@ pub(super) struct Served {
     /// (Change number, subscription id), ascending.
     /// A subscription has all its last values once the scans and all changes before its change number are sent.
     listing: VecDeque<(u64, u64)>,
-    pub(super) lending: Lending,
+    pub(super) replays: Replays,
     withheld: bool,
     /// `Some(false)` once the end of the log has been sent, and `Some(true)` once the peer has confirmed it.
     ended: Option<bool>,
@@ -127,7 +127,7 @@ impl Served {
         self.catching_up.retain(|(_, of)| *of != id);
         self.listing.retain(|(_, of)| *of != id);
         self.scans.retain(|scan| !matches!(scan.of, Scope::Filter(of, _) if of == id));
-        self.lending.forget(id);
+        self.replays.forget(id);
     }
 }
 
@@ -171,7 +171,7 @@ impl Topics {
             scanned: 0,
             changes: self.values.changes..self.values.changes,
             listing: VecDeque::new(),
-            lending: Lending::default(),
+            replays: Replays::default(),
             withheld: false,
             ended: None,
         };
@@ -206,7 +206,7 @@ impl Topics {
                 served.scans.extend([false, true].map(scope).map(|of| Scan { of, after: None }));
                 served.keep = served.keep.with(levels);
             }
-            Frame::Recall { id, source, start } => return self.on_recall(peer, id, source, start),
+            Frame::Replay { id, source, start } => return self.on_replay(peer, id, source, start),
             Frame::Ack { number } => {
                 if let Some((handle, nodes)) =
                     self.receipts.get_mut(&number).filter(|(_, nodes)| !nodes.contains(&peer))
@@ -234,7 +234,7 @@ impl Topics {
             want.filters.iter().for_each(|filter| served.trie.insert(filter, id));
             served.wants.insert(id, want);
             served.listing.push_back((self.values.changes, id));
-            served.lending.want(id);
+            served.replays.want(id);
         }
         served.changes.end = self.values.changes;
         if !values || served.wants[&id].has_values || peer == self.me.writer {
