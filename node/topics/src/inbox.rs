@@ -112,13 +112,13 @@ impl GapReason {
 pub(crate) const FALLEN_BACK: u64 = 0;
 
 /// Counts the queues that hold one message.
-pub(crate) type Share = Arc<()>;
+pub(crate) type RefCount = Arc<()>;
 
 #[derive(Debug)]
 pub(crate) enum Entry {
-    /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::broken`].
-    /// Queues that share the message also share the [`Share`], and the last to release that subtracts the message's size from the total.
-    Message(Arc<Message>, bool, Option<Share>),
+    /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::has_lost`].
+    /// Queues that share the message also share the [`RefCount`], and the last to release that subtracts the message's size from the total.
+    Message(Arc<Message>, bool, Option<RefCount>),
     /// The last value of a topic, with its [version](Entry::version_of). Skipped on dequeue if the value has changed since.
     /// `is_first` says that it begins a subscription; otherwise it is a correction.
     Value {
@@ -148,7 +148,7 @@ pub(crate) struct Queue {
     /// The number of subscriptions that still wait for their last values. The listener gets nothing until this number is 0.
     pub(crate) holding: usize,
     /// Topics whose last value the listener may lack, each with the earliest time to send the value.
-    pub(crate) owed: BTreeMap<Topic, Micros>,
+    pub(crate) pending: BTreeMap<Topic, Micros>,
     /// The topics of which the listener has had a newer value on another node than this node has, each with that value's stamp.
     /// The stamp is [`FALLEN_BACK`] once a log has given the listener an older value here.
     pub(crate) ahead: BTreeMap<Topic, u64>,
@@ -163,9 +163,9 @@ pub(crate) struct Queue {
     /// If set, a message is queued only if one of these scopes has its topic.
     pub(crate) scopes: Option<Vec<Arc<Scope>>>,
     /// Whether a message for a reliable subscription was lost.
-    pub(crate) broken: bool,
+    pub(crate) has_lost: bool,
     /// Whether such a message may have been lost with its writer.
-    pub(crate) is_in_doubt: bool,
+    pub(crate) may_have_lost: bool,
     /// Whether gaps concern this listener alone, and not its node: while it reads the past, or if it reads only records.
     pub(crate) keeps_gaps: bool,
 }
@@ -189,11 +189,11 @@ impl Inbox {
         message: &Arc<Message>,
         listeners: impl ExactSizeIterator<Item = (Handle, bool)>,
     ) {
-        let (share, before) = ((listeners.len() > 1).then(Share::default), self.bytes);
+        let (ref_count, before) = ((listeners.len() > 1).then(RefCount::default), self.bytes);
         for (listener, reliable) in listeners {
             let Some(queue) = self.queues.get_mut(&listener) else { continue };
             if queue.takes(message, reliable) {
-                queue.add(Entry::Message(Arc::clone(message), reliable, share.clone()), false);
+                queue.add(Entry::Message(Arc::clone(message), reliable, ref_count.clone()), false);
                 self.bytes += ENTRY_BYTES;
             } else if reliable {
                 // The replica must move past it, or a log could supply it later, when the scopes are wider.
@@ -328,7 +328,9 @@ impl Queue {
         }
         self.bytes -= entry.weight();
         *total_bytes -= match &entry {
-            Entry::Message(.., share) if share.as_ref().is_none_or(|share| Arc::strong_count(share) == 1) => {
+            Entry::Message(.., ref_count)
+                if ref_count.as_ref().is_none_or(|ref_count| Arc::strong_count(ref_count) == 1) =>
+            {
                 entry.weight()
             }
             _ => ENTRY_BYTES,
@@ -353,7 +355,7 @@ impl Queue {
         let gap = match entry {
             Entry::Message(message, reliable, _) => {
                 self.stale |= message.is_retained();
-                self.broken |= reliable;
+                self.has_lost |= reliable;
                 Gap::certain(message.id.writer, Some(1), GapReason::Slow)
             }
             Entry::Gap(gap) => *gap,

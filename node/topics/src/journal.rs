@@ -51,7 +51,7 @@ impl Record {
     pub fn append(&self, out: &mut Vec<u8>) {
         let at = out.len();
         out.extend([0; 4]);
-        self.message.put(out, self.message.born + self.lag);
+        self.message.put(out, self.message.written + self.lag);
         let length = (out.len() - at - 4) as u32 | if self.is_logged { LOGGED } else { 0 };
         out[at..at + 4].copy_from_slice(&length.to_be_bytes());
         let hash = blake3::hash(&out[at..]);
@@ -110,7 +110,11 @@ fn record(bytes: &[u8]) -> Option<(Arc<Message>, bool, &[u8])> {
     if !blake3::hash(hashed).as_bytes().starts_with(checksum) {
         return None;
     }
-    Some((Arc::new(Message { born: 0, lag: -message.born, ..Arc::unwrap_or_clone(message) }), head & LOGGED != 0, rest))
+    Some((
+        Arc::new(Message { written: 0, lag: -message.written, ..Arc::unwrap_or_clone(message) }),
+        head & LOGGED != 0,
+        rest,
+    ))
 }
 
 /// Whether `bytes` is a truncated last record.
@@ -136,7 +140,7 @@ mod tests {
         let ends = (0..10).map(|number| {
             let id = MessageId { writer: PeerId::from_key_bytes([1; 32]), epoch: 2, number };
             let draft = Draft::new(format!("t/{number}").parse().expect("valid"), vec![7; number as usize * 9].into());
-            let message = Arc::new(Message { id, draft, stamp: 3, born: 4, lag: 0, will: None });
+            let message = Arc::new(Message { id, draft, stamp: 3, written: 4, lag: 0, will: None });
             Record { message, lag: 0, is_logged: false }.append(&mut file);
             file.len()
         });

@@ -32,14 +32,14 @@ pub(crate) struct Log {
 #[derive(Debug, Clone, Copy)]
 struct Head {
     stamp: u64,
-    born: Micros,
+    written: Micros,
     client: Option<Handle>,
     weight: u32,
 }
 
 /// A message in a log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Held<'a>(Entry<'a, Head>);
+pub(crate) struct LogEntry<'a>(Entry<'a, Head>);
 
 /// The record of the evicted messages.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ struct Index {
     /// Messages before this number have been evicted, and have also been dropped from the index.
     forgotten: u64,
     /// When the newest message that was dropped from the index was written.
-    forgotten_born: Micros,
+    forgotten_written: Micros,
     /// The forgotten messages from this number on had QoS 0.
     forgotten_reliable: u64,
     /// The first levels of the forgotten messages.
@@ -62,14 +62,14 @@ struct Index {
 struct Run {
     end: u64,
     is_lossy: bool,
-    first_born: Micros,
-    last_born: Micros,
+    first_written: Micros,
+    last_written: Micros,
 }
 
 /// The next item of a log at or after a given message number.
 #[derive(Debug)]
 pub(crate) enum Step<'a> {
-    Message(Held<'a>),
+    Message(LogEntry<'a>),
     Lost {
         first: u64,
         end: u64,
@@ -83,7 +83,7 @@ pub(crate) enum Step<'a> {
     },
 }
 
-impl<'a> Held<'a> {
+impl<'a> LogEntry<'a> {
     pub(crate) const fn number(&self) -> u64 {
         self.0.key
     }
@@ -94,15 +94,15 @@ impl<'a> Held<'a> {
 
     /// The message, which is in the log of `source`.
     pub(crate) fn decode(&self, Source { writer, epoch }: Source) -> Arc<Message> {
-        let Entry { key: number, head: Head { stamp, born, client, .. }, mut bytes } = self.0;
+        let Entry { key: number, head: Head { stamp, written, client, .. }, mut bytes } = self.0;
         let (mut draft, will) = wire::take_body(&mut bytes).expect("the log has encoded it");
         draft.client = client;
-        Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born, lag: 0, will })
+        Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, written, lag: 0, will })
     }
 
     /// Appends the message as a frame, without decoding it.
     pub(crate) fn put_frame(&self, out: &mut Vec<u8>, now: Micros) {
-        wire::put_message_frame((self.0.key, self.0.head.stamp, self.0.head.born), self.0.bytes, out, now);
+        wire::put_message_frame((self.0.key, self.0.head.stamp, self.0.head.written), self.0.bytes, out, now);
     }
 }
 
@@ -116,7 +116,7 @@ impl Default for Log {
             runs: BlockMap::default(),
             bytes: 0,
             forgotten: 0,
-            forgotten_born: -TIME_MAX,
+            forgotten_written: -TIME_MAX,
             forgotten_reliable: 0,
             forgotten_levels: Levels::NONE,
         };
@@ -132,7 +132,7 @@ impl Log {
         log.index.forgotten = number;
         log.index.forgotten_reliable = number;
         log.index.forgotten_levels = Levels::ALL;
-        log.index.forgotten_born = (time - 1).max(-TIME_MAX);
+        log.index.forgotten_written = (time - 1).max(-TIME_MAX);
         log
     }
 
@@ -146,23 +146,23 @@ impl Log {
 
     /// The start of what the log and its index cover: (first message number, time from which all messages are covered).
     pub(crate) const fn horizon(&self) -> (u64, Micros) {
-        (self.index.forgotten, self.index.forgotten_born + 1)
+        (self.index.forgotten, self.index.forgotten_written + 1)
     }
 
     pub(crate) fn insert(&mut self, message: &Message) {
-        let Message { id: MessageId { number, .. }, ref draft, stamp, born, .. } = *message;
+        let Message { id: MessageId { number, .. }, ref draft, stamp, written, .. } = *message;
         if number < self.index.forgotten || self.at_or_after(number).is_some_and(|held| held.key == number) {
             return;
         }
         let weight = message.weight();
-        let head = Head { stamp, born, client: draft.client, weight: weight as u32 };
+        let head = Head { stamp, written, client: draft.client, weight: weight as u32 };
         let blocks = if draft.qos == 0 { &mut self.lossy } else { &mut self.reliable };
         blocks.insert(number, head, wire::body_bytes_max(message), |out| {
             wire::put_body(draft, message.will.as_deref(), out);
         });
         self.bytes += weight;
         self.lossy_bytes += if draft.qos == 0 { weight } else { 0 };
-        self.note(message.topic(), born);
+        self.note(message.topic(), written);
     }
 
     /// Records that the messages `numbers` are lost, with the times at which the first and the last of them were written.
@@ -171,22 +171,22 @@ impl Log {
         numbers: &std::ops::Range<u64>,
         topic: &Topic,
         is_lossy: bool,
-        [first_born, last_born]: [Micros; 2],
+        [first_written, last_written]: [Micros; 2],
     ) {
-        self.note(topic, last_born);
-        let run = Run { end: numbers.end, is_lossy, first_born, last_born };
+        self.note(topic, last_written);
+        let run = Run { end: numbers.end, is_lossy, first_written, last_written };
         self.index.insert(numbers.start, run, topic.as_str().as_bytes());
     }
 
     /// The times for [`Log::insert_run`] of the run that has the message `number`.
     pub(crate) fn times_of_run(&self, number: u64) -> [Micros; 2] {
         let run = self.index.runs.before(number + 1).next();
-        run.map_or([-TIME_MAX, self.newest], |run| [run.head.first_born, run.head.last_born])
+        run.map_or([-TIME_MAX, self.newest], |run| [run.head.first_written, run.head.last_written])
     }
 
-    fn note(&mut self, topic: &Topic, born: Micros) {
+    fn note(&mut self, topic: &Topic, written: Micros) {
         self.levels = self.levels.with(Levels::of(topic));
-        self.newest = self.newest.max(born);
+        self.newest = self.newest.max(written);
     }
 
     fn at_or_after(&self, number: u64) -> Option<Entry<'_, Head>> {
@@ -203,7 +203,7 @@ impl Log {
 
     /// When the message with the lowest number was written.
     pub(crate) fn oldest(&self) -> Option<Micros> {
-        if self.begins_lossy() { &self.lossy } else { &self.reliable }.first().map(|held| held.head.born)
+        if self.begins_lossy() { &self.lossy } else { &self.reliable }.first().map(|held| held.head.written)
     }
 
     /// Moves the message with the lowest number into the index.
@@ -222,10 +222,10 @@ impl Log {
 
     fn evict_first(&mut self, is_lossy: bool) {
         let blocks = if is_lossy { &mut self.lossy } else { &mut self.reliable };
-        let Some(Entry { key, head: Head { born, weight, .. }, bytes }) = blocks.first() else { return };
+        let Some(Entry { key, head: Head { written, weight, .. }, bytes }) = blocks.first() else { return };
         self.bytes -= weight as usize;
         self.lossy_bytes -= if is_lossy { weight as usize } else { 0 };
-        let run = Run { end: key + 1, is_lossy, first_born: born, last_born: born };
+        let run = Run { end: key + 1, is_lossy, first_written: written, last_written: written };
         self.index.insert(key, run, wire::topic_of_body(bytes));
         blocks.remove_first();
     }
@@ -240,17 +240,17 @@ impl Log {
         if !run.is_lossy {
             index.forgotten_reliable = run.end;
         }
-        index.forgotten_born = index.forgotten_born.max(run.last_born);
+        index.forgotten_written = index.forgotten_written.max(run.last_written);
         index.runs.remove_first();
     }
 
     /// The held messages of QoS 1 and 2 that were written at `time` or later, newest first.
-    pub(crate) fn reliable_since(&self, time: Micros) -> impl Iterator<Item = Held<'_>> {
-        self.reliable.before(u64::MAX).take_while(move |held| held.head.born >= time).map(Held)
+    pub(crate) fn reliable_since(&self, time: Micros) -> impl Iterator<Item = LogEntry<'_>> {
+        self.reliable.before(u64::MAX).take_while(move |held| held.head.written >= time).map(LogEntry)
     }
 
     pub(crate) fn step(&self, at: u64) -> Option<Step<'_>> {
-        let (message, index) = (self.at_or_after(at).map(Held), &self.index);
+        let (message, index) = (self.at_or_after(at).map(LogEntry), &self.index);
         let number = message.map_or(u64::MAX, |message| message.number());
         if number == at {
             return message.map(Step::Message);
@@ -278,20 +278,20 @@ impl Log {
             Start::Time(time) => time,
         };
         let after = |blocks: &BlockMap<Head>| {
-            blocks.before(end).find(|held| held.head.born < time).map_or(0, |held| held.key + 1)
+            blocks.before(end).find(|held| held.head.written < time).map_or(0, |held| held.key + 1)
         };
         let (after_held, index) = (after(&self.reliable).max(after(&self.lossy)), &self.index);
         let mut runs = index.runs.before(end).take_while(|run| run.head.end > after_held);
-        match runs.find(|run| run.head.first_born < time) {
+        match runs.find(|run| run.head.first_written < time) {
             Some(Entry { head: run, bytes: topic, .. }) => (
                 run.end.min(end),
-                run.last_born >= time
+                run.last_written >= time
                     && filters.is_none_or(|filters| filters.iter().any(|filter| filter.matches_name(text(topic)))),
             ),
             None if after_held >= index.forgotten && after_held > 0 => (after_held, false),
             None => {
                 let is_wanted = index.forgotten_levels.overlaps(filters.map_or(Levels::ALL, Levels::matching_any));
-                (index.forgotten.min(end), index.forgotten > 0 && index.forgotten_born >= time && is_wanted)
+                (index.forgotten.min(end), index.forgotten > 0 && index.forgotten_written >= time && is_wanted)
             }
         }
     }
@@ -319,8 +319,8 @@ impl Index {
             self.bytes -= RUN_BYTES + bytes.len();
             self.runs.remove(key);
             (first, run.end, run.is_lossy) = (first.min(key), run.end.max(other.end), run.is_lossy && other.is_lossy);
-            (run.first_born, run.last_born) =
-                (run.first_born.min(other.first_born), run.last_born.max(other.last_born));
+            (run.first_written, run.last_written) =
+                (run.first_written.min(other.first_written), run.last_written.max(other.last_written));
         }
         self.bytes += RUN_BYTES + topic.len();
         self.runs.insert(first, run, topic.len(), |out| out.extend_from_slice(topic));

@@ -89,8 +89,8 @@ pub struct Message {
     /// For a last value, it is raised if necessary to exceed that of the replaced value.
     pub(crate) stamp: u64,
     /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
-    pub(crate) born: Micros,
-    /// How far the stamp was behind this node's wall clock at `born`. Set only on the way to and from the file of last values.
+    pub(crate) written: Micros,
+    /// How far the stamp was behind this node's wall clock at `written`. Set only on the way to and from the file of last values.
     pub(crate) lag: Micros,
     /// The connection whose end the message announces, if it is a will.
     pub(crate) will: Option<Box<Will>>,
@@ -101,7 +101,7 @@ impl Message {
     #[must_use]
     pub fn unlogged(draft: Draft) -> Self {
         let id = MessageId { writer: PeerId::from_key_bytes([0; 32]), epoch: 0, number: 0 };
-        Self { id, draft, stamp: 0, born: crate::TIME_MAX, lag: 0, will: None }
+        Self { id, draft, stamp: 0, written: crate::TIME_MAX, lag: 0, will: None }
     }
 
     /// The id.
@@ -176,7 +176,7 @@ impl Message {
 
     pub(crate) fn is_expired(&self, now: Micros) -> bool {
         // An interval of 0 means "now or never", which needs some time too.
-        self.draft.expiry_s.is_some_and(|seconds| now - self.born > Micros::from(seconds.max(1)) * SECOND)
+        self.draft.expiry_s.is_some_and(|seconds| now - self.written > Micros::from(seconds.max(1)) * SECOND)
     }
 
     /// Whether this last value is a removal or has expired, so that its topic has no value.

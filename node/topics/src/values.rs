@@ -44,15 +44,15 @@ pub(crate) struct Entry {
     /// Whether the value is saved to disk: on a broker, or if the topic was ever written on this node.
     pub(crate) durable: bool,
     /// The epoch in which the writer itself last sent this value; 0 if it never did.
-    pub(crate) vouched: u64,
+    pub(crate) writer_epoch: u64,
     /// Whether the writer may be unable to serve this value, in which case this node serves it.
     pub(crate) orphan: bool,
-    pub(crate) past: Option<Box<Past>>,
+    pub(crate) wills: Option<Box<WillHistory>>,
 }
 
 /// What this node remembers of the wills of one client. It is kept beside the client's record.
 #[derive(Debug, Default)]
-pub(crate) struct Past {
+pub(crate) struct WillHistory {
     /// The claim of the connection whose will was delivered last, and that message.
     pub(crate) delivered_will: Option<(u64, MessageId)>,
     /// The claim of a connection whose presumed will may have been delivered before this node's start.
@@ -179,17 +179,17 @@ impl Values {
         let was_durable = old.is_some_and(|old| old.durable);
         let is_kept = own || was_durable || self.keeps_all;
         if is_kept && !self.has_room(message, true, config) {
-            self.sweep_void(message.topic(), message.born);
+            self.sweep_void(message.topic(), message.written);
         }
         let durable = is_kept && self.has_room(message, true, config);
         let fits = durable || self.has_room(message, false, config);
         self.needs_rewrite |= was_durable && !durable;
-        let past = self.get_mut(message.topic()).and_then(|entry| entry.past.take());
+        let wills = self.get_mut(message.topic()).and_then(|entry| entry.wills.take());
         let old = self.remove(message.topic());
         if !fits {
             return Merged::Dropped;
         }
-        self.insert(Arc::clone(message), durable).past = past;
+        self.insert(Arc::clone(message), durable).wills = wills;
         if durable && message.payload().is_empty() {
             self.removals += 1;
         }
@@ -206,7 +206,14 @@ impl Values {
         let (topic, change) = (message.topic().clone(), self.changes);
         self.changes += 1;
         self.by_change.insert(change, topic.clone());
-        self.entries.entry(topic).or_insert(Entry { message, change, durable, vouched: 0, orphan: false, past: None })
+        self.entries.entry(topic).or_insert(Entry {
+            message,
+            change,
+            durable,
+            writer_epoch: 0,
+            orphan: false,
+            wills: None,
+        })
     }
 
     /// Marks the value of `topic` as changed, so that it is sent to peers again.

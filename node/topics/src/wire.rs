@@ -433,15 +433,15 @@ impl Field for Sourceless {
 }
 
 fn put_message(message: &Message, out: &mut Vec<u8>, now: Micros) {
-    let Message { id, draft, stamp, born, will, .. } = message;
-    put_head((id.number, *stamp, *born), out, now);
+    let Message { id, draft, stamp, written, will, .. } = message;
+    put_head((id.number, *stamp, *written), out, now);
     put_body(draft, will.as_deref(), out);
 }
 
-fn put_head((number, stamp, born): (u64, u64, Micros), out: &mut Vec<u8>, now: Micros) {
+fn put_head((number, stamp, written): (u64, u64, Micros), out: &mut Vec<u8>, now: Micros) {
     number.put(out, now);
     stamp.put(out, now);
-    (now - born).put(out, now);
+    (now - written).put(out, now);
 }
 
 /// Appends the *body* of a message: the part of its encoding that depends neither on the reader nor on the time.
@@ -474,7 +474,7 @@ fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros
     let (stamp, age) = (u64::take(input, now)?, Micros::take(input, now)?);
     let (draft, will) = take_body(input)?;
     let id = MessageId { writer, epoch, number };
-    Some(Arc::new(Message { id, draft, stamp, born: now - age.max(0), lag: 0, will }))
+    Some(Arc::new(Message { id, draft, stamp, written: now - age.max(0), lag: 0, will }))
 }
 
 pub(crate) fn take_body(input: &mut &[u8]) -> Option<(Draft, Option<Box<Will>>)> {
@@ -514,7 +514,7 @@ mod tests {
         let frames = [
             Frame::Copy {
                 id: u64::MAX,
-                message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5, lag: 0, will: None }),
+                message: Arc::new(Message { id, draft, stamp: u64::MAX, written: -5, lag: 0, will: None }),
             },
             Frame::Want { id: 1, filters, values: true, absences: true },
             Frame::Follow { id: 1, start: Start::Time(-TIME_MAX) },

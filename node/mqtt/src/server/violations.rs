@@ -31,8 +31,8 @@ pub enum Violation {
 impl Violation {
     /// What `listener` has lost since the last call. Unless it `lasts`, it is promised nothing across a crash.
     pub(crate) fn take_loss(topics: &mut Topics, listener: Handle, lasts: bool) -> Option<Self> {
-        let is_in_doubt = topics.take_doubt(listener) && lasts;
-        if topics.take_broken(listener) { Some(Self::Lost) } else { is_in_doubt.then_some(Self::MaybeLost) }
+        let may_have_lost = topics.take_maybe_lost(listener) && lasts;
+        if topics.take_lost(listener) { Some(Self::Lost) } else { may_have_lost.then_some(Self::MaybeLost) }
     }
 }
 

@@ -312,7 +312,7 @@ impl Topics {
         let is_concerned = |filter: &&Filter| absence.keeps.overlaps(Levels::matching(filter));
         let is_replaced = |filter: &Filter| {
             let value = Topic::new(filter.as_str()).ok().and_then(|topic| self.value(&topic));
-            value.is_some_and(|value| value.born > absence.gone.min(absence.quiet))
+            value.is_some_and(|value| value.written > absence.gone.min(absence.quiet))
         };
         interest.options.filters.iter().filter(is_concerned).all(is_replaced)
     }
@@ -326,7 +326,7 @@ impl Topics {
     fn has_only_new_values(&self, interest: &Interest) -> bool {
         interest.options.filters.iter().all(|filter| {
             let values = self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic()));
-            values.map(|value| value.born).min() >= Some(0)
+            values.map(|value| value.written).min() >= Some(0)
         })
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct LogPosition {
     /// The messages that were skipped because the copies begin behind them.
     pub(super) skipped: std::ops::Range<u64>,
     /// Whether an unread marker (`mqtt/unread.rs`) of this epoch has broken the listener.
-    pub(super) has_broken: bool,
+    pub(super) is_loss_marked: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -233,7 +233,7 @@ impl Topics {
         }
         if let Some(Missed { unreached, missing }) = missed {
             self.due.streams = true;
-            self.send_owed_values(listener, TIME_MAX);
+            self.send_pending_values(listener, TIME_MAX);
             self.marker(listener, Item::Synced { unreached, missing });
         }
         if review.timed || reached != Phase::Synced {
@@ -295,7 +295,7 @@ impl Topics {
     /// Creates a position in the last epoch of each writer that has left since the subscription was made.
     fn add_departed_epochs(&self, interest: &mut Interest) {
         for (writer, peer) in &self.peers {
-            let Some((advert, at)) = peer.drain_subscribers else { continue };
+            let Some((advert, at)) = peer.departure else { continue };
             let source = Source { writer: *writer, epoch: advert.epoch };
             if at > interest.created && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
                 interest.positions.entry(source).or_default();
@@ -331,7 +331,7 @@ impl Topics {
         interest.positions.insert(source, LogPosition::in_state(state));
         if has_passed {
             if interest.options.reliable && interest.offered_log(source).is_some() {
-                self.set_broken(interest.listener);
+                self.mark_lost(interest.listener);
             }
             self.report_gap(interest, Gap::of_lost_writer(source, true, interest.has_history(), is_certain));
         }

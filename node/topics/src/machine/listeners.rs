@@ -266,7 +266,7 @@ impl Topics {
     /// The time since a message was written.
     #[must_use]
     pub fn age(&self, message: &Message) -> Duration {
-        self.elapsed(message.born)
+        self.elapsed(message.written)
     }
 
     pub(super) fn elapsed(&self, since: Micros) -> Duration {

@@ -11,7 +11,6 @@ mod damage;
 mod follow;
 mod forgotten;
 mod io;
-mod last_values;
 mod listeners;
 mod mqtt;
 mod offers;
@@ -19,8 +18,9 @@ mod past_logs;
 mod peers;
 mod questions;
 mod receive;
+mod retained;
 mod serve;
-mod upkeep;
+mod timers;
 mod writers;
 
 use std::{
@@ -142,7 +142,7 @@ struct Due {
     interests: BTreeSet<u64>,
     timed: BTreeSet<u64>,
     /// Listeners with pending last values.
-    owed: BTreeSet<Handle>,
+    pending: BTreeSet<Handle>,
     streams: bool,
     /// Whether a writer may have been lost or may have returned.
     losses: bool,
@@ -255,7 +255,7 @@ impl Topics {
             return Err(TopicError::Full("writers that wait for receipts"));
         }
         let id = MessageId { writer: self.me.writer, epoch: self.me.epoch, number: self.head };
-        let message = Message { id, draft, stamp, born: self.now, lag: 0, will };
+        let message = Message { id, draft, stamp, written: self.now, lag: 0, will };
         if message.is_retained() {
             self.store_own(&Arc::new(message.clone()))?;
         }
@@ -527,7 +527,7 @@ impl Topics {
         self.inbox.trim(self.config.queue_bytes);
         let has_data = self.head > 0 || self.values.changes > 0 || self.advert.misses != Levels::NONE;
         if has_data || self.clients.len() > 1 || !self.interests.is_empty() {
-            self.due.sweep.get_or_insert(self.now + micros(self.config.log_age) / upkeep::SWEEPS_PER_LOG_AGE);
+            self.due.sweep.get_or_insert(self.now + micros(self.config.log_age) / timers::SWEEPS_PER_LOG_AGE);
         }
     }
 }

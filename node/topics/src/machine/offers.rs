@@ -321,7 +321,7 @@ impl Topics {
         for (source, lost, is_wal) in all {
             self.copies.change(source, &self.config, |log| {
                 // The sessions have had no chance to read a write-ahead log while this node was off.
-                while !is_wal && log.oldest().is_some_and(|born| now - born > age) {
+                while !is_wal && log.oldest().is_some_and(|written| now - written > age) {
                     log.evict();
                 }
             });

@@ -47,8 +47,8 @@ impl Topics {
                         number.put(&mut out, 0);
                     }
                     Topic::known(topic).put(&mut out, 0);
-                    for born in log.times_of_run(first) {
-                        (self.now - born).put(&mut out, 0);
+                    for written in log.times_of_run(first) {
+                        (self.now - written).put(&mut out, 0);
                     }
                     next = end;
                 }

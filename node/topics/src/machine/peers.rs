@@ -43,7 +43,7 @@ pub(super) struct Peer {
     pub(super) advert: Advert,
     /// The advert with which the peer has last left, and when that epoch was known to be over; `None` if it had left before this
     /// node knew it. This node may have missed the rows before that one.
-    pub(super) drain_subscribers: Option<(Advert, Micros)>,
+    pub(super) departure: Option<(Advert, Micros)>,
     /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
@@ -152,7 +152,7 @@ impl Peer {
             }
             (Presence::Left, Some(advert)) if has_just_left => {
                 self.note_over(now, advert.epoch);
-                self.drain_subscribers = Some((advert, self.over_at));
+                self.departure = Some((advert, self.over_at));
                 self.advert = Advert::default();
             }
             // An advert is never withdrawn, so a live peer without one has restarted.
@@ -502,7 +502,7 @@ impl Topics {
         for interest in self.interests.values_mut() {
             interest.detach(id, client.cursor);
         }
-        self.on_peer_parted(&client);
+        self.on_peer_disconnected(&client);
         if let Some(peer) = self.peers.get_mut(&id) {
             self.due.losses |= peer.advert.epoch < peer.epoch;
             let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;

@@ -12,11 +12,11 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
-use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, offers::Replays, peers::PEERS_MAX};
+use super::{Now, Presence, StreamId, Tags, Topics, offers::Replays, peers::PEERS_MAX, retained::PUSH_INTERVAL};
 use crate::{
     Filter, Message, RECORDS, Topic,
     advert::Levels,
-    log::{Held, Step},
+    log::{LogEntry, Step},
     message::Source,
     trie::Trie,
     values::Entry,
@@ -77,7 +77,7 @@ pub(super) struct Want {
 enum Reply<'a> {
     Frame(Frame),
     /// A message of this node's log. Only the loopback stream needs it decoded.
-    Logged(Held<'a>),
+    Logged(LogEntry<'a>),
 }
 
 /// A pass over the last values.

@@ -418,7 +418,7 @@ impl Stored {
         // A spare joins no group, but its replicas must name them.
         session.shared.extend(unpacked.shared.iter().cloned());
         if lacks_deliveries {
-            topics.set_broken(session.listener);
+            topics.mark_lost(session.listener);
         }
         Some(unpacked)
     }

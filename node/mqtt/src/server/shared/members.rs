@@ -35,7 +35,7 @@ impl Server {
             if let Some(succession) = &succession
                 && topics.subscribe_at(now, group.listener, &asked, succession.positions()).is_err()
             {
-                topics.set_broken(group.listener);
+                topics.mark_lost(group.listener);
             }
         } else {
             let group = Group::new(topics, now, name, asked, succession.as_ref())?;
@@ -49,7 +49,7 @@ impl Server {
             session.has_new_subscription |= old.is_none_or(|old| old.qos != subscription.qos);
             if let Some(succession) = succession {
                 if succession.has_lost {
-                    topics.set_broken(group.listener);
+                    topics.mark_lost(group.listener);
                 }
                 group.due.extend(group.assignment.succeed(topics, now, succession));
             }

@@ -231,7 +231,7 @@ impl Group {
     /// What the group has lost since the last call.
     fn take_loss(&self, topics: &mut Topics) -> Option<Violation> {
         let loss = Violation::take_loss(topics, self.listener, true);
-        if topics.take_broken(self.inherited) { Some(Violation::Lost) } else { loss }
+        if topics.take_lost(self.inherited) { Some(Violation::Lost) } else { loss }
     }
 
     /// Empties the group's queues, and leaves what it has not read to the node `to`.

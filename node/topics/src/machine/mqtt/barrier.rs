@@ -89,10 +89,11 @@ impl Topics {
         let reachable = self.brokers().filter(|id| *id != self.me.writer && self.mqtt.broker.is_some());
         let brokers = self.marked_brokers().into_iter().chain(reachable);
         brokers.map(|id| (id, self.peers.get(&id))).filter(move |(_, peer)| {
-            let (confirmed, parted) = peer.map_or((None, 0), |peer| (peer.contact.confirmed, peer.contact.parted));
+            let (confirmed, disconnected) =
+                peer.map_or((None, 0), |peer| (peer.contact.confirmed, peer.contact.disconnected));
             confirmed < Some(time)
                 && !peer.is_some_and(Peer::has_stopped)
-                && (peer.is_some_and(Peer::is_live) || self.now - parted < micros(self.config.log_age))
+                && (peer.is_some_and(Peer::is_live) || self.now - disconnected < micros(self.config.log_age))
         })
     }
 
@@ -145,7 +146,7 @@ impl Topics {
     #[must_use]
     pub fn awaits_brokers(&self, at: Instant, since: Instant) -> bool {
         let mut peers = self.unconfirmed(self.time_of(at)).filter_map(|(_, peer)| peer);
-        peers.any(|peer| peer.is_live() || peer.contact.parted > self.time_of(since))
+        peers.any(|peer| peer.is_live() || peer.contact.disconnected > self.time_of(since))
     }
 
     fn time_of(&self, at: Instant) -> Micros {

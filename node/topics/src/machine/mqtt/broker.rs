@@ -206,7 +206,7 @@ impl Topics {
         // No log has this epoch, so no stream waits for one to deliver the value.
         let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
         let draft = Draft::record(topic, payload);
-        self.store_own(&Arc::new(Message { id, draft, stamp, born: self.now, lag: 0, will: None }))
+        self.store_own(&Arc::new(Message { id, draft, stamp, written: self.now, lag: 0, will: None }))
     }
 
     /// The bytes that long queues may still add to the replicas of sessions. A quarter of the limit is left to the short ones.

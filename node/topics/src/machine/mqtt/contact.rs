@@ -14,7 +14,7 @@ pub(crate) struct Contact {
     /// When the last barrier was sent that the peer has answered.
     pub(super) confirmed: Option<Micros>,
     /// When this node's stream to the peer last ended.
-    pub(super) parted: Micros,
+    pub(super) disconnected: Micros,
     /// When bytes had last come on that stream.
     pub(super) heard: Option<Micros>,
     /// When the peer's stream to this node last ended.

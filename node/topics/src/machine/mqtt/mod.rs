@@ -7,7 +7,7 @@
 //! | [`barrier`] | whether the other servers have sent all their records |
 //! | [`unread`] | whether a crashed writer had messages for a session |
 //! | [`wal`] | the messages that sessions need, across a crash of their writer |
-//! | [`reach`] | when a peer was last heard, and whether its clock agrees |
+//! | [`reachability`] | when a peer was last heard, and whether its clock agrees |
 //! | [`queues`] | control of a session's queue |
 //! | [`snapshot`], [`positions`] | listeners as bytes |
 //!
@@ -18,10 +18,10 @@
 //! |---|---|
 //! | a message is written | `append_to_wal`, `note_unread` |
 //! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
-//! | a last value arrives, is stored, or is owed to a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
+//! | a last value arrives, is stored, or is pending for a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_subscriptions` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
-//! | a stream to a peer is reviewed, answered or ended | `send_barrier`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_parted` |
+//! | a stream to a peer is reviewed, answered or ended | `send_barrier`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_disconnected` |
 //! | a peer's stream ends | `on_peer_unserved` |
 //! | a timer expires | `sweep_wal`, `mark_broker`, `tick_broker`, `review_absent_brokers`, `review_broker` |
 
@@ -31,7 +31,7 @@ mod contact;
 mod outranked;
 mod positions;
 mod queues;
-mod reach;
+mod reachability;
 mod snapshot;
 mod unread;
 mod wal;

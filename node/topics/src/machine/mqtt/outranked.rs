@@ -17,7 +17,7 @@ impl Topics {
             old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.kind == WillKind::Confirmed);
         if is_own_will
             && !by.is_will()
-            && by.born < old.born
+            && by.written < old.written
             && let Some(broker) = &mut self.mqtt.broker
             && broker.outranked.len() < RECORDS_MAX
         {
@@ -33,7 +33,7 @@ impl Topics {
         for (topic, message) in std::mem::take(&mut broker.outranked) {
             let (Some(will), Some(value)) = (&message.will, self.value(&topic).cloned()) else { continue };
             let Some(published) = self.first_published(&message) else { continue };
-            if !value.is_will() && value.born < published && !self.is_birth(&value) {
+            if !value.is_will() && value.written < published && !self.is_birth(&value) {
                 let draft = Draft { receipt: false, ..message.draft.clone() };
                 // The will was written here before, so only a change of the rules can refuse it.
                 let _ = self.put_will(now, draft, will.kind.stamp_above(value.stamp), (**will).clone());
@@ -48,9 +48,9 @@ impl Topics {
         if claim_of(record.message.stamp) > will.claim {
             return None;
         }
-        let first = &mut record.past.get_or_insert_default().outranked_will;
+        let first = &mut record.wills.get_or_insert_default().outranked_will;
         first.take_if(|(claim, _)| *claim != will.claim);
-        Some(first.get_or_insert((will.claim, message.born)).1)
+        Some(first.get_or_insert((will.claim, message.written)).1)
     }
 
     /// Whether a connection has written `value` on the topic of its own will: it may be the same device under another id. Such a

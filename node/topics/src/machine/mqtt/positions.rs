@@ -81,7 +81,7 @@ impl Interest {
     }
 
     fn wants(&self, message: &Message) -> bool {
-        message.born >= self.since && self.options.filters.iter().any(|filter| filter.matches(message.topic()))
+        message.written >= self.since && self.options.filters.iter().any(|filter| filter.matches(message.topic()))
     }
 }
 
@@ -282,8 +282,8 @@ impl Topics {
                 }
             }
         }
-        if !steps.is_empty() && self.is_broken(other) {
-            self.set_broken(listener);
+        if !steps.is_empty() && self.has_lost_messages(other) {
+            self.mark_lost(listener);
         }
         for (id, source, next) in steps {
             let Some(own) = self.interests.get_mut(&id) else { continue };
@@ -291,7 +291,7 @@ impl Topics {
             let is_closed = own.has_passed(source) || before.state == State::Closed;
             let mut position = LogPosition::inherited(Some(Span { start: next, next, since: self.now }), is_closed);
             // Messages that were skipped before stay lost, and the marker that proves it may not have been read yet.
-            (position.skipped, position.has_broken) = (before.skipped, before.has_broken);
+            (position.skipped, position.is_loss_marked) = (before.skipped, before.is_loss_marked);
             own.positions.insert(source, position);
             self.due.interests.insert(id);
         }

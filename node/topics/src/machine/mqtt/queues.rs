@@ -39,23 +39,23 @@ impl Topics {
 
     /// Whether a reliable subscription of this listener has certainly lost a message.
     #[must_use]
-    pub fn is_broken(&self, listener: Handle) -> bool {
-        self.inbox.queues.get(&listener).is_some_and(|queue| queue.broken)
+    pub fn has_lost_messages(&self, listener: Handle) -> bool {
+        self.inbox.queues.get(&listener).is_some_and(|queue| queue.has_lost)
     }
 
-    /// Like [`Topics::is_broken`], and resets it.
-    pub fn take_broken(&mut self, listener: Handle) -> bool {
-        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.broken))
+    /// Like [`Topics::has_lost_messages`], and resets it.
+    pub fn take_lost(&mut self, listener: Handle) -> bool {
+        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.has_lost))
     }
 
     /// Whether a reliable subscription of `listener` has lost a writer whose last messages are unknown, since the last call.
-    pub fn take_doubt(&mut self, listener: Handle) -> bool {
-        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.is_in_doubt))
+    pub fn take_maybe_lost(&mut self, listener: Handle) -> bool {
+        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.may_have_lost))
     }
 
-    /// Notes that `listener` has lost a message; see [`Topics::is_broken`].
-    pub fn set_broken(&mut self, listener: Handle) {
-        self.inbox.queues.entry(listener).and_modify(|queue| queue.broken = true);
+    /// Notes that `listener` has lost a message; see [`Topics::has_lost_messages`].
+    pub fn mark_lost(&mut self, listener: Handle) {
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.has_lost = true);
         self.woken.insert(listener);
     }
 

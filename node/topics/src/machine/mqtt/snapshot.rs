@@ -15,7 +15,7 @@ use banyan_tree::Right;
 use super::unread::NOTICE_MAX;
 use crate::{
     Filter, Message, MessageId, Micros, TIME_MAX, Topic,
-    inbox::{Entry, Share},
+    inbox::{Entry, RefCount},
     machine::{
         Handle, Now, Subscription, Topics,
         follow::{LogPosition, Span, State},
@@ -250,7 +250,7 @@ impl Topics {
         let empty = Default::default();
         let queue = self.inbox.queues.get(&listener).unwrap_or(&empty);
         let is_replica = packer.replicated_bytes_max.is_some();
-        let (mut fitting, mut bytes, mut is_broken) = (0, 0, queue.broken);
+        let (mut fitting, mut bytes, mut has_lost) = (0, 0, queue.has_lost);
         // For each writer, the first message for which the replica has no room.
         let mut left_out: BTreeMap<Source, &Message> = BTreeMap::new();
         for entry in &queue.entries {
@@ -258,7 +258,7 @@ impl Topics {
             let fits = packer.replicated_bytes_max.is_none_or(|max| bytes <= max);
             fitting += usize::from(fits);
             if is_replica && let Entry::Message(message, true, _) = entry {
-                is_broken |= !self.may_read(to, message.topic());
+                has_lost |= !self.may_read(to, message.topic());
                 if !fits {
                     left_out.entry(message.id.source()).or_insert(message);
                 }
@@ -266,8 +266,8 @@ impl Topics {
         }
         let has_position =
             |source| queue.subscriptions.iter().any(|id| self.interests[id].positions.contains_key(source));
-        is_broken |= !left_out.keys().all(has_position);
-        packer.number(is_broken).number(queue.stale);
+        has_lost |= !left_out.keys().all(has_position);
+        packer.number(has_lost).number(queue.stale);
         // For how long this node may have lacked the values of another.
         (if self.misses_broker() { micros(self.config.log_age) } else { 0 }).put(&mut packer.out, 0);
         (0..RESERVED_FIELDS).for_each(|_| Micros::put(&0, &mut packer.out, 0));
@@ -287,9 +287,10 @@ impl Topics {
             }
         }
         // The positions are past a presumed will that this node has yet to decide on.
-        let owed: Vec<&Topic> = queue.owed.keys().chain(self.undecided_for(listener).filter(|_| is_replica)).collect();
-        packer.number(END).number(owed.len() as u64);
-        owed.iter().for_each(|topic| topic.put(&mut packer.out, 0));
+        let pending: Vec<&Topic> =
+            queue.pending.keys().chain(self.undecided_for(listener).filter(|_| is_replica)).collect();
+        packer.number(END).number(pending.len() as u64);
+        pending.iter().for_each(|topic| topic.put(&mut packer.out, 0));
         packer.number(queue.subscriptions.len() as u64);
         for (id, interest) in queue.subscriptions.iter().map(|id| (id, &self.interests[id])) {
             let asked = &interest.options;
@@ -303,7 +304,7 @@ impl Topics {
                 let (state, next) = match left_out.get(source) {
                     None => (self.packed_state(*source, position, to), next),
                     // Without a position the subscription begins at its own time.
-                    Some(first) if first.born < interest.since => (OPEN, None),
+                    Some(first) if first.written < interest.since => (OPEN, None),
                     Some(first) => (OPEN, next.map(|next| next.min(first.id.number))),
                 };
                 packer.number(state).number(next.map_or(0, |next| next.saturating_add(1)));
@@ -343,12 +344,12 @@ impl Topics {
     /// Sends `listener` its last values again, as far as a node that has served its client since `age` ago may have lacked them.
     pub fn correct_values(&mut self, listener: Handle, age: Duration) {
         let since = self.now - micros(age.saturating_add(self.config.log_age));
-        for value in self.listed_values(listener, false).into_values().filter(|value| value.born > since) {
-            self.mark_owed(listener, value.topic(), self.now);
+        for value in self.listed_values(listener, false).into_values().filter(|value| value.written > since) {
+            self.mark_pending(listener, value.topic(), self.now);
         }
     }
 
-    /// Reads the stamps of the last values that the listener has had on `from`, and marks the newer ones here as owed.
+    /// Reads the stamps of the last values that the listener has had on `from`, and marks the newer ones here as pending.
     fn unpack_values(&mut self, listener: Handle, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<()> {
         let known = (0..snapshot.number::<usize>()?).map(|_| snapshot.number().zip(snapshot.number()));
         let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;
@@ -357,10 +358,10 @@ impl Topics {
             for value in self.listed_values(listener, true).into_values() {
                 // An earlier will may not have reached the node of the replica before that lost the writer.
                 let is_missed = value.is_will()
-                    && value.born > self.now - snapshot.age - snapshot.uninformed - NOTICE_MAX
+                    && value.written > self.now - snapshot.age - snapshot.uninformed - NOTICE_MAX
                     && self.lacks(listener, &value);
-                if value.draft.qos > 0 && (value.born > self.now - snapshot.age || is_missed) {
-                    self.mark_owed(listener, value.topic(), self.now);
+                if value.draft.qos > 0 && (value.written > self.now - snapshot.age || is_missed) {
+                    self.mark_pending(listener, value.topic(), self.now);
                 }
             }
         } else if from != self.me.writer {
@@ -371,7 +372,7 @@ impl Topics {
                     }
                     Some(stamp) if *stamp == value.stamp => {}
                     None if value.is_void(self.now) => {}
-                    Some(_) | None => self.mark_owed(listener, value.topic(), self.now),
+                    Some(_) | None => self.mark_pending(listener, value.topic(), self.now),
                 }
             }
         }
@@ -409,12 +410,12 @@ impl Topics {
         if self.unpack_queue(listener, from, snapshot).is_none() {
             self.remove_listener(now, listener);
         }
-        self.inbox.queues.get_mut(&listener)?.owed.clear();
+        self.inbox.queues.get_mut(&listener)?.pending.clear();
         Some(listener)
     }
 
     fn unpack_queue(&mut self, listener: Handle, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<()> {
-        let (mut broken, stale) = (snapshot.flag()?, snapshot.flag()?);
+        let (mut has_lost, stale) = (snapshot.flag()?, snapshot.flag()?);
         snapshot.uninformed = snapshot.field::<Micros>()?.clamp(0, TIME_MAX);
         for _ in 0..RESERVED_FIELDS {
             snapshot.field::<Micros>()?;
@@ -426,12 +427,12 @@ impl Topics {
                     let (message, shared) = snapshot.message(self.now)?;
                     // Messages are not signed, so the same holds as for copies.
                     if !self.trusts(&from, message.topic()) {
-                        broken |= kind == RELIABLE_MESSAGE;
+                        has_lost |= kind == RELIABLE_MESSAGE;
                         continue;
                     }
                     let queued = shared.upgrade().unwrap_or_else(|| {
                         self.inbox.bytes += message.weight();
-                        Share::default()
+                        RefCount::default()
                     });
                     *shared = Arc::downgrade(&queued);
                     Entry::Message(Arc::clone(message), kind == RELIABLE_MESSAGE, Some(queued))
@@ -451,17 +452,17 @@ impl Topics {
                     if snapshot.is_replica
                         && self.value(topic).is_some_and(|value| Entry::version_of(value).0 > *stamp) =>
                 {
-                    self.mark_owed(listener, topic, self.now);
+                    self.mark_pending(listener, topic, self.now);
                 }
                 _ => {}
             }
             self.inbox.push(listener, entry, false);
         }
         for _ in 0..snapshot.number::<usize>()? {
-            self.mark_owed(listener, &snapshot.field()?, self.now);
+            self.mark_pending(listener, &snapshot.field()?, self.now);
         }
         let queue = self.inbox.queues.get_mut(&listener)?;
-        (queue.broken, queue.stale, queue.away) = (broken, stale, true);
+        (queue.has_lost, queue.stale, queue.away) = (has_lost, stale, true);
         queue.scopes = snapshot.scopes.take();
         queue.is_replica = snapshot.is_replica;
         Some(())

@@ -3,7 +3,7 @@
 //! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a partition. So while a
 //! broker is out of reach, the other brokers note on which topics they write with QoS 1 or 2, and the number of one such
 //! message. A marker is a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number,
-//! or skips messages before it, [is broken](Topics::is_broken).
+//! or skips messages before it, [is broken](Topics::has_lost_messages).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) const NOTICE_MAX: Micros = 10 * SECOND;
 /// What a broker has noted in this epoch.
 #[derive(Debug, Default)]
 pub(super) struct Unread {
-    /// The brokers that are out of reach, each with the time at which it has parted.
+    /// The brokers that are out of reach, each with the time at which it was disconnected.
     absent: Vec<(PeerId, Micros)>,
     /// The index of each topic's marker.
     indexes: BTreeMap<Topic, usize>,
@@ -117,7 +117,7 @@ impl Topics {
         for id in self.marked_brokers() {
             match self.peers.get(&id) {
                 Some(peer) if peer.is_live() && self.served.contains_key(&id) => {}
-                Some(peer) => absent.push((id, peer.contact.parted)),
+                Some(peer) => absent.push((id, peer.contact.disconnected)),
                 None => absent.push((id, 0)),
             }
         }
@@ -150,9 +150,12 @@ impl Topics {
     /// Handles a gap in a reliable subscription of `listener`. Unless the messages have expired, only a marker shows a loss.
     pub(crate) fn on_reliable_gap(&mut self, listener: Handle, reason: GapReason) {
         if reason == GapReason::Expired {
-            self.set_broken(listener);
+            self.mark_lost(listener);
         } else {
-            self.inbox.queues.entry(listener).and_modify(|queue| queue.is_in_doubt |= reason == GapReason::WriterLost);
+            self.inbox
+                .queues
+                .entry(listener)
+                .and_modify(|queue| queue.may_have_lost |= reason == GapReason::WriterLost);
             self.schedule_marker_review();
         }
     }
@@ -199,7 +202,7 @@ impl Topics {
     /// Breaks the subscription `id` if it will never get the message `number` that `record` notes.
     fn compare_with_marker(&mut self, id: u64, record: &Message, number: u64) {
         let Some(interest) = self.interests.get_mut(&id) else { return };
-        if !interest.options.reliable || interest.phase == Phase::Retired || record.born < interest.since {
+        if !interest.options.reliable || interest.phase == Phase::Retired || record.written < interest.since {
             return;
         }
         let source = record.id.source();
@@ -213,10 +216,10 @@ impl Topics {
             self.due.interests.insert(id);
         }
         let Some(position) = interest.positions.get_mut(&source) else { return };
-        if !position.has_broken && position.has_lost(number) {
-            position.has_broken = true;
+        if !position.is_loss_marked && position.has_lost(number) {
+            position.is_loss_marked = true;
             let listener = interest.listener;
-            self.set_broken(listener);
+            self.mark_lost(listener);
         }
     }
 }

@@ -159,7 +159,7 @@ impl Topics {
         // The replica of an idle session is renewed after one `log_age`. The time for which this node was off does not count.
         let age_max = if self.wal.keeps_old_messages() { Micros::MAX } else { 2 * micros(self.config.log_age) };
         while let Some(oldest) = self.wal.messages.front()
-            && (self.wal.bytes > self.config.copies_bytes || self.now - oldest.born.max(0) > age_max)
+            && (self.wal.bytes > self.config.copies_bytes || self.now - oldest.written.max(0) > age_max)
         {
             self.wal.evict();
         }
@@ -185,8 +185,8 @@ impl Topics {
         let own = stored.into_iter().filter(|message| message.id.writer == me.writer && message.id.epoch < me.epoch);
         let mut epochs: BTreeMap<Source, Vec<Arc<Message>>> = BTreeMap::new();
         for message in own {
-            let born = self.now - self.age_of_stored(&message);
-            let message = Arc::new(Message { born, lag: 0, ..Arc::unwrap_or_clone(message) });
+            let written = self.now - self.age_of_stored(&message);
+            let message = Arc::new(Message { written, lag: 0, ..Arc::unwrap_or_clone(message) });
             epochs.entry(message.id.source()).or_default().push(message);
         }
         let surplus = epochs.len().saturating_sub(EPOCHS_MAX);
@@ -203,7 +203,7 @@ impl Topics {
             let source = message.id.source();
             let (log, end) = logs.entry(source).or_insert_with(|| match &self.wal.evicted {
                 Some(last) if last.id.source() == source => {
-                    (Log::with_horizon(last.id.number.saturating_add(1), last.born + 1), 0)
+                    (Log::with_horizon(last.id.number.saturating_add(1), last.written + 1), 0)
                 }
                 _ => (Log::default(), 0),
             });

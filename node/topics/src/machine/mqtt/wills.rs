@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::{
     Draft, Message, MessageId, RECORDS_MAX, RecordState, Topic, TopicError, Will, WillKind, claim_of,
     machine::{Now, Topics},
-    values::{Past, RetractedBy},
+    values::{RetractedBy, WillHistory},
 };
 
 /// Whether this node takes a will for true.
@@ -35,7 +35,7 @@ impl Topics {
         let id = self.write(now, draft, stamp, Some(Box::new(will.clone())))?;
         // A session that resumes here later gets the presumed will from the log, and must not get another node's as well.
         if let Some(record) = self.values.get_mut(&will.record).filter(|_| will.is_presumed()) {
-            let delivered = &mut record.past.get_or_insert_default().delivered_will;
+            let delivered = &mut record.wills.get_or_insert_default().delivered_will;
             *delivered = delivered.filter(|(claim, _)| *claim == will.claim).or(Some((will.claim, id)));
         }
         Ok(id)
@@ -82,8 +82,8 @@ impl Topics {
         let is_own = message.id.source() == self.me;
         let is_late = !is_own && self.is_overtaken(message, will);
         let Some(record) = self.values.get_mut(&will.record) else { return true };
-        let Past { delivered_will: delivered, earlier_presumed, retracted, .. } =
-            &mut **record.past.get_or_insert_default();
+        let WillHistory { delivered_will: delivered, earlier_presumed, retracted, .. } =
+            &mut **record.wills.get_or_insert_default();
         let is_repeated = delivered.is_some_and(|(claim, id)| claim == will.claim && id != message.id);
         if will.is_retraction() {
             if is_repeated {
@@ -108,8 +108,8 @@ impl Topics {
     /// Whether `value` is a retraction, and the listeners here have got something newer in its place: the client's last message.
     pub(crate) fn is_retracted_by_birth(&self, value: &Message) -> bool {
         let Some(will) = value.will.as_ref().filter(|will| will.is_retraction()) else { return false };
-        let past = self.values.get(&will.record).and_then(|record| record.past.as_ref());
-        past.is_some_and(|past| past.retracted == Some((will.claim, RetractedBy::Birth)))
+        let wills = self.values.get(&will.record).and_then(|record| record.wills.as_ref());
+        wills.is_some_and(|wills| wills.retracted == Some((will.claim, RetractedBy::Birth)))
     }
 
     /// Whether a third node has had the client since its will, or has replaced the will as a last value.

@@ -39,8 +39,8 @@ impl Topics {
             self.review_orphans();
         }
         self.tick_broker();
-        for listener in std::mem::take(&mut self.due.owed) {
-            self.send_owed_values(listener, self.now);
+        for listener in std::mem::take(&mut self.due.pending) {
+            self.send_pending_values(listener, self.now);
         }
         let stalled = self.clients.values().filter(|client| client.out.is_overfull()).map(|client| client.stream);
         stalled.collect::<Vec<StreamId>>().into_iter().for_each(|stream| self.close(stream));
@@ -53,7 +53,7 @@ impl Topics {
     pub(super) fn trim_log(&mut self) {
         let age = micros(self.config.log_age);
         self.log.shrink_to(self.config.log_bytes);
-        while !self.wal.keeps_old_messages() && self.log.oldest().is_some_and(|born| self.now - born > age) {
+        while !self.wal.keeps_old_messages() && self.log.oldest().is_some_and(|written| self.now - written > age) {
             self.log.evict();
         }
         while self.log.index_bytes() > self.config.index_bytes {

@@ -63,20 +63,20 @@ impl Topics {
             None => peer.advert.is_broker && self.now > MEETING_WAIT,
         };
         let was_absent = std::mem::take(&mut peer.contact.was_absent);
-        let parted = peer.contact.parted;
+        let disconnected = peer.contact.disconnected;
         if is_back {
             self.mqtt.returned = Some(self.now);
             if was_absent {
-                self.note_left_behind(parted);
+                self.note_left_behind(disconnected);
             }
         }
     }
 
     /// Handles the end of a stream that this node has opened.
-    pub(in crate::machine) fn on_peer_parted(&mut self, client: &Client) {
+    pub(in crate::machine) fn on_peer_disconnected(&mut self, client: &Client) {
         if let Some(peer) = self.peers.get_mut(&client.stream.peer) {
             if client.epoch.is_some() {
-                peer.contact.parted = self.now;
+                peer.contact.disconnected = self.now;
                 peer.contact.heard = Some(client.heard);
             }
             if client.listing.has_listed {
@@ -94,11 +94,11 @@ impl Topics {
         self.schedule_marker_review();
     }
 
-    /// Notes the brokers that are still behind a partition, from which a peer has come back. It has begun at the time `parted`.
-    fn note_left_behind(&mut self, parted: Micros) {
+    /// Notes the brokers that are still behind a partition, from which a peer has come back. It has begun at the time `disconnected`.
+    fn note_left_behind(&mut self, disconnected: Micros) {
         for id in self.absent_brokers() {
             let Some(peer) = self.peers.get(&id) else { continue };
-            if (peer.contact.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped() {
+            if (peer.contact.disconnected - disconnected).abs() < CUT_SPREAD && !peer.has_stopped() {
                 self.mqtt.left_behind.insert(id, self.now);
             }
         }
@@ -110,7 +110,7 @@ impl Topics {
         if peer.epoch != message.id.epoch {
             return;
         }
-        let estimate = self.unix_us.saturating_sub((self.now - message.born).max(0).unsigned_abs());
+        let estimate = self.unix_us.saturating_sub((self.now - message.written).max(0).unsigned_abs());
         if estimate.abs_diff(message.stamp) <= SKEW_US_MAX {
             peer.contact.clock_agrees = true;
             peer.contact.disagrees_since = None;

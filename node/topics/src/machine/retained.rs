@@ -44,9 +44,9 @@ impl Topics {
             keeps = keeps.with(Levels::of(message.topic()));
             self.values.remove(message.topic());
             let entry =
-                self.values.insert(Arc::new(Message { born: -age, lag: 0, ..Arc::unwrap_or_clone(message) }), true);
+                self.values.insert(Arc::new(Message { written: -age, lag: 0, ..Arc::unwrap_or_clone(message) }), true);
             if entry.message.topic().is_record() && RecordState::of(entry.message.stamp).is_presumed() {
-                entry.past.get_or_insert_default().earlier_presumed = Some(claim_of(entry.message.stamp));
+                entry.wills.get_or_insert_default().earlier_presumed = Some(claim_of(entry.message.stamp));
             }
         }
         self.advertise(Advert { keeps, ..self.advert });
@@ -65,7 +65,7 @@ impl Topics {
 
     /// `value` as it is saved: with its lag, so that its age outlasts a restart.
     pub(super) fn record_of(&self, value: &Arc<Message>) -> Record {
-        let lag = (self.age_of_stamp(value) - (self.now - value.born)).max(0);
+        let lag = (self.age_of_stamp(value) - (self.now - value.written)).max(0);
         Record { message: Arc::clone(value), lag, is_logged: false }
     }
 
@@ -150,8 +150,8 @@ impl Topics {
     }
 
     /// Merges a last value; returns `false` if there was no room.
-    /// `vouched` is the writer's epoch, or 0 if another node sent it.
-    pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
+    /// `writer_epoch` is the writer's epoch, or 0 if another node sent it.
+    pub(super) fn merge_value(&mut self, message: &Arc<Message>, writer_epoch: u64) -> bool {
         if self.defers(message) {
             return true;
         }
@@ -159,14 +159,14 @@ impl Topics {
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
         let merged = self.values.merge(message, writer == self.me.writer, &self.config);
         self.writers.has_dropped |= matches!(merged, Merged::Dropped);
-        let vouched = self.values.get(topic).map_or(vouched, |entry| entry.vouched.max(vouched));
-        let orphan = writer != self.me.writer && !self.is_current(Source { writer, epoch: vouched });
+        let writer_epoch = self.values.get(topic).map_or(writer_epoch, |entry| entry.writer_epoch.max(writer_epoch));
+        let orphan = writer != self.me.writer && !self.is_current(Source { writer, epoch: writer_epoch });
         let Some(entry) = self.values.get_mut(topic).filter(|entry| entry.message.id == message.id) else {
             return !matches!(merged, Merged::Dropped);
         };
         let (durable, is_won) = (entry.durable, matches!(merged, Merged::Won(_)));
         // A known value becomes an orphan (no live writer) only in `review_orphans`, which also forwards the value.
-        (entry.vouched, entry.orphan) = (vouched, orphan && (is_won || was_orphan));
+        (entry.writer_epoch, entry.orphan) = (writer_epoch, orphan && (is_won || was_orphan));
         if entry.orphan != was_orphan || (is_won && orphan) {
             self.due.orphans = true;
             self.schedule_tick();
@@ -185,7 +185,7 @@ impl Topics {
         let is_repeated = old.as_ref().is_some_and(|old| old.is_duplicate_of(message));
         if !is_repeated && (!message.is_void(self.now) || old.as_ref().is_some_and(|old| !old.is_void(self.now))) {
             for listener in self.value_listeners(message, old.as_deref(), Phase::Released) {
-                self.mark_owed(listener, topic, self.now);
+                self.mark_pending(listener, topic, self.now);
             }
         } else if is_repeated {
             self.correct_listeners_ahead(message);
@@ -204,9 +204,9 @@ impl Topics {
                 if queue.ahead.get(duplicate.topic()) != Some(&FALLEN_BACK) {
                     queue.ahead.remove(duplicate.topic());
                 }
-                self.mark_owed(listener, duplicate.topic(), self.now);
+                self.mark_pending(listener, duplicate.topic(), self.now);
             } else if queue.is_replica && is_retraction {
-                self.mark_owed(listener, duplicate.topic(), self.now);
+                self.mark_pending(listener, duplicate.topic(), self.now);
             }
         }
     }
@@ -241,12 +241,12 @@ impl Topics {
             .collect()
     }
 
-    pub(super) fn mark_owed(&mut self, listener: Handle, topic: &Topic, due: Micros) {
+    pub(super) fn mark_pending(&mut self, listener: Handle, topic: &Topic, due: Micros) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener)
             && queue.is_in_scope(topic)
         {
-            queue.owed.insert(topic.clone(), due);
-            self.due.owed.insert(listener);
+            queue.pending.insert(topic.clone(), due);
+            self.due.pending.insert(listener);
             self.schedule_tick();
         }
     }
@@ -262,9 +262,9 @@ impl Topics {
         if !self.leaving
             && self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_duplicate_of(message))
         {
-            self.mark_owed(listener, message.topic(), self.now + CORRECTION_DELAY);
+            self.mark_pending(listener, message.topic(), self.now + CORRECTION_DELAY);
         } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {
-            queue.owed.remove(message.topic());
+            queue.pending.remove(message.topic());
         }
     }
 
@@ -273,7 +273,7 @@ impl Topics {
         let source = message.id.source();
         let Some(position) = interest.positions.get(&source) else {
             // A broker gets the first value below a first level before the row that makes it follow the writer's log.
-            let is_fresh = message.born >= interest.since && self.now - message.born < ADVERT_PROPAGATION;
+            let is_fresh = message.written >= interest.since && self.now - message.written < ADVERT_PROPAGATION;
             return is_fresh && self.is_current(source);
         };
         let is_served = match position.state {
@@ -284,14 +284,14 @@ impl Topics {
         is_served
             && position
                 .next_number(self.cursor(source))
-                .map_or(message.born >= interest.since, |at| message.id.number >= at)
+                .map_or(message.written >= interest.since, |at| message.id.number >= at)
     }
 
     /// Queues the pending last values of `listener` that are due by `due` and that no log will deliver.
-    pub(super) fn send_owed_values(&mut self, listener: Handle, due: Micros) {
+    pub(super) fn send_pending_values(&mut self, listener: Handle, due: Micros) {
         let Some(queue) = self.inbox.queues.get_mut(&listener) else { return };
-        let mut owed = std::mem::take(&mut queue.owed);
-        owed.retain(|topic, at| {
+        let mut pending = std::mem::take(&mut queue.pending);
+        pending.retain(|topic, at| {
             let Some(value) = self.values.get(topic).map(|entry| &entry.message) else { return false };
             let interests = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.interests.get(&id));
             let mut own = interests.filter(|interest| interest.listener == listener);
@@ -304,16 +304,16 @@ impl Topics {
             // A node that has just started may learn of a value only after the subscription that it precedes.
             let is_first = !value.is_will()
                 && !value.is_void(self.now)
-                && own.all(|interest| value.born < interest.since && interest.options.values);
+                && own.all(|interest| value.written < interest.since && interest.options.values);
             self.inbox.push(listener, Entry::value(value, is_first), false);
             self.woken.insert(listener);
             false
         });
-        if !owed.is_empty() {
-            self.due.owed.insert(listener);
+        if !pending.is_empty() {
+            self.due.pending.insert(listener);
             self.schedule_tick();
         }
-        self.inbox.queues.entry(listener).and_modify(|queue| queue.owed = owed);
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.pending = pending);
     }
 
     /// Queues the last values for subscription `id`. If no [`Item::Synced`](crate::Item) must follow, the scan for the
@@ -352,10 +352,10 @@ impl Topics {
         }
         let listener = interest.listener;
         for (topic, entry) in now.into_iter().rev() {
-            self.inbox.queues.entry(listener).and_modify(|queue| _ = queue.owed.remove(topic));
+            self.inbox.queues.entry(listener).and_modify(|queue| _ = queue.pending.remove(topic));
             self.inbox.push(listener, entry, true);
         }
-        later.iter().for_each(|topic| self.mark_owed(listener, topic, self.now));
+        later.iter().for_each(|topic| self.mark_pending(listener, topic, self.now));
         self.woken.insert(listener);
     }
 
@@ -364,7 +364,7 @@ impl Topics {
     pub(super) fn review_orphans(&mut self) {
         let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
         for entry in self.values.below("", None).filter(|entry| entry.message.id.writer != self.me.writer) {
-            let orphan = !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.vouched });
+            let orphan = !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.writer_epoch });
             if orphan {
                 holds = holds.with(Levels::of(entry.message.topic()));
             }
@@ -390,7 +390,7 @@ impl Topics {
     pub(super) fn sweep_values(&mut self) {
         let (before, kept, now) = (self.values.len(), self.kept(), self.now);
         // The stamp alone is no age: a will has about that of the value before it.
-        let age = |value: &Message| self.age_of_stamp(value).min(now - value.born);
+        let age = |value: &Message| self.age_of_stamp(value).min(now - value.written);
         let mut old: Vec<_> = self.values.below("", None).map(|entry| &entry.message).collect();
         old.retain(|value| value.is_void(now) && age(value) > micros(self.config.removal_age));
         // Every ended MQTT session leaves removals, which must not push out those of users' values.
