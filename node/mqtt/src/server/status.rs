@@ -52,7 +52,7 @@ pub(crate) struct Counters {
 impl Server {
     /// All sessions, in the order of their ids, and then those that this server keeps for a lost node.
     pub fn sessions<'a>(&'a self, topics: &'a Topics, now: Now) -> impl Iterator<Item = ClientStatus> {
-        self.sessions.values().chain(self.replicas.spares()).map(move |session| {
+        self.sessions.values().chain(self.replicas.standbys()).map(move |session| {
             let connection = session.connection.and_then(|id| self.connections.get(&id));
             let version = |version| match version {
                 Some(Protocol::V310) => "3.1",

@@ -19,7 +19,7 @@ impl Server {
         Ok(())
     }
 
-    /// Ends leaving groups, spares, and then the sessions that have been away longest, until the node has room for `count` more filters.
+    /// Ends leaving groups, standbys, and then the sessions that have been away longest, until the node has room for `count` more filters.
     pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
         loop {
             let (free, limit) = topics.free_filters();
@@ -28,7 +28,8 @@ impl Server {
             }
             // The filters of leaving groups become free by themselves.
             let is_enough = free + self.shared.leaving_count() >= count + limit / FREE_SHARE;
-            if count > limit || is_enough || !(self.drop_spare(topics, now) || self.evict(topics, now, "filters", 1)) {
+            if count > limit || is_enough || !(self.drop_standby(topics, now) || self.evict(topics, now, "filters", 1))
+            {
                 return;
             }
         }
@@ -56,8 +57,8 @@ impl Server {
     /// Ends the session of `client` and its connection, as if it had expired. Returns whether there was one.
     pub fn remove_session(&mut self, topics: &mut Topics, now: Now, client: &str) -> bool {
         self.review_records(topics, now);
-        let is_spare = self.replicas.spares().any(|spare| *spare.client == *client);
-        if is_spare && self.adopt_replica(topics, now, &record::topic(client)).is_some() {
+        let is_standby = self.replicas.standbys().any(|standby| *standby.client == *client);
+        if is_standby && self.adopt_replica(topics, now, &record::topic(client)).is_some() {
             self.claim_moved(topics, now, client, true);
         }
         let is_here = self.sessions.contains_key(client);

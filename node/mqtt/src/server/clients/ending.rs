@@ -144,7 +144,7 @@ impl Server {
         }
         self.write_replicas(topics, now, true);
         self.write_last_group_replicas(topics, now);
-        while self.drop_spare(topics, now) {}
+        while self.drop_standby(topics, now) {}
         let saved = self.save(topics, now, &clients);
         for client in &clients {
             self.forget_packed(topics, now, client);

@@ -43,8 +43,8 @@ impl Server {
                 let _ = session.claim(topics, now, 0);
             }
         }
-        for spare in self.replicas.spare_sessions() {
-            spare.set_user(topics, &self.access, spare.user.clone());
+        for standby in self.replicas.standby_sessions() {
+            standby.set_user(topics, &self.access, standby.user.clone());
         }
         for id in refused {
             self.disconnect(topics, now, id, Some(Reason::NotAuthorized));

@@ -186,18 +186,18 @@ impl Server {
             for topic in all.map(|value| value.topic().clone()).collect::<Vec<_>>() {
                 self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);
-                self.review_spare(topics, now, &topic);
+                self.review_standby(topics, now, &topic);
             }
         }
         while let Some(topic) = topics.poll_changed() {
             if let Some(record) = replicas::record_of(&topic) {
                 replicas::note_filters(topics, &topic);
-                self.review_spare(topics, now, &record);
+                self.review_standby(topics, now, &record);
                 self.review_backups(topics, now, &record);
             } else {
                 self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);
-                self.review_spare(topics, now, &topic);
+                self.review_standby(topics, now, &topic);
                 if let Some(failover) = &mut self.failover {
                     failover.note_will(topics, topic);
                 }

@@ -58,11 +58,11 @@ pub(super) fn remove(topics: &mut Topics, now: Now, values: &[Arc<Message>]) {
 }
 
 impl Server {
-    /// Lets the session here that has `record`, or else its spare, take from its backups.
+    /// Lets the session here that has `record`, or else its standby, take from its backups.
     pub(crate) fn review_backups(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let session = match self.client_of(record) {
             Some(client) => self.sessions.get_mut(&client),
-            None => self.replicas.spare_of(record),
+            None => self.replicas.standby_of(record),
         };
         if let Some(session) = session {
             session.take_from_backups(topics, now, &self.access, record);

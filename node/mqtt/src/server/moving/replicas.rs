@@ -1,8 +1,8 @@
 //! The *replica* of a persistent session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
 //!
 //! **When a session's node has lost it, or cannot be asked for it, the session goes on from its replica.** The replica has
-//! positions in the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each
-//! such session: it collects the messages and renews the replica. A spare claims nothing, since the session's node may only be
+//! positions in the writers' logs, which supply what was written later. Logs are short, so one server keeps a *standby* of each
+//! such session: it collects the messages and renews the replica. A standby claims nothing, since the session's node may only be
 //! cut off. Any server removes a replica whose session it knows to be over.
 //!
 //! A replica also names the session's *durable filters*. Every server keeps the messages that it writes for them in its
@@ -47,23 +47,23 @@ const PACKET_ID_LEAP: u16 = 40_503;
 pub(crate) struct Replicas {
     /// When the next round is due.
     due: Option<Instant>,
-    /// The spares, by the topics of their records.
-    spares: BTreeMap<Topic, Spare>,
+    /// The standbys, by the topics of their records.
+    standbys: BTreeMap<Topic, Standby>,
     /// The records of the sessions of this node's earlier runs that have expired here.
     expired: BTreeSet<Topic>,
 }
 
 impl Replicas {
-    pub(crate) fn spares(&self) -> impl Iterator<Item = &Session> {
-        self.spares.values().map(|spare| &spare.unpacked.session)
+    pub(crate) fn standbys(&self) -> impl Iterator<Item = &Session> {
+        self.standbys.values().map(|standby| &standby.unpacked.session)
     }
 
-    pub(crate) fn spare_sessions(&mut self) -> impl Iterator<Item = &mut Session> {
-        self.spares.values_mut().map(|spare| &mut spare.unpacked.session)
+    pub(crate) fn standby_sessions(&mut self) -> impl Iterator<Item = &mut Session> {
+        self.standbys.values_mut().map(|standby| &mut standby.unpacked.session)
     }
 
-    pub(super) fn spare_of(&mut self, record: &Topic) -> Option<&mut Session> {
-        Some(&mut self.spares.get_mut(record)?.unpacked.session)
+    pub(super) fn standby_of(&mut self, record: &Topic) -> Option<&mut Session> {
+        Some(&mut self.standbys.get_mut(record)?.unpacked.session)
     }
 
     /// Whether the session that has `record` has no replica because it has expired, and so is not lost. Other nodes than its own
@@ -79,11 +79,11 @@ impl Replicas {
 }
 
 #[derive(Debug)]
-struct Spare {
+struct Standby {
     unpacked: Unpacked,
     /// The node that has had the session.
     holder: PeerId,
-    /// The stamp of the replica that the spare was read from, or has written.
+    /// The stamp of the replica that the standby was read from, or has written.
     stamp: u64,
 }
 
@@ -194,8 +194,8 @@ impl Server {
     /// Writes the replicas that are out of date, if a round is due.
     pub(crate) fn review_replicas(&mut self, topics: &mut Topics, now: Now) {
         if self.replicas.due.take_if(|due| *due <= now.at).is_some() {
-            for record in self.replicas.spares.keys().cloned().collect::<Vec<_>>() {
-                self.review_spare(topics, now, &record);
+            for record in self.replicas.standbys.keys().cloned().collect::<Vec<_>>() {
+                self.review_standby(topics, now, &record);
             }
             let lasting = self.sessions.values().filter(|session| session.expiry_s > 0);
             for client in lasting.map(|session| Arc::clone(&session.client)).collect::<Vec<_>>() {
@@ -203,7 +203,7 @@ impl Server {
             }
             self.write_replicas(topics, now, false);
             self.review_group_replicas(topics, now);
-            let has_work = !self.replicas.spares.is_empty()
+            let has_work = !self.replicas.standbys.is_empty()
                 || self.shared.has_replicas()
                 || self.sessions.values().any(|session| session.expiry_s > 0);
             self.replicas.due = has_work.then(|| now.at + ROUND);
@@ -228,17 +228,17 @@ impl Server {
             others.retain(|value| topics.value(value.topic()) == Some(value));
             backups::remove(topics, now, &others);
         }
-        for (record, spare) in &mut self.replicas.spares {
+        for (record, standby) in &mut self.replicas.standbys {
             if let Some(stamp) =
-                spare.unpacked.session.write_replica(topics, now, record, Some(spare.holder), is_urgent)
+                standby.unpacked.session.write_replica(topics, now, record, Some(standby.holder), is_urgent)
             {
-                spare.stamp = stamp;
+                standby.stamp = stamp;
             }
         }
     }
 
-    /// Makes or drops the spare of the session that has `record`, and removes its replica if the session is over.
-    pub(crate) fn review_spare(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
+    /// Makes or drops the standby of the session that has `record`, and removes its replica if the session is over.
+    pub(crate) fn review_standby(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(topic) = topic_of(record) else { return };
         if is_left_over(topics, record, &topic) {
             remove(topics, now, record, false);
@@ -246,42 +246,42 @@ impl Server {
         let me = topics.me().0;
         let found = topics.value(record).and_then(|value| Record::decode(value));
         // A newer replica may be on its way.
-        let is_wanted = (topics.is_caught_up() || self.replicas.spares.contains_key(record))
+        let is_wanted = (topics.is_caught_up() || self.replicas.standbys.contains_key(record))
             && self.client_of(record).is_none()
             && found.is_some_and(|Record { holder: (holder, _), lasts, .. }| {
                 lasts && (holder == me || (!topics.has_broker(holder) && topics.brokers().next() == Some(me)))
             });
-        let is_current = |spare: &Spare| {
-            spare.stamp == record::stamp(topics, &topic)
-                && spare.unpacked.session.claimed == claim_of(record::stamp(topics, record))
+        let is_current = |standby: &Standby| {
+            standby.stamp == record::stamp(topics, &topic)
+                && standby.unpacked.session.claimed == claim_of(record::stamp(topics, record))
         };
-        let mut spare = self.replicas.spares.remove(record);
-        if let Some(old) = spare.take_if(|spare| !is_wanted || !is_current(spare)) {
+        let mut standby = self.replicas.standbys.remove(record);
+        if let Some(old) = standby.take_if(|standby| !is_wanted || !is_current(standby)) {
             topics.remove_listener(now, old.unpacked.session.listener);
         }
-        if is_wanted && spare.is_none() && self.replicas.spares.len() < self.limits.sessions {
-            spare = self.read_replica(topics, now, record);
+        if is_wanted && standby.is_none() && self.replicas.standbys.len() < self.limits.sessions {
+            standby = self.read_replica(topics, now, record);
         }
-        let Some(spare) = spare else { return };
-        let has_expired = spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at);
+        let Some(standby) = standby else { return };
+        let has_expired = standby.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at);
         if has_expired {
             remove(topics, now, record, false);
-            if spare.holder == me {
+            if standby.holder == me {
                 self.replicas.expired.insert(record.clone());
             }
         }
         let (free, limit) = topics.free_filters();
         if has_expired || free < limit / FREE_SHARE {
-            return topics.remove_listener(now, spare.unpacked.session.listener);
+            return topics.remove_listener(now, standby.unpacked.session.listener);
         }
-        self.replicas.spares.insert(record.clone(), spare);
+        self.replicas.standbys.insert(record.clone(), standby);
         self.schedule_replicas(now);
     }
 
-    /// Drops a spare, and returns whether there was one. Its replica stays.
-    pub(crate) fn drop_spare(&mut self, topics: &mut Topics, now: Now) -> bool {
-        let Some((_, spare)) = self.replicas.spares.pop_first() else { return false };
-        topics.remove_listener(now, spare.unpacked.session.listener);
+    /// Drops a standby, and returns whether there was one. Its replica stays.
+    pub(crate) fn drop_standby(&mut self, topics: &mut Topics, now: Now) -> bool {
+        let Some((_, standby)) = self.replicas.standbys.pop_first() else { return false };
+        topics.remove_listener(now, standby.unpacked.session.listener);
         true
     }
 
@@ -290,8 +290,8 @@ impl Server {
     pub(crate) fn adopt_replica(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
         // Without failover no replica is kept current, or removed.
         self.failover.as_ref()?;
-        let Spare { unpacked, holder, .. } =
-            self.replicas.spares.remove(record).or_else(|| self.read_replica(topics, now, record))?;
+        let Standby { unpacked, holder, .. } =
+            self.replicas.standbys.remove(record).or_else(|| self.read_replica(topics, now, record))?;
         let client = Arc::clone(&unpacked.session.client);
         // The session's groups begin with what its node cannot have read. That node has the earlier messages when it returns.
         let since = topics.unserved_for(holder);
@@ -300,7 +300,7 @@ impl Server {
         Some(client)
     }
 
-    fn read_replica(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
+    fn read_replica(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Standby> {
         let value = topics.value(record)?;
         let (holder, claim) = (Record::decode(value).filter(|found| found.lasts)?.holder.0, claim_of(value.unix_us()));
         let is_adopted = RecordState::of(value.unix_us()) == RecordState::Adopted;
@@ -320,7 +320,7 @@ impl Server {
         }
         session.claimed = claim;
         session.take_from_backups(topics, now, &self.access, record);
-        Some(Spare { unpacked, holder, stamp })
+        Some(Standby { unpacked, holder, stamp })
     }
 }
 
@@ -415,7 +415,7 @@ impl Stored {
             return None;
         }
         session.set_user(topics, access, session.user.clone());
-        // A spare joins no group, but its replicas must name them.
+        // A standby joins no group, but its replicas must name them.
         session.shared.extend(unpacked.shared.iter().cloned());
         if lacks_deliveries {
             topics.mark_lost(session.listener);

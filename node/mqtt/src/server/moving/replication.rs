@@ -72,7 +72,7 @@ impl Session {
         }
     }
 
-    /// Writes the replica or an increment if one is due, and returns the stamp of a new whole replica. A spare names the
+    /// Writes the replica or an increment if one is due, and returns the stamp of a new whole replica. A standby names the
     /// session's `holder`.
     pub(super) fn write_replica(
         &mut self,

@@ -171,7 +171,7 @@ impl Server {
             if let Some(group) = self.shared.groups.get_mut(&name)
                 && group.is_recovered
                 && group.assignment.may_divide(topics, now)
-                && !self.replicas.spares().any(|spare| spare.shared.contains_key(&name))
+                && !self.replicas.standbys().any(|standby| standby.shared.contains_key(&name))
             {
                 group.is_recovered = false;
                 self.count_members(topics, now, &name);

@@ -7,8 +7,8 @@
 //! - A share grows a little in the future, so that the others know of it in time.
 //! - A share shrinks in the past, just after the last message that its node has assigned. The others remember the messages that
 //!   they have [skipped], and take those that are now theirs.
-//! - A node that joins has messages from before its share. It announces a *standby* for that time, and waits until the others
-//!   know of it. A message from a time without shares goes to the standby that was announced first.
+//! - A node that joins has messages from before its share. It announces a *fallback* for that time, and waits until the others
+//!   know of it. A message from a time without shares goes to the fallback that was announced first.
 //! - The messages of a lost node go to the others. They list these *takeovers* in their records, so that the node leaves those
 //!   messages alone if it was only cut off. Any node behind a partition may have got members meanwhile, so they list
 //!   takeovers from nodes without a share too.
@@ -60,7 +60,7 @@ pub(crate) struct Assignment {
     reviewed: Option<Now>,
     /// From when on this node gets the group's messages.
     listens_from: u64,
-    /// When the other nodes know of this node's last standby, and this node of all earlier ones.
+    /// When the other nodes know of this node's last fallback, and this node of all earlier ones.
     waits_until: u64,
     /// The time of the newest message that this node has taken or skipped.
     newest: u64,
@@ -110,9 +110,9 @@ impl Assignment {
     pub(crate) fn set_own(&mut self, topics: &Topics, now: Now, connected: Option<usize>) {
         let weight = connected.map_or(0, |count| (AWAY as usize + count).min(WEIGHT_MAX as usize) as u32);
         let known_by = now.unix_us + GROWTH_DELAY.as_micros() as u64;
-        if weight > 0 && self.own.stand_by(now, self.listens_from) {
+        if weight > 0 && self.own.offer_fallback(now, self.listens_from) {
             self.has_changed = true;
-            // Another node may announce a standby at the same moment.
+            // Another node may announce a fallback at the same moment.
             if !topics.is_caught_up() || topics.brokers().count() > 1 {
                 self.waits_until = known_by;
             }
@@ -337,9 +337,9 @@ impl Assignment {
         if !is_taken {
             return false;
         }
-        // A waiver covers only the time of the weights, so they are extended to a message that a standby has won. Those of a
+        // A waiver covers only the time of the weights, so they are extended to a message that a fallback has won. Those of a
         // ceded share must stay as its successor has them.
-        if matches!(own, Some((Bid::Standby { .. }, _)))
+        if matches!(own, Some((Bid::Fallback { .. }, _)))
             && self.ceded.is_none()
             && self.rivals.shares().all(|(_, share)| share.has_ended_by(time))
         {

@@ -103,10 +103,10 @@ impl Rival {
             reports.read(topics, now, read);
             let mut end = now.unix_us.min(reports.latest(topics.me().0, self.written));
             if self.loss.as_ref().map_or(self.share.last(), |loss| loss.weight) > 0 {
-                // A group that goes on from its replica ends its former share where its standby begins.
+                // A group that goes on from its replica ends its former share where its fallback begins.
                 let mut next = Share::default();
                 next.read(record.payload(), Clock::of(topics, now, record));
-                end = end.min(next.first_standby().unwrap_or(u64::MAX));
+                end = end.min(next.first_fallback().unwrap_or(u64::MAX));
                 if self.share.has_qos_1 {
                     // As in `bids`, its last messages may not have been delivered. Its write-ahead log may bring them only now.
                     end = end.saturating_sub(NOTICE_US);

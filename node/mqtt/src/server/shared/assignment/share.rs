@@ -16,8 +16,8 @@ const VERSION: u64 = 1;
 const FIRST_CHANGES: usize = 8;
 /// Changes that are listed and remembered.
 const CHANGES_MAX: usize = 256;
-/// Standbys that are listed and remembered.
-const STANDBYS_MAX: usize = 8;
+/// Fallbacks that are listed and remembered.
+const FALLBACKS_MAX: usize = 8;
 /// The weight of a node whose members are all away. Each connected member adds 1; a node without members has 0.
 pub(crate) const AWAY: u32 = 1;
 pub(crate) const WEIGHT_MAX: u32 = 256;
@@ -27,7 +27,7 @@ pub(crate) struct Share {
     /// The node's weight from each time on.
     weights: BTreeMap<u64, u32>,
     /// Oldest first.
-    standbys: Vec<Standby>,
+    fallbacks: Vec<Fallback>,
     pub(crate) takeovers: Takeovers,
     /// Whether all members have subscribed with QoS 1.
     pub(crate) has_qos_1: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Share {
 
 /// A node's offer to take the messages of some time, if no node has a weight then.
 #[derive(Debug, Clone)]
-struct Standby {
+struct Fallback {
     announced: u64,
     times: Range<u64>,
 }
@@ -43,13 +43,13 @@ struct Standby {
 /// The claim of a node to a message; the greatest wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Bid {
-    /// The message is a little older than a standby. It may only seem so, because the clock of its writer is slow.
+    /// The message is a little older than a fallback. It may only seem so, because the clock of its writer is slow.
     Early {
         seniority: u64,
         node: u64,
     },
     /// The earlier announcement wins, because its node may have taken the message already.
-    Standby {
+    Fallback {
         seniority: u64,
         node: u64,
     },
@@ -107,11 +107,11 @@ impl Share {
         self.trim();
     }
 
-    /// Limits the weight to `most` from the time `from` on. The standbys end with the weight.
+    /// Limits the weight to `most` from the time `from` on. The fallbacks end with the weight.
     pub(crate) fn shrink(&mut self, from: u64, most: u32) {
         if most == 0 {
-            for standby in &mut self.standbys {
-                standby.times.end = standby.times.end.min(from);
+            for fallback in &mut self.fallbacks {
+                fallback.times.end = fallback.times.end.min(from);
             }
         }
         // A record replaces all from its first change on. An earlier change would erase the end of the node's former share.
@@ -123,12 +123,12 @@ impl Share {
         self.trim();
     }
 
-    /// Announces a standby from the time `from` on, unless there is one. Returns whether that is a change.
-    pub(crate) fn stand_by(&mut self, now: Now, from: u64) -> bool {
-        if self.standbys.iter().any(|standby| standby.times.start <= from && standby.times.end == u64::MAX) {
+    /// Announces a fallback from the time `from` on, unless there is one. Returns whether that is a change.
+    pub(crate) fn offer_fallback(&mut self, now: Now, from: u64) -> bool {
+        if self.fallbacks.iter().any(|fallback| fallback.times.start <= from && fallback.times.end == u64::MAX) {
             return false;
         }
-        self.standbys.push(Standby { announced: now.unix_us, times: from..u64::MAX });
+        self.fallbacks.push(Fallback { announced: now.unix_us, times: from..u64::MAX });
         self.trim();
         true
     }
@@ -150,7 +150,7 @@ impl Share {
     pub(crate) fn has_ended_by(&self, time: u64) -> bool {
         self.weight_at(time) == 0
             && self.weights.range(time..).all(|(_, weight)| *weight == 0)
-            && self.standbys.iter().all(|standby| standby.times.end <= time)
+            && self.fallbacks.iter().all(|fallback| fallback.times.end <= time)
     }
 
     /// Whether the weight at `time` is among the remembered changes.
@@ -163,13 +163,13 @@ impl Share {
         if self.last() == 0 {
             return None;
         }
-        let open = self.standbys.iter().filter(|standby| standby.times.end == u64::MAX);
-        open.map(|standby| standby.times.start).min()
+        let open = self.fallbacks.iter().filter(|fallback| fallback.times.end == u64::MAX);
+        open.map(|fallback| fallback.times.start).min()
     }
 
-    /// When the earliest of the remembered standbys begins.
-    pub(crate) fn first_standby(&self) -> Option<u64> {
-        self.standbys.iter().map(|standby| standby.times.start).min()
+    /// When the earliest of the remembered fallbacks begins.
+    pub(crate) fn first_fallback(&self) -> Option<u64> {
+        self.fallbacks.iter().map(|fallback| fallback.times.start).min()
     }
 
     /// The time from the first weight to the end of the share.
@@ -180,14 +180,14 @@ impl Share {
     /// When the node has last ceased to claim messages; 0 if it never has.
     pub(crate) fn last_end(&self) -> u64 {
         let of_weights = self.weights.iter().filter(|(_, weight)| **weight == 0).map(|(from, _)| *from);
-        let of_standbys = self.standbys.iter().map(|standby| standby.times.end).filter(|end| *end != u64::MAX);
-        of_weights.chain(of_standbys).max().unwrap_or(0)
+        let of_fallbacks = self.fallbacks.iter().map(|fallback| fallback.times.end).filter(|end| *end != u64::MAX);
+        of_weights.chain(of_fallbacks).max().unwrap_or(0)
     }
 
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
         self.weights = self.weights.iter().map(|(from, weight)| (clock.local(*from), *weight)).collect();
-        for Standby { announced, times } in &mut self.standbys {
+        for Fallback { announced, times } in &mut self.fallbacks {
             *announced = clock.local(*announced);
             *times = clock.local(times.start)..clock.local(times.end);
         }
@@ -199,13 +199,13 @@ impl Share {
         while self.weights.len() > CHANGES_MAX {
             self.weights.pop_first();
         }
-        self.standbys.drain(..self.standbys.len().saturating_sub(STANDBYS_MAX));
+        self.fallbacks.drain(..self.fallbacks.len().saturating_sub(FALLBACKS_MAX));
     }
 
     /// The claim of `node` to `message`, which was written at `time`.
     pub(crate) fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<Bid> {
         match self.weight_at(time) {
-            0 => self.standbys.iter().map(|standby| standby.bid(node, time)).max()?,
+            0 => self.fallbacks.iter().map(|fallback| fallback.bid(node, time)).max()?,
             weight => Bid::of(weight, node, message),
         }
     }
@@ -220,7 +220,7 @@ impl Share {
     pub(crate) fn after(&self, former: &Self) -> Self {
         let mut whole = Self { takeovers: self.takeovers.clone(), has_qos_1: self.has_qos_1, ..former.clone() };
         whole.replace_from(self.weights.clone());
-        whole.standbys.extend(self.standbys.clone());
+        whole.fallbacks.extend(self.fallbacks.clone());
         whole.trim();
         whole
     }
@@ -248,9 +248,9 @@ impl Share {
         for (from, weight) in changes {
             record.number(*from).number(*weight);
         }
-        record.number(self.standbys.len() as u64);
-        for standby in &self.standbys {
-            record.number(standby.announced).number(standby.times.start).number(standby.times.end);
+        record.number(self.fallbacks.len() as u64);
+        for fallback in &self.fallbacks {
+            record.number(fallback.announced).number(fallback.times.start).number(fallback.times.end);
         }
         record.number(self.has_qos_1);
         record.finish()
@@ -259,7 +259,7 @@ impl Share {
     /// Takes the changes from the contents of a record.
     pub(crate) fn read(&mut self, record: &[u8], clock: Clock) {
         self.takeovers = Takeovers::default();
-        self.standbys.clear();
+        self.fallbacks.clear();
         let mut changes = BTreeMap::new();
         // A stored record may end early; see `legacy`.
         let _ = self.unpack(&mut Unpacker::new(record, Duration::ZERO), clock, &mut changes);
@@ -285,19 +285,19 @@ impl Share {
         for _ in 0..input.number::<usize>()? {
             let announced = clock.local(input.number()?);
             let times = clock.local(input.number()?)..clock.local(input.number()?);
-            self.standbys.push(Standby { announced, times });
+            self.fallbacks.push(Fallback { announced, times });
         }
         self.has_qos_1 = input.flag()?;
         Some(())
     }
 }
 
-impl Standby {
+impl Fallback {
     fn bid(&self, node: &PeerId, time: u64) -> Option<Bid> {
         let seniority = u64::MAX - self.announced;
         let node = word(node);
         if self.times.contains(&time) {
-            Some(Bid::Standby { seniority, node })
+            Some(Bid::Fallback { seniority, node })
         } else if time < self.times.start && self.times.start - time <= SKEW_US_MAX && !self.times.is_empty() {
             Some(Bid::Early { seniority, node })
         } else {

@@ -64,12 +64,12 @@ impl Takeovers {
         // Nodes that only may have members must not crowd out those that have.
         let is_missed = absence == Absence::Missed;
         if self.0.len() >= if is_missed { TAKEOVERS_MAX } else { TAKEOVERS_MAX / 2 } {
-            let is_spare = |range: &Takeover| {
+            let is_evictable = |range: &Takeover| {
                 (is_missed && !range.is_open)
                     || range.used.is_none_or(|used| at - used > Duration::from_micros(MEMORY_US))
             };
-            let Some(spare) = self.0.iter().position(is_spare) else { return false };
-            self.0.remove(spare);
+            let Some(evictable) = self.0.iter().position(is_evictable) else { return false };
+            self.0.remove(evictable);
         }
         let first = if absence == Absence::Unknown { 0 } else { id.number };
         self.0.push(Takeover { lost, writer, first, last: id.number, is_open: true, used: Some(at) });
