@@ -36,16 +36,16 @@ pub(crate) fn prefix() -> String {
 }
 
 /// A level of a topic that stands for `name`, which may be too long for a topic or have any characters.
-pub(crate) fn level(name: &str) -> String {
+pub(crate) fn hash(name: &str) -> String {
     blake3::hash(name.as_bytes()).to_hex()[..32].to_owned()
 }
 
 pub(crate) fn topic(client: &str) -> Topic {
-    Topic::new(&(prefix() + &level(client))).expect("it has letters and digits")
+    Topic::new(&(prefix() + &hash(client))).expect("it has letters and digits")
 }
 
 /// The first 64 bits of a node's id, which are as good as random.
-pub(crate) fn word(node: &PeerId) -> u64 {
+pub(crate) fn short_id(node: &PeerId) -> u64 {
     node.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
 }
 

@@ -234,7 +234,7 @@ impl Server {
         self.counters.bytes_sent += (out.len() - before) as u64;
         // The client may have room for more messages of its groups now.
         for name in self.session(id).iter().flat_map(|session| session.shared.keys().cloned()).collect::<Vec<_>>() {
-            self.share_out(topics, now, &name);
+            self.dispatch(topics, now, &name);
         }
         let Some(connection) = self.connections.get_mut(&id) else { return false };
         if connection.state == State::Closing {

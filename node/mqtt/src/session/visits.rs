@@ -20,7 +20,7 @@ fn prefix_of(record: &Topic) -> String {
 }
 
 fn fingerprint(visit: &Message) -> u64 {
-    visit.unix_us() ^ record::word(&visit.id().writer)
+    visit.unix_us() ^ record::short_id(&visit.id().writer)
 }
 
 /// Writes a visit of the client that has `record`. The value is a removal, so it expires by itself.

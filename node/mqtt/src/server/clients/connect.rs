@@ -53,7 +53,7 @@ impl Server {
         connection.login = Login { user: connect.username.take(), password: connect.password.take() };
         let client: Arc<str> = match &*connect.client_id {
             // Unique in the mesh, since all nodes share the ids.
-            "" => format!("banyan-{}", &record::level(&format!("{:?} {id}", topics.me()))[..16]).into(),
+            "" => format!("banyan-{}", &record::hash(&format!("{:?} {id}", topics.me()))[..16]).into(),
             name => name.into(),
         };
         let admitted = self.access.admit(&connection.login, connection.origin);

@@ -101,7 +101,7 @@ impl Session {
         self.claimed = claim_of(floor.max(known.saturating_add(2 * STAMP_STEP)).min(u64::MAX - STAMP_STEP));
         if self.serial == 0 {
             // Two nodes that are cut off from each other may choose the same stamp.
-            self.serial = self.claimed ^ record::word(&topics.me().0);
+            self.serial = self.claimed ^ record::short_id(&topics.me().0);
         }
         Some(topic)
     }

@@ -13,7 +13,7 @@ use std::{
 use banyan_topics::{Handle, Item, Message, Now, Topics};
 
 use super::{
-    assignment::{Assignment, GROWTH_DELAY, rivals::Rivals},
+    assignment::{Assignment, GROWTH_DELAY, peers::PeerShares},
     passing,
 };
 use crate::{Server, record};
@@ -30,10 +30,10 @@ const LEAVING_MAX: usize = 64;
 pub(super) struct Leaving {
     name: Arc<str>,
     /// The topic level that stands for the group.
-    pub(super) level: String,
+    pub(super) hash: String,
     listener: Handle,
     assignment: Assignment,
-    /// Messages for which no heir is known yet.
+    /// Messages for which no recipient is known yet.
     pub(super) due: Vec<Arc<Message>>,
     since: Instant,
     /// Whether the group keeps this node's record up to date. A later share of this node takes that over.
@@ -52,17 +52,17 @@ impl Server {
         due: Vec<Arc<Message>>,
     ) {
         assignment.close();
-        let level = record::level(name);
+        let hash = record::hash(name);
         let has_record = self.failover.is_some();
-        let group = Leaving { name: name.into(), level, listener, assignment, due, since: now.at, has_record };
-        let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.assignment.awaits_reunion();
+        let group = Leaving { name: name.into(), hash, listener, assignment, due, since: now.at, has_record };
+        let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.assignment.awaits_healing();
         if is_done && topics.brokers().count() <= 1 {
             return self.end_leaving(topics, now, &group);
         }
         if self.shared.leaving.len() >= LEAVING_MAX {
             self.end_idlest_leaving(topics, now);
         }
-        // The rights of the heir's members decide.
+        // The rights of the recipient's members decide.
         topics.set_scopes(listener, None);
         topics.set_away(listener, false);
         self.shared.leaving.push(group);
@@ -75,8 +75,8 @@ impl Server {
         let mut all = VecDeque::from(std::mem::take(&mut self.shared.leaving));
         while let Some(mut group) = all.pop_front() {
             group.due.extend(group.assignment.review(topics, now));
-            let may_divide = self.handover.is_stopping() || group.assignment.may_divide(topics, now);
-            while may_divide && let Some(item) = topics.poll_item(now, group.listener) {
+            let may_assign = self.handover.is_stopping() || group.assignment.may_assign(topics, now);
+            while may_assign && let Some(item) = topics.poll_item(now, group.listener) {
                 if let Item::Message(message) = item
                     && group.assignment.takes(topics, now, &message, skipped_max)
                 {
@@ -91,7 +91,7 @@ impl Server {
                     group.has_record = false;
                 }
                 None if group.has_record => {
-                    group.assignment.write_record(topics, now, &group.level, true);
+                    group.assignment.write_record(topics, now, &group.hash, true);
                 }
                 None => {}
             }
@@ -101,16 +101,16 @@ impl Server {
                 }
             }
             group.due.retain(|message| {
-                !passing::pass_to_heir(topics, now, (&group.level, &group.assignment.rivals), message, true)
+                !passing::pass_to_recipient(topics, now, (&group.hash, &group.assignment.peers), message, true)
             });
             if self.stall.is_none() {
                 group.assignment.forget_skipped(now);
             }
             // A partition is noticed late, and what it has kept from this node comes after its end.
-            if !may_divide || (group.assignment.awaits_reunion() && !self.handover.is_stopping()) {
+            if !may_assign || (group.assignment.awaits_healing() && !self.handover.is_stopping()) {
                 group.since = now.at;
             }
-            if !may_divide {
+            if !may_assign {
                 self.set_timeout(now.at + GROWTH_DELAY);
             }
             if now.at < group.since + linger {
@@ -141,10 +141,10 @@ impl Server {
     }
 
     fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
-        group.assignment.waive(topics, now, &group.level, group.listener);
+        group.assignment.waive(topics, now, &group.hash, group.listener);
         topics.remove_listener(now, group.listener);
         self.watched.push_back((group.listener, false));
-        self.abandon_messages(topics, now, (&group.name, &group.assignment.rivals), &group.due);
+        self.abandon_messages(topics, now, (&group.name, &group.assignment.peers), &group.due);
     }
 
     /// Passes `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.
@@ -152,15 +152,15 @@ impl Server {
         &mut self,
         topics: &mut Topics,
         now: Now,
-        (name, rivals): (&str, &Rivals),
+        (name, peers): (&str, &PeerShares),
         messages: &[Arc<Message>],
     ) {
-        let level = record::level(name);
-        let heir = rivals.missed_heir();
+        let hash = record::hash(name);
+        let recipient = peers.missed_recipient();
         let mut passed = 0;
         let mut dropped = 0;
         for message in messages.iter().filter(|message| message.draft().qos > 0) {
-            if heir.is_some_and(|to| passing::pass(topics, now, (&level, to), message)) {
+            if recipient.is_some_and(|to| passing::pass(topics, now, (&hash, to), message)) {
                 passed += 1;
             } else {
                 dropped += 1;

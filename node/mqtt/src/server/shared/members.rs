@@ -94,7 +94,7 @@ impl Server {
                 match self.shared.groups.get_mut(name) {
                     Some(group) => group.due.push_front(Arc::clone(message)),
                     // The member has unsubscribed, and was the last one here.
-                    None => self.pass_without_members(topics, now, &record::level(name), message),
+                    None => self.pass_without_members(topics, now, &record::hash(name), message),
                 }
             }
         }
@@ -141,11 +141,11 @@ impl Server {
             group.stuck = None;
         }
         group.due.extend(group.assignment.review(topics, now));
-        let may_drain = group.members.is_empty() && group.assignment.may_divide(topics, now);
-        if may_drain && group.assignment.rivals.is_vacant() {
+        let may_drain = group.members.is_empty() && group.assignment.may_assign(topics, now);
+        if may_drain && group.assignment.peers.is_vacant() {
             // No node in reach takes what the share would give up. One behind a partition must find these messages within the
             // share.
-            group.divide(topics, now, Duration::ZERO, skipped_max);
+            group.assign(topics, now, Duration::ZERO, skipped_max);
         }
         group.update_share(topics, now, &self.sessions, self.failover.is_some());
         if group.members.is_empty()
@@ -153,15 +153,15 @@ impl Server {
         {
             let mut unpassed = Vec::new();
             if may_drain {
-                group.divide(topics, now, Duration::ZERO, skipped_max);
+                group.assign(topics, now, Duration::ZERO, skipped_max);
             }
-            while let Some(message) = group.next_divided(topics, now) {
+            while let Some(message) = group.next_assigned(topics, now) {
                 if !group.pass(topics, now, &message, true) {
                     unpassed.push(message);
                 }
             }
             if may_drain && !group.expects_member {
-                self.abandon_messages(topics, now, (name, &group.assignment.rivals), &std::mem::take(&mut unpassed));
+                self.abandon_messages(topics, now, (name, &group.assignment.peers), &std::mem::take(&mut unpassed));
             }
             topics.remove_listener(now, group.inherited);
             self.begin_leaving(topics, now, name, (group.listener, group.assignment), unpassed);
@@ -208,7 +208,7 @@ impl Server {
     }
 
     /// Hands the messages of the group `name` to its members, as far as they have room.
-    pub(crate) fn share_out(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
+    pub(crate) fn dispatch(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
         let skipped_max = self.shared.skipped_max();
         if let Some(group) = self.shared.groups.get(name)
             && !group.is_recovered
@@ -220,8 +220,8 @@ impl Server {
         group.due.extend(group.assignment.review(topics, now));
         let mut passed = 0;
         let mut again = group.assignment.pause(topics, now).map(|left| now.at + left);
-        let may_divide = group.assignment.may_divide(topics, now);
-        while may_divide && let Some(message) = group.next(topics, now, skipped_max) {
+        let may_assign = group.assignment.may_assign(topics, now);
+        while may_assign && let Some(message) = group.next(topics, now, skipped_max) {
             match group.choose(&self.sessions, &message) {
                 Choice::Connected(client) => {
                     if let Some(session) = self.sessions.get_mut(&client) {
@@ -255,9 +255,9 @@ impl Server {
                 Choice::Nobody => {}
             }
         }
-        if may_divide {
+        if may_assign {
             // An older message can go to no other node any more.
-            group.divide(topics, now, SHRINK_MAX, skipped_max);
+            group.assign(topics, now, SHRINK_MAX, skipped_max);
             if self.stall.is_none() {
                 group.assignment.forget_skipped(now);
             }
@@ -272,7 +272,7 @@ impl Server {
             group.stuck = None;
         }
         group.update_share(topics, now, &self.sessions, self.failover.is_some());
-        let missed: Vec<_> = std::iter::from_fn(|| group.assignment.rivals.poll_missed()).collect();
+        let missed: Vec<_> = std::iter::from_fn(|| group.assignment.peers.poll_missed()).collect();
         for node in missed {
             self.warn(format!(
                 "{name:?} has members on the lost node {node}; if that has crashed, messages may be lost"
@@ -283,10 +283,10 @@ impl Server {
         }
     }
 
-    /// Shares out the messages of all groups, and wakes the members that wait for SUBACK.
+    /// Dispatches the messages of all groups, and wakes the members that wait for SUBACK.
     pub(crate) fn review_groups(&mut self, topics: &mut Topics, now: Now) {
         for name in self.shared.groups.keys().cloned().collect::<Vec<_>>() {
-            self.share_out(topics, now, &name);
+            self.dispatch(topics, now, &name);
         }
         if self.shared.groups.values().any(|group| group.assignment.is_growing(now)) {
             self.set_timeout(now.at + GROWTH_DELAY / 3);

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | a client subscribes or unsubscribes | `join_group`, [`Shared::is_joining`], `leave_group` |
 //! | a member comes, goes, or has other rights | `review_groups_of`, `return_unsent`, `return_to_groups`, `leave_groups`, `review_all_members` |
-//! | a member has room, or the server is woken | `share_out`, `review_groups`, `review_leaving` |
+//! | a member has room, or the server is woken | `dispatch`, `review_groups`, `review_leaving` |
 //! | a session moves, or is saved | `take_backlogs`, `add_backlogs` |
 //! | a round of replicas is due, or the server starts or stops | `review_group_replicas`, `write_group_replicas_of`, `recover_groups`, `write_last_group_replicas` |
 //! | a pass arrives, or the other servers change | `take_pass`, [`review_losses`] |
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
 struct Group {
     listener: Handle,
     /// The topic level that stands for the group.
-    level: String,
+    hash: String,
     filter: Box<str>,
     members: BTreeSet<Arc<str>>,
     assignment: Assignment,
@@ -71,7 +71,7 @@ struct Group {
     /// Messages that fall to this node, and wait for a member with room.
     due: VecDeque<Arc<Message>>,
     /// A listener without subscriptions. Its queue has messages that are this node's for good: passed to it, brought by
-    /// a session, or divided early.
+    /// a session, or assigned early.
     inherited: Handle,
     /// Since when a message has waited in vain for a member.
     stuck: Option<Instant>,
@@ -132,7 +132,7 @@ impl Shared {
     pub(crate) fn handle_stall(&mut self, now: Now) {
         for group in self.groups.values_mut() {
             group.stuck = None;
-            group.assignment.note_reunion(now);
+            group.assignment.note_healing(now);
         }
     }
 }
@@ -160,9 +160,9 @@ impl Group {
         mut asked: banyan_topics::Subscription,
         succession: Option<&Succession>,
     ) -> Result<Self, TopicError> {
-        let level = record::level(name);
+        let hash = record::hash(name);
         // What is older than this node's last share in the group has been served.
-        let last = assignment::last_record(topics, &level);
+        let last = assignment::last_record(topics, &hash);
         let claimed = last.map_or(asked.since, |record| asked.since.min(topics.age(record)));
         // The claim goes by stamps and the subscription by ages, which differ a little. So the subscription should begin earlier,
         // and it can if a final record tells which of the older messages this node has taken.
@@ -180,8 +180,8 @@ impl Group {
         subscribed.inspect_err(|_| topics.remove_listener(now, listener))?;
         Ok(Self {
             listener,
-            assignment: Assignment::new(topics, now, &level, listens_from),
-            level,
+            assignment: Assignment::new(topics, now, &hash, listens_from),
+            hash,
             filter: split(name).unwrap_or_default().into(),
             members: BTreeSet::new(),
             last: "".into(),
@@ -211,16 +211,16 @@ impl Group {
         // Members without any right, such as those of a removed user, must not draw the messages of another node's members.
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
         let has_share = self.is_recovered
-            || members.any(|member| self.assignment.rivals.is_vacant() || member.rights.may_read_some(&self.filter));
+            || members.any(|member| self.assignment.peers.is_vacant() || member.rights.may_read_some(&self.filter));
         self.assignment.set_own(topics, now, has_share.then_some(taking));
         if has_failover {
-            self.assignment.write_record(topics, now, &self.level, self.members.is_empty() && !self.is_recovered);
+            self.assignment.write_record(topics, now, &self.hash, self.members.is_empty() && !self.is_recovered);
         }
     }
 
-    /// Passes `message` to another node; see [`Rivals::heir`](assignment::rivals::Rivals::heir). Returns whether it is passed.
+    /// Passes `message` to another node; see [`PeerShares::recipient`](assignment::peers::PeerShares::recipient). Returns whether it is passed.
     fn pass(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
-        passing::pass_to_heir(topics, now, (&self.level, &self.assignment.rivals), message, must_leave)
+        passing::pass_to_recipient(topics, now, (&self.hash, &self.assignment.peers), message, must_leave)
     }
 
     /// Takes a message that had fallen to another node, or to this one before a restart.
@@ -270,15 +270,15 @@ impl Group {
         }
     }
 
-    /// Divides the messages that are at least `age` old, although no member has room for them.
-    fn divide(&mut self, topics: &mut Topics, now: Now, age: Duration, skipped_max: usize) {
+    /// Assigns the messages that are at least `age` old, although no member has room for them.
+    fn assign(&mut self, topics: &mut Topics, now: Now, age: Duration, skipped_max: usize) {
         topics.sift_queued(now, (self.listener, self.inherited), age, |topics, message| {
             self.assignment.takes(topics, now, message, skipped_max)
         });
     }
 
     /// The next message that has fallen to this node already.
-    fn next_divided(&mut self, topics: &mut Topics, now: Now) -> Option<Arc<Message>> {
+    fn next_assigned(&mut self, topics: &mut Topics, now: Now) -> Option<Arc<Message>> {
         if let Some(message) = self.due.pop_front() {
             return Some(message);
         }
@@ -292,7 +292,7 @@ impl Group {
 
     /// The next message that falls to this node.
     fn next(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) -> Option<Arc<Message>> {
-        if let Some(message) = self.next_divided(topics, now) {
+        if let Some(message) = self.next_assigned(topics, now) {
             return Some(message);
         }
         loop {

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Filter, Handle, Message, Now, Packer, RECORDS, Subscription, Topic, Topics, Unpacker};
 
-use super::assignment::rivals::Rivals;
+use super::assignment::peers::PeerShares;
 use crate::Server;
 
 /// The beginning of the topics of the passes to `node`. The level of the group follows.
@@ -23,24 +23,24 @@ pub(super) fn replay(topics: &mut Topics, now: Now, listener: Handle, since: Dur
     let _ = topics.subscribe(now, listener, asked);
 }
 
-/// Passes `message` of the group with this `level` to its [heir](Rivals::heir). Returns whether it is passed.
-pub(super) fn pass_to_heir(
+/// Passes `message` of the group with this `hash` to its [recipient](PeerShares::recipient). Returns whether it is passed.
+pub(super) fn pass_to_recipient(
     topics: &mut Topics,
     now: Now,
-    (level, rivals): (&str, &Rivals),
+    (hash, peers): (&str, &PeerShares),
     message: &Arc<Message>,
     must_leave: bool,
 ) -> bool {
-    rivals.heir(topics, message, must_leave).is_some_and(|to| pass(topics, now, (level, to), message))
+    peers.recipient(topics, message, must_leave).is_some_and(|to| pass(topics, now, (hash, to), message))
 }
 
-/// Passes `message` of the group with this `level` to the node `to`. Returns whether it is passed.
-pub(super) fn pass(topics: &mut Topics, now: Now, (level, to): (&str, PeerId), message: &Arc<Message>) -> bool {
+/// Passes `message` of the group with this `hash` to the node `to`. Returns whether it is passed.
+pub(super) fn pass(topics: &mut Topics, now: Now, (hash, to): (&str, PeerId), message: &Arc<Message>) -> bool {
     // All brokers get the pass.
     if !topics.brokers().all(|node| topics.may_read(node, message.topic())) {
         return false;
     }
-    let Ok(topic) = Topic::new(&(prefix(to) + level)) else { return false };
+    let Ok(topic) = Topic::new(&(prefix(to) + hash)) else { return false };
     let mut packed = Packer::default();
     topics.pack_message(message, &mut packed);
     topics.put(now, Draft { qos: message.draft().qos.min(1), ..Draft::new(topic, packed.finish().into()) }).is_ok()
@@ -52,7 +52,7 @@ impl Server {
         if record.is_retained() {
             return;
         }
-        let Some(level) = record.topic().as_str().strip_prefix(&prefix(topics.me().0)) else { return };
+        let Some(hash) = record.topic().as_str().strip_prefix(&prefix(topics.me().0)) else { return };
         let Some(message) = topics.unpack_message(&mut Unpacker::new(record.payload(), topics.age(record))) else {
             return;
         };
@@ -63,23 +63,23 @@ impl Server {
                 message.topic().as_str()
             ));
         }
-        if let Some(group) = self.shared.groups.values().find(|group| group.level == level) {
+        if let Some(group) = self.shared.groups.values().find(|group| group.hash == hash) {
             group.inherit(topics, &message);
             return self.set_timeout(now.at);
         }
-        self.pass_without_members(topics, now, level, &message);
+        self.pass_without_members(topics, now, hash, &message);
     }
 
-    /// Passes on `message` of the group with this `level`, whose members here have left.
-    pub(super) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, level: &str, message: &Arc<Message>) {
+    /// Passes on `message` of the group with this `hash`, whose members here have left.
+    pub(super) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, hash: &str, message: &Arc<Message>) {
         // The last member may be on its way to a node whose share is not known yet.
-        if let Some(group) = self.shared.leaving.iter_mut().rfind(|group| group.level == level) {
+        if let Some(group) = self.shared.leaving.iter_mut().rfind(|group| group.hash == hash) {
             group.due.push(Arc::clone(message));
             return self.set_timeout(now.at);
         }
-        let mut rivals = Rivals::new(topics.me().0, level);
-        rivals.review(topics, now);
-        if !pass_to_heir(topics, now, (level, &rivals), message, true) {
+        let mut peers = PeerShares::new(topics.me().0, hash);
+        peers.review(topics, now);
+        if !pass_to_recipient(topics, now, (hash, &peers), message, true) {
             self.warn(format!(
                 "a message on {:?} is dropped: its group has no member any more",
                 message.topic().as_str()

@@ -57,7 +57,7 @@ pub(crate) fn is_partial_replica(replica: &Message) -> bool {
 
 /// Writes the replica of the group `name`; no bytes remove it. Returns whether it is written.
 fn put(topics: &mut Topics, now: Now, name: &str, bytes: Bytes) -> bool {
-    let topic = Topic::new(&(prefix(topics) + &record::level(name)));
+    let topic = Topic::new(&(prefix(topics) + &record::hash(name)));
     topic.and_then(|topic| topics.put_replica(now, topic, bytes, true)).is_ok()
 }
 
@@ -69,8 +69,8 @@ impl Shared {
 }
 
 impl Group {
-    /// The positions before the messages that are not divided yet.
-    fn divided_until(&self, topics: &Topics) -> Positions {
+    /// The positions before the messages that are not assigned yet.
+    fn assigned_until(&self, topics: &Topics) -> Positions {
         let mut positions = topics.positions(self.listener, NOBODY);
         for message in topics.queued_messages(self.listener) {
             positions.rewind(message.id());
@@ -119,7 +119,7 @@ impl Group {
             waiting.push(topics.unpack_message(&mut input)?);
         }
         let mut succession = Succession::unpack(topics, now, age, &mut input)?;
-        let record = assignment::last_record(topics, &record::level(name));
+        let record = assignment::last_record(topics, &record::hash(name));
         succession.end_after_crash(topics, now, record.map(Arc::as_ref));
         let asked = super::subscription(name, Duration::ZERO).ok()?;
         let mut group = Self::new(topics, now, name, asked, Some(&succession)).ok()?;
@@ -140,7 +140,7 @@ impl Server {
         let own = topics.values_below(&prefix).filter(|replica| replica.id().writer == topics.me().0).cloned();
         let (removals, replicas): (Vec<_>, Vec<_>) = own.partition(|replica| replica.payload().is_empty());
         // Other nodes pass messages to this one until they notice the crash, also for a group that has just ended.
-        let stop = prefix + &record::level(STOP);
+        let stop = prefix + &record::hash(STOP);
         let last_removal =
             removals.iter().min_by_key(|removal| (topics.age(removal), removal.topic().as_str() != stop));
         let last_ended = last_removal.filter(|removal| removal.topic().as_str() != stop);
@@ -157,7 +157,7 @@ impl Server {
                 continue;
             };
             self.watched.push_back((group.listener, true));
-            let epochs = group.divided_until(topics).closed_epochs();
+            let epochs = group.assigned_until(topics).closed_epochs();
             let replicated = Replicated { at: now.at, version: [0; 3], epochs, bytes: replica.payload().len() };
             self.shared.replicated.insert(Arc::clone(&name), replicated);
             self.shared.groups.insert(name, group);
@@ -170,7 +170,7 @@ impl Server {
         for name in self.shared.groups.keys().chain(self.shared.replicated.keys()).cloned().collect::<Vec<_>>() {
             if let Some(group) = self.shared.groups.get_mut(&name)
                 && group.is_recovered
-                && group.assignment.may_divide(topics, now)
+                && group.assignment.may_assign(topics, now)
                 && !self.replicas.standbys().any(|standby| standby.shared.contains_key(&name))
             {
                 group.is_recovered = false;
@@ -226,7 +226,7 @@ impl Server {
         if last.is_some_and(|last| last.version == version && now.at < last.at + RENEWAL) {
             return;
         }
-        let positions = group.divided_until(topics);
+        let positions = group.assigned_until(topics);
         let epochs = positions.closed_epochs();
         if let Some(last) = last {
             let pause = WHOLE_PAUSE_PER_BYTE * u32::try_from(last.bytes.min(inherited_bytes)).unwrap_or(u32::MAX);

@@ -16,7 +16,7 @@ use crate::{
 /// Time in which the messages that have waited in a socket are read.
 const DELAY_LIFE: Micros = SECOND;
 /// The streams that end within this time are taken to be behind the same partition.
-const CUT_SPREAD: Micros = 10 * SECOND;
+const PARTITION_SPREAD: Micros = 10 * SECOND;
 
 impl Topics {
     /// Whether `node` can be reached, and has not been started again since `epoch`.
@@ -43,7 +43,7 @@ impl Topics {
     /// The time since a peer has come back from a partition, behind which a broker is still absent; `None` if there is no such
     /// broker. A stall of this node counts as a partition.
     #[must_use]
-    pub fn since_revival(&self) -> Option<Duration> {
+    pub fn since_partial_healing(&self) -> Option<Duration> {
         let (_, at) = self.mqtt.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
         Some(self.elapsed(*at))
     }
@@ -98,7 +98,7 @@ impl Topics {
     fn note_left_behind(&mut self, disconnected: Micros) {
         for id in self.absent_brokers() {
             let Some(peer) = self.peers.get(&id) else { continue };
-            if (peer.contact.disconnected - disconnected).abs() < CUT_SPREAD && !peer.has_stopped() {
+            if (peer.contact.disconnected - disconnected).abs() < PARTITION_SPREAD && !peer.has_stopped() {
                 self.mqtt.left_behind.insert(id, self.now);
             }
         }

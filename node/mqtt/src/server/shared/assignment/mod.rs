@@ -16,7 +16,7 @@
 
 mod clock;
 pub(super) mod losses;
-pub(super) mod rivals;
+pub(super) mod peers;
 pub(super) mod share;
 mod skipped;
 pub(super) mod succession;
@@ -32,20 +32,20 @@ use banyan_topics::{Draft, Handle, Message, MessageId, Now, Positions, Topic, To
 pub(super) use self::times::{GROWTH_DELAY, SHRINK_MAX};
 use self::{
     clock::Clock,
-    rivals::Rivals,
-    share::{AWAY, Bid, Share, WEIGHT_MAX},
+    peers::PeerShares,
+    share::{AWAY, Score, Share, WEIGHT_MAX},
     skipped::{Entry, Skipped},
     succession::{Predecessors, Succession},
     takeovers::{Absence, Takeovers},
     times::NOTICE_US,
     waivers::Waiver,
 };
-use crate::record::{self, word};
+use crate::record::{self, short_id};
 
 /// Changes among connected members wait for a multiple of this time, so that the remembered changes outlast the skipped messages.
 const GRID_US: u64 = 100_000;
 /// Time for all nodes behind a partition to come back, after the first.
-const REUNION: Duration = Duration::from_secs(5);
+const HEALING_TIME: Duration = Duration::from_secs(5);
 /// The record of a node that has no members any more counts as a removal after this many seconds.
 const LAST_RECORD_S: u32 = 60;
 
@@ -53,9 +53,9 @@ const LAST_RECORD_S: u32 = 60;
 #[derive(Debug)]
 pub(crate) struct Assignment {
     own: Share,
-    pub(crate) rivals: Rivals,
+    pub(crate) peers: PeerShares,
     /// When an absent node has last come back, or a stall of this node has ended. The share shrinks no further back.
-    reunited: u64,
+    healed: u64,
     /// When the records were last read.
     reviewed: Option<Now>,
     /// From when on this node gets the group's messages.
@@ -76,24 +76,24 @@ pub(crate) struct Assignment {
 }
 
 impl Assignment {
-    /// The shares of the group with this `level`, whose messages this node gets from the time `listens_from` on.
-    pub(crate) fn new(topics: &Topics, now: Now, level: &str, listens_from: u64) -> Self {
-        let mut rivals = Rivals::new(topics.me().0, level);
+    /// The shares of the group with this `hash`, whose messages this node gets from the time `listens_from` on.
+    pub(crate) fn new(topics: &Topics, now: Now, hash: &str, listens_from: u64) -> Self {
+        let mut peers = PeerShares::new(topics.me().0, hash);
         let mut own = Share::default();
         // A former share of this node counts like that of another.
-        if let Some(record) = last_record(topics, level)
+        if let Some(record) = last_record(topics, hash)
             && record.id().writer == topics.me().0
             && share::is_final(record)
         {
             let mut former = Share::default();
             former.read(record.payload(), Clock::of(topics, now, record));
             own.takeovers = former.takeovers.clone();
-            rivals.add_former(former);
+            peers.add_former(former);
         }
         Self {
             own,
-            rivals,
-            reunited: 0,
+            peers,
+            healed: 0,
             reviewed: None,
             listens_from,
             waits_until: 0,
@@ -119,7 +119,7 @@ impl Assignment {
         }
         match weight.cmp(&self.own.last()) {
             Ordering::Equal => return,
-            Ordering::Greater if self.rivals.is_vacant() => self.own.grow(now.unix_us.max(self.waits_until), weight),
+            Ordering::Greater if self.peers.is_vacant() => self.own.grow(now.unix_us.max(self.waits_until), weight),
             Ordering::Greater => self.own.grow(known_by.next_multiple_of(GRID_US), weight),
             Ordering::Less => self.own.shrink(self.shrinks_from(now, weight), weight),
         }
@@ -142,14 +142,14 @@ impl Assignment {
             return now.unix_us.max(self.newest.saturating_add(1)).next_multiple_of(GRID_US);
         }
         // A share that has ended cannot take a message back that it has skipped.
-        let last_end = self.rivals.shares().map(|(_, share)| share.last_end()).max().unwrap_or(0).min(now.unix_us);
+        let last_end = self.peers.shares().map(|(_, share)| share.last_end()).max().unwrap_or(0).min(now.unix_us);
         let earliest = now.unix_us.saturating_sub(SHRINK_MAX.as_micros() as u64);
-        let from = earliest.max(last_end).max(self.reunited).max(self.listens_from).max(self.newest.saturating_add(1));
+        let from = earliest.max(last_end).max(self.healed).max(self.listens_from).max(self.newest.saturating_add(1));
         if weight == AWAY || self.ceded.is_some() {
             return from;
         }
         // Without a successor, only a node that was listening has the messages.
-        let listened = self.rivals.shares().filter_map(|(_, share)| share.listens_from()).min().unwrap_or(u64::MAX);
+        let listened = self.peers.shares().filter_map(|(_, share)| share.listens_from()).min().unwrap_or(u64::MAX);
         from.max(listened.min(now.unix_us))
     }
 
@@ -185,8 +185,8 @@ impl Assignment {
     }
 
     /// Notes that this node is in touch again with another. That one may have judged by this share, and may have stopped since.
-    pub(crate) const fn note_reunion(&mut self, now: Now) {
-        self.reunited = now.unix_us;
+    pub(crate) const fn note_healing(&mut self, now: Now) {
+        self.healed = now.unix_us;
     }
 
     /// The time of the newest message that this node has taken or skipped.
@@ -198,13 +198,13 @@ impl Assignment {
         self.is_closed = true;
     }
 
-    /// Writes this node's record in the group with this `level`, if it is out of date. That of a node without members `is_final`.
-    pub(crate) fn write_record(&mut self, topics: &mut Topics, now: Now, level: &str, is_final: bool) {
+    /// Writes this node's record in the group with this `hash`, if it is out of date. That of a node without members `is_final`.
+    pub(crate) fn write_record(&mut self, topics: &mut Topics, now: Now, hash: &str, is_final: bool) {
         if !std::mem::take(&mut self.has_changed) {
             return;
         }
-        let Some(topic) = own_record(topics, level) else { return };
-        let mut share = match self.rivals.share(&topics.me().0) {
+        let Some(topic) = own_record(topics, hash) else { return };
+        let mut share = match self.peers.share(&topics.me().0) {
             Some(former) => self.own.after(former),
             None => self.own.clone(),
         };
@@ -217,15 +217,15 @@ impl Assignment {
     }
 
     /// Waives what this node has skipped, and what it has not read with `listener`, unless no other node could take that.
-    pub(crate) fn waive(&self, topics: &mut Topics, now: Now, level: &str, listener: Handle) {
+    pub(crate) fn waive(&self, topics: &mut Topics, now: Now, hash: &str, listener: Handle) {
         let me = topics.me().0;
         let times = self.own.times();
-        let has_heirs = !self.rivals.absent().is_empty() || self.rivals.shares().any(|(node, _)| *node != me);
+        let has_recipients = !self.peers.absent().is_empty() || self.peers.shares().any(|(node, _)| *node != me);
         let skipped = self.skipped.entries().filter(|entry| times.contains(&entry.time) && !self.is_ceded(entry.id));
         let skipped: Vec<_> = skipped.map(|entry| entry.id).collect();
         let unread = if self.ceded.is_some() { None } else { Some(topics.positions(listener, me)) };
-        if has_heirs && !times.is_empty() && (unread.is_some() || !skipped.is_empty()) {
-            Waiver::new(times, &skipped, unread).write(topics, now, level);
+        if has_recipients && !times.is_empty() && (unread.is_some() || !skipped.is_empty()) {
+            Waiver::new(times, &skipped, unread).write(topics, now, hash);
         }
     }
 
@@ -235,11 +235,11 @@ impl Assignment {
     }
 
     /// Whether this node has all records that it can expect.
-    pub(crate) fn may_divide(&self, topics: &Topics, now: Now) -> bool {
+    pub(crate) fn may_assign(&self, topics: &Topics, now: Now) -> bool {
         topics.is_caught_up() && self.pause(topics, now).is_none()
     }
 
-    /// How long no message should be divided, because records may be on their way.
+    /// How long no message should be assigned, because records may be on their way.
     pub(crate) fn pause(&self, topics: &Topics, now: Now) -> Option<Duration> {
         let left = |wait: Duration, since: Option<Duration>| wait.saturating_sub(since.unwrap_or(wait));
         let mut pause = Duration::from_micros(self.waits_until.saturating_sub(now.unix_us));
@@ -249,9 +249,9 @@ impl Assignment {
         }
         // The messages from behind a partition may come before the records that say what the other side has taken.
         // Another server passes them on when it has noticed the loss.
-        pause = pause.max(left(Duration::from_micros(NOTICE_US), topics.since_revival()));
-        if self.rivals.absent().values().any(|absence| *absence == Absence::Missed) {
-            pause = pause.max(left(REUNION, topics.since_return()));
+        pause = pause.max(left(Duration::from_micros(NOTICE_US), topics.since_partial_healing()));
+        if self.peers.absent().values().any(|absence| *absence == Absence::Missed) {
+            pause = pause.max(left(HEALING_TIME, topics.since_return()));
         }
         if pause.is_zero() { None } else { Some(pause) }
     }
@@ -259,17 +259,17 @@ impl Assignment {
     /// Reads the records. Returns the skipped messages that fall to this node now.
     pub(crate) fn review(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
         self.follow_clock(now);
-        let has_changed = self.rivals.review(topics, now);
-        if let Some(end) = self.rivals.forget_lost(now) {
+        let has_changed = self.peers.review(topics, now);
+        if let Some(end) = self.peers.forget_lost(now) {
             // Without the share they would seem to be nobody's.
             self.skipped.retain(|entry| entry.time >= end);
         }
-        if self.rivals.review_absent(topics) {
-            self.note_reunion(now);
+        if self.peers.review_absent(topics) {
+            self.note_healing(now);
         }
-        self.skipped.set_cut(now.at, self.rivals.cut());
-        let absent = self.rivals.absent();
-        self.has_changed |= self.own.takeovers.close(|lost| !absent.keys().any(|node| word(node) == lost));
+        self.skipped.set_partition(now.at, self.peers.partition());
+        let absent = self.peers.absent();
+        self.has_changed |= self.own.takeovers.close(|lost| !absent.keys().any(|node| short_id(node) == lost));
         if has_changed { self.take_skipped(topics, now) } else { Vec::new() }
     }
 
@@ -277,10 +277,10 @@ impl Assignment {
     fn follow_clock(&mut self, now: Now) {
         let Some(clock) = self.reviewed.replace(now).and_then(|then| Clock::before_step(now, then)) else { return };
         self.own.shift(clock);
-        self.rivals.shift(clock);
+        self.peers.shift(clock);
         self.predecessors.shift(clock);
         self.skipped.shift(clock);
-        for time in [&mut self.listens_from, &mut self.waits_until, &mut self.newest, &mut self.reunited] {
+        for time in [&mut self.listens_from, &mut self.waits_until, &mut self.newest, &mut self.healed] {
             *time = clock.local(*time);
         }
     }
@@ -291,7 +291,7 @@ impl Assignment {
         let mut skipped = std::mem::take(&mut self.skipped);
         skipped.retain(|entry| {
             let is_known =
-                self.own.remembers(entry.time) && self.rivals.shares().all(|(_, share)| share.remembers(entry.time));
+                self.own.remembers(entry.time) && self.peers.shares().all(|(_, share)| share.remembers(entry.time));
             match topics.logged(entry.id) {
                 Some(message) if is_known && self.takes_at(topics.me().0, now, &message, entry.time) => {
                     taken.push(message);
@@ -310,8 +310,8 @@ impl Assignment {
     }
 
     /// Whether a skipped message may fall to this node when a partition ends.
-    pub(crate) fn awaits_reunion(&self) -> bool {
-        self.rivals.cut().is_some_and(|cut| self.skipped.has_any_before(cut))
+    pub(crate) fn awaits_healing(&self) -> bool {
+        self.peers.partition().is_some_and(|partition| self.skipped.has_any_before(partition))
     }
 
     /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
@@ -326,12 +326,13 @@ impl Assignment {
 
     fn takes_at(&mut self, me: PeerId, now: Now, message: &Message, time: u64) -> bool {
         self.newest = self.newest.max(time);
-        let own_bids = || self.predecessors.bids(message, time).chain(self.own.bid(&me, message, time).zip(Some(me)));
-        let own = own_bids().max();
+        let own_scores =
+            || self.predecessors.scores(message, time).chain(self.own.score(&me, message, time).zip(Some(me)));
+        let own = own_scores().max();
         // The others go by this node's takeovers, also after they are back.
-        let is_due = |bid| self.wins(Some(bid), message, time) || self.has_taken_over(me, bid, message, time);
+        let is_due = |score| self.wins(Some(score), message, time) || self.has_taken_over(me, score, message, time);
         let is_taken = match own {
-            Some(_) => own_bids().any(|bid| is_due(bid) && !self.is_taken_over(me, bid, message, time)),
+            Some(_) => own_scores().any(|score| is_due(score) && !self.is_taken_over(me, score, message, time)),
             None => self.wins(None, message, time),
         };
         if !is_taken {
@@ -339,20 +340,20 @@ impl Assignment {
         }
         // A waiver covers only the time of the weights, so they are extended to a message that a fallback has won. Those of a
         // ceded share must stay as its successor has them.
-        if matches!(own, Some((Bid::Fallback { .. }, _)))
+        if matches!(own, Some((Score::Fallback { .. }, _)))
             && self.ceded.is_none()
-            && self.rivals.shares().all(|(_, share)| share.has_ended_by(time))
+            && self.peers.shares().all(|(_, share)| share.has_ended_by(time))
         {
             self.has_changed |= self.own.begin_at(time);
         }
-        // The successor takes such a message with this share's bid, so this share's record must list it.
+        // The successor takes such a message with this share's score, so this share's record must list it.
         let is_ceded = self.is_ceded(message.id());
-        for (node, absence) in self.rivals.absent() {
+        for (node, absence) in self.peers.absent() {
             // While a share has lasted, it has counted, unless an open takeover covers the message.
-            let would_grow = self.own.takeovers.would_grow(word(node), message.id());
-            if would_grow || !self.rivals.has_lasted(node, message.id().writer, time) {
+            let would_grow = self.own.takeovers.would_grow(short_id(node), message.id());
+            if would_grow || !self.peers.has_lasted(node, message.id().writer, time) {
                 self.has_changed |= is_ceded && would_grow;
-                self.has_changed |= self.own.takeovers.add(now.at, word(node), *absence, message.id());
+                self.has_changed |= self.own.takeovers.add(now.at, short_id(node), *absence, message.id());
             }
         }
         !is_ceded
@@ -363,49 +364,49 @@ impl Assignment {
         self.ceded.as_ref().is_some_and(|positions| positions.leaves(id))
     }
 
-    /// Whether the bid `own` wins `message`, which was written at `time`.
-    fn wins(&self, own: Option<(Bid, PeerId)>, message: &Message, time: u64) -> bool {
-        let rival = self.rivals.best_bid(message, time, own.map(|(bid, _)| bid));
+    /// Whether the score `own` wins `message`, which was written at `time`.
+    fn wins(&self, own: Option<(Score, PeerId)>, message: &Message, time: u64) -> bool {
+        let other = self.peers.best_score(message, time, own.map(|(score, _)| score));
         match own {
-            Some((own, _)) => Some(own) >= rival,
-            None => rival.is_none() && !self.is_closed,
+            Some((own, _)) => Some(own) >= other,
+            None => other.is_none() && !self.is_closed,
         }
     }
 
-    /// Whether a node with a lower bid has taken `message` over from `bidder`.
-    fn is_taken_over(&self, me: PeerId, (own, bidder): (Bid, PeerId), message: &Message, time: u64) -> bool {
-        self.rivals.bids(message, time).any(|(bid, taker)| {
-            bid < own
-                && self.takeovers_of(me, taker).is_some_and(|takeovers| takeovers.has(word(&bidder), message.id()))
-                && !self.rivals.has_waived(&taker, message.id(), time)
-                && self.has_taken_over(me, (bid, taker), message, time)
+    /// Whether a node with a lower score has taken `message` over from `owner`.
+    fn is_taken_over(&self, me: PeerId, (own, owner): (Score, PeerId), message: &Message, time: u64) -> bool {
+        self.peers.scores(message, time).any(|(score, taker)| {
+            score < own
+                && self.takeovers_of(me, taker).is_some_and(|takeovers| takeovers.has(short_id(&owner), message.id()))
+                && !self.peers.has_waived(&taker, message.id(), time)
+                && self.has_taken_over(me, (score, taker), message, time)
         })
     }
 
-    /// Whether `message` has fallen to `taker`, because all nodes with a higher bid were out of its reach.
-    fn has_taken_over(&self, me: PeerId, (bid, taker): (Bid, PeerId), message: &Message, time: u64) -> bool {
+    /// Whether `message` has fallen to `taker`, because all nodes with a higher score were out of its reach.
+    fn has_taken_over(&self, me: PeerId, (score, taker): (Score, PeerId), message: &Message, time: u64) -> bool {
         let Some(takeovers) = self.takeovers_of(me, taker) else { return false };
         if takeovers.is_empty() {
             return false;
         }
-        let all = self.rivals.bids(message, time).chain(self.own.bid(&me, message, time).zip(Some(me)));
-        all.filter(|(other, _)| *other > bid).all(|(_, node)| match bid {
-            Bid::Early { .. } => takeovers.has_read(word(&node), message.id()),
-            _ => takeovers.has(word(&node), message.id()),
+        let all = self.peers.scores(message, time).chain(self.own.score(&me, message, time).zip(Some(me)));
+        all.filter(|(other, _)| *other > score).all(|(_, node)| match score {
+            Score::Early { .. } => takeovers.has_read(short_id(&node), message.id()),
+            _ => takeovers.has(short_id(&node), message.id()),
         })
     }
 
     /// The takeovers in the latest record of `node`. They hold for its former shares too.
     fn takeovers_of(&self, me: PeerId, node: PeerId) -> Option<&Takeovers> {
-        if node == me { Some(&self.own.takeovers) } else { Some(&self.rivals.share(&node)?.takeovers) }
+        if node == me { Some(&self.own.takeovers) } else { Some(&self.peers.share(&node)?.takeovers) }
     }
 }
 
-fn own_record(topics: &Topics, level: &str) -> Option<Topic> {
-    Topic::new(&format!("{}{level}/{}", share::prefix(), topics.me().0)).ok()
+fn own_record(topics: &Topics, hash: &str) -> Option<Topic> {
+    Topic::new(&format!("{}{hash}/{}", share::prefix(), topics.me().0)).ok()
 }
 
-/// This node's last record in the group with this `level`.
-pub(crate) fn last_record<'a>(topics: &'a Topics, level: &str) -> Option<&'a Arc<Message>> {
-    topics.value(&own_record(topics, level)?)
+/// This node's last record in the group with this `hash`.
+pub(crate) fn last_record<'a>(topics: &'a Topics, hash: &str) -> Option<&'a Arc<Message>> {
+    topics.value(&own_record(topics, hash)?)
 }

@@ -8,7 +8,7 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Message, MessageId, Now, Packer, RECORDS, SKEW_US_MAX, Topics, Unpacker};
 
 use super::{clock::Clock, takeovers::Takeovers};
-use crate::record::word;
+use crate::record::short_id;
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;
@@ -42,7 +42,7 @@ struct Fallback {
 
 /// The claim of a node to a message; the greatest wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Bid {
+pub(crate) enum Score {
     /// The message is a little older than a fallback. It may only seem so, because the clock of its writer is slow.
     Early {
         seniority: u64,
@@ -78,10 +78,10 @@ pub(crate) fn is_current(topics: &Topics, id: MessageId) -> bool {
     topics.has_broker(id.writer) && topics.is_running(id.writer, id.epoch)
 }
 
-impl Bid {
+impl Score {
     /// The claim to `message` of a `node` with this `weight`.
     pub(crate) fn of(weight: u32, node: &PeerId, message: &Message) -> Option<Self> {
-        let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
+        let seed = mix(mix(short_id(node)) ^ mix(short_id(&message.id().writer) ^ message.id().number));
         match weight {
             0 => None,
             AWAY => Some(Self::Away(mix(seed))),
@@ -203,10 +203,10 @@ impl Share {
     }
 
     /// The claim of `node` to `message`, which was written at `time`.
-    pub(crate) fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<Bid> {
+    pub(crate) fn score(&self, node: &PeerId, message: &Message, time: u64) -> Option<Score> {
         match self.weight_at(time) {
-            0 => self.fallbacks.iter().map(|fallback| fallback.bid(node, time)).max()?,
-            weight => Bid::of(weight, node, message),
+            0 => self.fallbacks.iter().map(|fallback| fallback.score(node, time)).max()?,
+            weight => Score::of(weight, node, message),
         }
     }
 
@@ -293,13 +293,13 @@ impl Share {
 }
 
 impl Fallback {
-    fn bid(&self, node: &PeerId, time: u64) -> Option<Bid> {
+    fn score(&self, node: &PeerId, time: u64) -> Option<Score> {
         let seniority = u64::MAX - self.announced;
-        let node = word(node);
+        let node = short_id(node);
         if self.times.contains(&time) {
-            Some(Bid::Fallback { seniority, node })
+            Some(Score::Fallback { seniority, node })
         } else if time < self.times.start && self.times.start - time <= SKEW_US_MAX && !self.times.is_empty() {
-            Some(Bid::Early { seniority, node })
+            Some(Score::Early { seniority, node })
         } else {
             None
         }

@@ -15,7 +15,7 @@ use super::{
     times::{NOTICE_US, SHRINK_MAX},
 };
 
-/// How long a message is remembered. A node may shrink its share just before its cut is noticed.
+/// How long a message is remembered. A node may shrink its share just before its partition is noticed.
 const MEMORY: Duration = SHRINK_MAX.saturating_add(Duration::from_micros(NOTICE_US));
 
 #[derive(Debug, Default)]
@@ -25,9 +25,9 @@ pub(crate) struct Skipped {
     /// The older ones from before a partition.
     held: Vec<Entry>,
     /// The messages that were written before this time are held.
-    cut: Option<u64>,
+    partition: Option<u64>,
     /// When that partition has ended. What was decided behind a partition is learnt only then.
-    reunited: Option<Instant>,
+    healed: Option<Instant>,
 }
 
 /// The logs have the contents of the message.
@@ -48,29 +48,29 @@ impl Skipped {
         self.recent.drain(..self.recent.len().saturating_sub(most - self.held.len()));
     }
 
-    /// Sets the time of the present `cut`, if there is one.
-    pub(crate) fn set_cut(&mut self, now: Instant, cut: Option<u64>) {
-        if cut.is_some() {
-            self.cut = self.cut.max(cut);
-            self.reunited = None;
-        } else if self.cut.is_some() {
-            self.reunited.get_or_insert(now);
+    /// Sets the time of the present `partition`, if there is one.
+    pub(crate) fn set_partition(&mut self, now: Instant, partition: Option<u64>) {
+        if partition.is_some() {
+            self.partition = self.partition.max(partition);
+            self.healed = None;
+        } else if self.partition.is_some() {
+            self.healed.get_or_insert(now);
         }
     }
 
     /// Forgets the old messages, except those that were written before a partition.
     pub(crate) fn expire(&mut self, now: Instant) {
-        if self.reunited.take_if(|at| now - *at > MEMORY).is_some() {
-            self.cut = None;
+        if self.healed.take_if(|at| now - *at > MEMORY).is_some() {
+            self.partition = None;
             self.held.clear();
         }
         let old = self.recent.partition_point(|entry| now - entry.at > MEMORY);
-        self.held.extend(self.recent.drain(..old).filter(|entry| Some(entry.time) < self.cut));
+        self.held.extend(self.recent.drain(..old).filter(|entry| Some(entry.time) < self.partition));
     }
 
-    /// Whether a message was written before the time `cut`.
-    pub(crate) fn has_any_before(&self, cut: u64) -> bool {
-        self.entries().any(|entry| entry.time < cut)
+    /// Whether a message was written before the time `partition`.
+    pub(crate) fn has_any_before(&self, partition: u64) -> bool {
+        self.entries().any(|entry| entry.time < partition)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -84,7 +84,7 @@ impl Skipped {
 
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
-        self.cut = self.cut.map(|cut| clock.local(cut));
+        self.partition = self.partition.map(|partition| clock.local(partition));
         for entry in self.held.iter_mut().chain(&mut self.recent) {
             entry.time = clock.local(entry.time);
         }

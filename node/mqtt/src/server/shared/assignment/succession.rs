@@ -10,7 +10,7 @@ use banyan_topics::{Message, MessageId, Now, Packer, Positions, Topics, Unpacker
 
 use super::{
     clock::Clock,
-    share::{self, Bid, Share},
+    share::{self, Score, Share},
 };
 
 /// Most former shares that a group remembers; the oldest is forgotten first.
@@ -67,7 +67,7 @@ impl Predecessors {
             if former.hops > hops_max {
                 return false;
             }
-            // A node that has read the message has also divided it for its own predecessors.
+            // A node that has read the message has also assigned it for its own predecessors.
             let is_unread = former.positions.leaves(id);
             hops_max = if is_unread { usize::MAX } else { former.hops };
             is_unread
@@ -75,9 +75,9 @@ impl Predecessors {
         left.map(|former| (&former.node, &former.share))
     }
 
-    /// The bids of the nodes that have left `message`, which was written at `time`, to this node.
-    pub(crate) fn bids(&self, message: &Message, time: u64) -> impl Iterator<Item = (Bid, PeerId)> {
-        self.leaving(message.id()).filter_map(move |(node, share)| Some((share.bid(node, message, time)?, *node)))
+    /// The scores of the nodes that have left `message`, which was written at `time`, to this node.
+    pub(crate) fn scores(&self, message: &Message, time: u64) -> impl Iterator<Item = (Score, PeerId)> {
+        self.leaving(message.id()).filter_map(move |(node, share)| Some((share.score(node, message, time)?, *node)))
     }
 }
 

@@ -1,11 +1,11 @@
-//! The messages of a group that a node has divided without a node that was out of reach; see [`assignment`](super).
+//! The messages of a group that a node has assigned without a node that was out of reach; see [`assignment`](super).
 
 use std::time::{Duration, Instant};
 
 use banyan_topics::{MessageId, Packer, Unpacker};
 
 use super::times::MEMORY_US;
-use crate::record::word;
+use crate::record::short_id;
 
 /// Most takeovers in a record. Beyond it the closed and the old ones are forgotten, and then a message may go to two members.
 const TAKEOVERS_MAX: usize = 128;
@@ -25,7 +25,7 @@ pub(crate) enum Absence {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Takeovers(Vec<Takeover>);
 
-/// A range of one writer's messages. Nodes are named by their [`word`].
+/// A range of one writer's messages. Nodes are named by their [`short_id`].
 #[derive(Debug, Clone)]
 struct Takeover {
     lost: u64,
@@ -41,7 +41,7 @@ struct Takeover {
 
 impl Takeover {
     fn covers(&self, lost: u64, id: MessageId) -> bool {
-        (self.lost, self.writer) == (lost, (word(&id.writer), id.epoch))
+        (self.lost, self.writer) == (lost, (short_id(&id.writer), id.epoch))
             && self.first <= id.number
             && (self.is_open || id.number <= self.last)
     }
@@ -50,7 +50,7 @@ impl Takeover {
 impl Takeovers {
     /// Notes that the message `id` was taken `at` this instant without the node `lost`. Returns whether the record changes.
     pub(crate) fn add(&mut self, at: Instant, lost: u64, absence: Absence, id: MessageId) -> bool {
-        let writer = (word(&id.writer), id.epoch);
+        let writer = (short_id(&id.writer), id.epoch);
         if let Some(open) =
             self.0.iter_mut().find(|range| range.is_open && range.lost == lost && range.writer == writer)
         {
@@ -110,7 +110,7 @@ impl Takeovers {
         self.0.is_empty()
     }
 
-    /// Whether the message `id` was divided without the node `lost`.
+    /// Whether the message `id` was assigned without the node `lost`.
     pub(crate) fn has(&self, lost: u64, id: MessageId) -> bool {
         self.0.iter().any(|range| range.covers(lost, id))
     }

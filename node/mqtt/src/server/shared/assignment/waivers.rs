@@ -2,7 +2,7 @@
 //! messages may still fall to its share: one that was kept behind a partition, or one whose winner shrinks its share or ends a
 //! takeover.
 //!
-//! So the node writes a *waiver*, which names them. Its share has no bid for these messages, and the next node takes them.
+//! So the node writes a *waiver*, which names them. Its share has no score for these messages, and the next node takes them.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -10,7 +10,7 @@ use banyan_gossip::sort;
 use banyan_topics::{Draft, Message, MessageId, Now, Packer, Positions, RECORDS, Topic, Topics, Unpacker};
 
 use super::{clock::Clock, times::MEMORY_US};
-use crate::record::word;
+use crate::record::short_id;
 
 /// Most waivers in a node's record of one group. The oldest is dropped first.
 const WAIVERS_MAX: usize = 16;
@@ -22,22 +22,22 @@ const RECORD_BYTES: usize = 16 << 10;
 pub(crate) struct Waiver {
     /// The time of the share. An earlier or later share of the node may take such a message.
     times: Range<u64>,
-    /// The sorted numbers of the skipped messages, by the [`word`] and the epoch of their writer.
+    /// The sorted numbers of the skipped messages, by the [`short_id`] and the epoch of their writer.
     skipped: BTreeMap<(u64, u64), Vec<u64>>,
     /// The positions behind which all messages are waived; `None` if a successor reads on.
     unread: Option<Positions>,
 }
 
-/// The beginning of the topics of the waivers in the group with this `level`. Each node adds its id.
-pub(crate) fn prefix(level: &str) -> String {
-    format!("{RECORDS}waivers/{level}/")
+/// The beginning of the topics of the waivers in the group with this `hash`. Each node adds its id.
+pub(crate) fn prefix(hash: &str) -> String {
+    format!("{RECORDS}waivers/{hash}/")
 }
 
 impl Waiver {
     pub(crate) fn new(times: Range<u64>, ids: &[MessageId], unread: Option<Positions>) -> Self {
         let mut skipped: BTreeMap<_, Vec<u64>> = BTreeMap::new();
         for id in ids {
-            skipped.entry((word(&id.writer), id.epoch)).or_default().push(id.number);
+            skipped.entry((short_id(&id.writer), id.epoch)).or_default().push(id.number);
         }
         for numbers in skipped.values_mut() {
             sort::ascending(numbers);
@@ -50,7 +50,7 @@ impl Waiver {
         if !self.times.contains(&time) {
             return false;
         }
-        let numbers = self.skipped.get(&(word(&id.writer), id.epoch));
+        let numbers = self.skipped.get(&(short_id(&id.writer), id.epoch));
         numbers.is_some_and(|numbers| numbers.binary_search(&id.number).is_ok())
             || self.unread.as_ref().is_some_and(|positions| positions.leaves(id))
     }
@@ -60,9 +60,9 @@ impl Waiver {
         self.times = clock.local(self.times.start)..clock.local(self.times.end);
     }
 
-    /// Adds this waiver to this node's record in the group with this `level`.
-    pub(crate) fn write(&self, topics: &mut Topics, now: Now, level: &str) {
-        let Ok(topic) = Topic::new(&format!("{}{}", prefix(level), topics.me().0)) else { return };
+    /// Adds this waiver to this node's record in the group with this `hash`.
+    pub(crate) fn write(&self, topics: &mut Topics, now: Now, hash: &str) {
+        let Ok(topic) = Topic::new(&format!("{}{}", prefix(hash), topics.me().0)) else { return };
         let earlier = topics.value(&topic).map(|record| Self::read_all(topics, now, record)).unwrap_or_default();
         let mut record = self.pack(topics);
         for waiver in earlier.iter().take(WAIVERS_MAX - 1) {

@@ -12,7 +12,7 @@ use banyan_topics::{Message, MessageId, Now, Topics};
 use super::{
     clock::Clock,
     losses::LossReports,
-    share::{self, AWAY, Bid, Share},
+    share::{self, AWAY, Score, Share},
     takeovers::Absence,
     times::{MEMORY_US, NOTICE_US},
     waivers::{self, Waiver},
@@ -20,18 +20,18 @@ use super::{
 
 /// The other shares of one group. A former share of this node is among them. Times are those of day, in microseconds.
 #[derive(Debug)]
-pub(crate) struct Rivals {
+pub(crate) struct PeerShares {
     me: PeerId,
     /// The beginnings of the topics of the group's records, and of its waivers.
     prefix: String,
     waivers_prefix: String,
-    all: BTreeMap<PeerId, Rival>,
-    /// The nodes without which this one divides the messages.
+    all: BTreeMap<PeerId, PeerShare>,
+    /// The nodes without which this one assigns the messages.
     absent: BTreeMap<PeerId, Absence>,
 }
 
 #[derive(Debug, Default)]
-struct Rival {
+struct PeerShare {
     share: Share,
     /// The record that was read last.
     record: Option<MessageId>,
@@ -63,7 +63,7 @@ fn is_passed_on(topics: &Topics, record: &Message) -> bool {
     last_sign < Duration::from_micros(MEMORY_US) && topics.brokers().count() > 1
 }
 
-impl Rival {
+impl PeerShare {
     /// When the loss of the node has ended its share for the messages of `writer`. This node is `me`.
     fn end_for(&self, me: PeerId, writer: PeerId) -> u64 {
         let Some(loss) = &self.loss else { return u64::MAX };
@@ -108,7 +108,7 @@ impl Rival {
                 next.read(record.payload(), Clock::of(topics, now, record));
                 end = end.min(next.first_fallback().unwrap_or(u64::MAX));
                 if self.share.has_qos_1 {
-                    // As in `bids`, its last messages may not have been delivered. Its write-ahead log may bring them only now.
+                    // As in `scores`, its last messages may not have been delivered. Its write-ahead log may bring them only now.
                     end = end.saturating_sub(NOTICE_US);
                 }
             }
@@ -149,13 +149,13 @@ impl Rival {
     }
 }
 
-impl Rivals {
-    /// The rivals in the group with this `level`, before any record is read.
-    pub(crate) fn new(me: PeerId, level: &str) -> Self {
+impl PeerShares {
+    /// The shares of other nodes in the group with this `hash`, before any record is read.
+    pub(crate) fn new(me: PeerId, hash: &str) -> Self {
         Self {
             me,
-            prefix: format!("{}{level}/", share::prefix()),
-            waivers_prefix: waivers::prefix(level),
+            prefix: format!("{}{hash}/", share::prefix()),
+            waivers_prefix: waivers::prefix(hash),
             all: BTreeMap::new(),
             absent: BTreeMap::new(),
         }
@@ -163,7 +163,7 @@ impl Rivals {
 
     /// Adds the former `share` of this node.
     pub(crate) fn add_former(&mut self, share: Share) {
-        self.all.insert(self.me, Rival { share, ..Rival::default() });
+        self.all.insert(self.me, PeerShare { share, ..PeerShare::default() });
     }
 
     /// Reads the records, and notices lost nodes. Returns whether a share has changed.
@@ -177,15 +177,15 @@ impl Rivals {
             }
         }
         for record in topics.values_below(&self.waivers_prefix) {
-            if let Some(rival) = self.all.get_mut(&record.id().writer)
-                && rival.waivers_record.replace(record.id()) != Some(record.id())
+            if let Some(other) = self.all.get_mut(&record.id().writer)
+                && other.waivers_record.replace(record.id()) != Some(record.id())
             {
-                rival.waivers = Waiver::read_all(topics, now, record);
+                other.waivers = Waiver::read_all(topics, now, record);
                 has_changed = true;
             }
         }
-        for (node, rival) in &mut self.all {
-            has_changed |= rival.review_loss(topics, now, *node);
+        for (node, other) in &mut self.all {
+            has_changed |= other.review_loss(topics, now, *node);
         }
         has_changed
     }
@@ -193,7 +193,7 @@ impl Rivals {
     /// Forgets the nodes that have long been lost. Returns when the last of their shares has ended.
     pub(crate) fn forget_lost(&mut self, now: Now) -> Option<u64> {
         let mut end = None;
-        self.all.retain(|_, rival| match &rival.loss {
+        self.all.retain(|_, other| match &other.loss {
             Some(loss) if now.unix_us.abs_diff(loss.noticed) >= MEMORY_US => {
                 end = end.max(Some(loss.noticed));
                 false
@@ -208,7 +208,7 @@ impl Rivals {
         let before = std::mem::take(&mut self.absent);
         for node in topics.absent_brokers() {
             let absence = match self.all.get(&node) {
-                Some(rival) if rival.loss.is_none() => continue,
+                Some(other) if other.loss.is_none() => continue,
                 Some(_) => Absence::FormerMember,
                 None if topics.values_below(&self.prefix).any(|record| record.id().writer == node) => {
                     Absence::FormerMember
@@ -217,7 +217,7 @@ impl Rivals {
             };
             self.absent.insert(node, absence);
         }
-        for (node, _) in self.all.iter().filter(|(_, rival)| rival.missed().is_some()) {
+        for (node, _) in self.all.iter().filter(|(_, other)| other.missed().is_some()) {
             self.absent.insert(*node, Absence::Missed);
         }
         before.keys().any(|node| !self.absent.contains_key(node))
@@ -225,14 +225,14 @@ impl Rivals {
 
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
-        for rival in self.all.values_mut() {
-            rival.share.shift(clock);
-            rival.written = clock.local(rival.written);
-            if let Some(loss) = &mut rival.loss {
+        for other in self.all.values_mut() {
+            other.share.shift(clock);
+            other.written = clock.local(other.written);
+            if let Some(loss) = &mut other.loss {
                 loss.noticed = clock.local(loss.noticed);
                 loss.reports.shift(clock);
             }
-            for waiver in &mut rival.waivers {
+            for waiver in &mut other.waivers {
                 waiver.shift(clock);
             }
         }
@@ -243,10 +243,10 @@ impl Rivals {
     }
 
     pub(crate) fn shares(&self) -> impl Iterator<Item = (&PeerId, &Share)> {
-        self.all.iter().map(|(node, rival)| (node, &rival.share))
+        self.all.iter().map(|(node, other)| (node, &other.share))
     }
 
-    /// The nodes without which this one divides the messages.
+    /// The nodes without which this one assigns the messages.
     pub(crate) const fn absent(&self) -> &BTreeMap<PeerId, Absence> {
         &self.absent
     }
@@ -258,66 +258,66 @@ impl Rivals {
 
     /// Whether the share of `node` has lasted beyond `time`, for the messages of `writer`.
     pub(crate) fn has_lasted(&self, node: &PeerId, writer: PeerId, time: u64) -> bool {
-        self.all.get(node).is_some_and(|rival| !rival.share.has_ended_by(time) && time < rival.end_for(self.me, writer))
+        self.all.get(node).is_some_and(|other| !other.share.has_ended_by(time) && time < other.end_for(self.me, writer))
     }
 
-    /// The bids for `message`, which was written at `time`.
-    pub(crate) fn bids(&self, message: &Message, time: u64) -> impl Iterator<Item = (Bid, PeerId)> {
-        self.all.iter().filter_map(move |(node, rival)| {
-            if let Some(loss) = &rival.loss {
-                let end = rival.end_for(self.me, message.id().writer);
+    /// The scores for `message`, which was written at `time`.
+    pub(crate) fn scores(&self, message: &Message, time: u64) -> impl Iterator<Item = (Score, PeerId)> {
+        self.all.iter().filter_map(move |(node, other)| {
+            if let Some(loss) = &other.loss {
+                let end = other.end_for(self.me, message.id().writer);
                 // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-                let doubt = if loss.weight > 0 && rival.share.may_repeat(message) { NOTICE_US } else { 0 };
+                let doubt = if loss.weight > 0 && other.share.may_repeat(message) { NOTICE_US } else { 0 };
                 if time.saturating_add(doubt) >= end {
                     return None;
                 }
             }
-            Some((rival.share.bid(node, message, time)?, *node))
+            Some((other.share.score(node, message, time)?, *node))
         })
     }
 
     /// Whether `node` has waived the message `id`, which was written at `time`.
     pub(crate) fn has_waived(&self, node: &PeerId, id: MessageId, time: u64) -> bool {
-        self.all.get(node).is_some_and(|rival| rival.waivers.iter().any(|waiver| waiver.covers(id, time)))
+        self.all.get(node).is_some_and(|other| other.waivers.iter().any(|waiver| waiver.covers(id, time)))
     }
 
-    /// The best bid for `message` that is not waived.
-    pub(crate) fn best_bid(&self, message: &Message, time: u64, own: Option<Bid>) -> Option<Bid> {
-        let (best, node) = self.bids(message, time).max()?;
+    /// The best score for `message` that is not waived.
+    pub(crate) fn best_score(&self, message: &Message, time: u64, own: Option<Score>) -> Option<Score> {
+        let (best, node) = self.scores(message, time).max()?;
         if Some(best) <= own || !self.has_waived(&node, message.id(), time) {
             return Some(best);
         }
         // No takeover lists a node that has waived. So a missed node will not know of this decision, and keeps its turn.
-        let of_missed = self.all.iter().filter_map(|(node, rival)| {
-            let bid = Bid::of(rival.missed()?.weight, node, message)?;
-            if time < rival.end_for(self.me, message.id().writer) { None } else { Some((bid, *node)) }
+        let of_missed = self.all.iter().filter_map(|(node, other)| {
+            let score = Score::of(other.missed()?.weight, node, message)?;
+            if time < other.end_for(self.me, message.id().writer) { None } else { Some((score, *node)) }
         });
-        let all = self.bids(message, time).chain(of_missed);
-        all.filter(|(_, node)| !self.has_waived(node, message.id(), time)).map(|(bid, _)| bid).max()
+        let all = self.scores(message, time).chain(of_missed);
+        all.filter(|(_, node)| !self.has_waived(node, message.id(), time)).map(|(score, _)| score).max()
     }
 
     /// The node to which `message` is passed. Without `must_leave` that is one with connected members and an open stream.
-    pub(crate) fn heir(&self, topics: &Topics, message: &Message, must_leave: bool) -> Option<PeerId> {
+    pub(crate) fn recipient(&self, topics: &Topics, message: &Message, must_leave: bool) -> Option<PeerId> {
         let mut best = None;
         for (node, share) in self.shares().filter(|(_, share)| share.last() > 0) {
             let has_stream = topics.has_values_of(*node);
             if must_leave || (has_stream && share.last() > AWAY) {
-                best = best.max(Some((has_stream, Bid::of(share.last(), node, message), *node)));
+                best = best.max(Some((has_stream, Score::of(share.last(), node, message), *node)));
             }
         }
         best.map(|(.., node)| node)
     }
 
     /// A node that had members when it was lost. One with connected members comes first.
-    pub(crate) fn missed_heir(&self) -> Option<PeerId> {
-        let missed = self.all.iter().filter_map(|(node, rival)| Some((*node, rival.missed()?)));
+    pub(crate) fn missed_recipient(&self) -> Option<PeerId> {
+        let missed = self.all.iter().filter_map(|(node, other)| Some((*node, other.missed()?)));
         missed.max_by_key(|(_, loss)| (loss.weight > AWAY, loss.noticed)).map(|(node, _)| node)
     }
 
     /// The next node with members whose loss this node has noticed.
     pub(crate) fn poll_missed(&mut self) -> Option<PeerId> {
-        for (node, rival) in &mut self.all {
-            if let Some(loss) = &mut rival.loss
+        for (node, other) in &mut self.all {
+            if let Some(loss) = &mut other.loss
                 && loss.weight > 0
                 && !std::mem::replace(&mut loss.is_told, true)
             {
@@ -328,7 +328,7 @@ impl Rivals {
     }
 
     /// When all nodes had noticed the loss of the last node with members, among those that are not back.
-    pub(crate) fn cut(&self) -> Option<u64> {
-        self.all.values().filter_map(Rival::missed).map(|loss| loss.noticed.saturating_add(NOTICE_US)).max()
+    pub(crate) fn partition(&self) -> Option<u64> {
+        self.all.values().filter_map(PeerShare::missed).map(|loss| loss.noticed.saturating_add(NOTICE_US)).max()
     }
 }
