@@ -288,7 +288,7 @@ impl Server {
         self.review_moves(topics, now);
         self.review_waiting(topics, now);
         self.review_handover(topics, now);
-        self.review_leaving(topics, now);
+        self.review_draining(topics, now);
         self.review_groups(topics, now);
     }
 

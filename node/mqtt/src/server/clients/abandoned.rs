@@ -19,15 +19,15 @@ impl Server {
         Ok(())
     }
 
-    /// Ends leaving groups, standbys, and then the sessions that have been away longest, until the node has room for `count` more filters.
+    /// Ends draining groups, standbys, and then the sessions that have been away longest, until the node has room for `count` more filters.
     pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
         loop {
             let (free, limit) = topics.free_filters();
-            if free < count && count <= limit && self.end_idlest_leaving(topics, now) {
+            if free < count && count <= limit && self.end_idlest_draining(topics, now) {
                 continue;
             }
-            // The filters of leaving groups become free by themselves.
-            let is_enough = free + self.shared.leaving_count() >= count + limit / FREE_SHARE;
+            // The filters of draining groups become free by themselves.
+            let is_enough = free + self.shared.draining_count() >= count + limit / FREE_SHARE;
             if count > limit || is_enough || !(self.drop_standby(topics, now) || self.evict(topics, now, "filters", 1))
             {
                 return;

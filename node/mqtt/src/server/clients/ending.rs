@@ -149,7 +149,7 @@ impl Server {
         for client in &clients {
             self.forget_packed(topics, now, client);
         }
-        self.end_all_leaving(topics, now);
+        self.end_all_draining(topics, now);
         self.stop_offering(topics, now);
         self.end_handover(topics, now);
         self.failover = None;

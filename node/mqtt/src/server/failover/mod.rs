@@ -209,7 +209,7 @@ impl Server {
         // The listener makes the records come at once, but they are read as last values.
         while let Some(item) = topics.poll_item(now, listener) {
             if let Item::Message(message) = item {
-                self.take_pass(topics, now, &message);
+                self.take_forwarded(topics, now, &message);
             }
         }
     }

@@ -72,13 +72,13 @@ impl Server {
         self.disconnect_all(topics, now);
         self.handover.deadline = Some(now.at + HANDOVER_MAX);
         self.review_handover(topics, now);
-        self.review_leaving(topics, now);
+        self.review_draining(topics, now);
     }
 
     /// After [`Server::hand_over`]: whether no session or message of a group is on its way, or could still be taken.
     #[must_use]
     pub fn is_handed_over(&self) -> bool {
-        self.handover.offer.is_none() && !self.moves.is_busy() && self.shared.leaving_count() == 0
+        self.handover.offer.is_none() && !self.moves.is_busy() && self.shared.draining_count() == 0
     }
 
     pub(crate) fn end_handover(&mut self, topics: &mut Topics, now: Now) {

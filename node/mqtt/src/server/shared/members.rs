@@ -15,8 +15,8 @@ use crate::{
     session::{Delivery, Session, Subscription},
 };
 
-/// Most messages of a group that are passed at once, and the pause after them. A backlog must not flood the log.
-const PASSES: (usize, Duration) = (256, Duration::from_millis(100));
+/// Most messages of a group that are forwarded at once, and the pause after them. A backlog must not flood the log.
+const FORWARD_BATCH: (usize, Duration) = (256, Duration::from_millis(100));
 
 impl Server {
     /// Adds `client` to the group `name`. The group goes on at the positions of `succession`. Without one, a group that is new on
@@ -94,7 +94,7 @@ impl Server {
                 match self.shared.groups.get_mut(name) {
                     Some(group) => group.due.push_front(Arc::clone(message)),
                     // The member has unsubscribed, and was the last one here.
-                    None => self.pass_without_members(topics, now, &record::hash(name), message),
+                    None => self.forward_without_members(topics, now, &record::hash(name), message),
                 }
             }
         }
@@ -151,20 +151,20 @@ impl Server {
         if group.members.is_empty()
             && let Some(mut group) = self.shared.groups.remove(name)
         {
-            let mut unpassed = Vec::new();
+            let mut remaining = Vec::new();
             if may_drain {
                 group.assign(topics, now, Duration::ZERO, skipped_max);
             }
             while let Some(message) = group.next_assigned(topics, now) {
-                if !group.pass(topics, now, &message, true) {
-                    unpassed.push(message);
+                if !group.forward(topics, now, &message, true) {
+                    remaining.push(message);
                 }
             }
             if may_drain && !group.expects_member {
-                self.abandon_messages(topics, now, (name, &group.assignment.peers), &std::mem::take(&mut unpassed));
+                self.abandon_messages(topics, now, (name, &group.assignment.peers), &std::mem::take(&mut remaining));
             }
             topics.remove_listener(now, group.inherited);
-            self.begin_leaving(topics, now, name, (group.listener, group.assignment), unpassed);
+            self.begin_draining(topics, now, name, (group.listener, group.assignment), remaining);
         }
         self.set_timeout(now.at);
     }
@@ -218,7 +218,7 @@ impl Server {
         }
         let Some(group) = self.shared.groups.get_mut(name) else { return };
         group.due.extend(group.assignment.review(topics, now));
-        let mut passed = 0;
+        let mut forwarded = 0;
         let mut again = group.assignment.pause(topics, now).map(|left| now.at + left);
         let may_assign = group.assignment.may_assign(topics, now);
         while may_assign && let Some(message) = group.next(topics, now, skipped_max) {
@@ -236,16 +236,16 @@ impl Server {
                 Choice::Later => {
                     let stalls = *group.stuck.get_or_insert(now.at) + STALL;
                     let from = if group.connected(&self.sessions) == 0 {
-                        group.next_pass
+                        group.next_forward
                     } else {
-                        group.next_pass.max(stalls)
+                        group.next_forward.max(stalls)
                     };
                     if now.at < from {
                         again = Some(from);
-                    } else if group.pass(topics, now, &message, false) {
-                        passed += 1;
-                        if passed == PASSES.0 {
-                            group.next_pass = now.at + PASSES.1;
+                    } else if group.forward(topics, now, &message, false) {
+                        forwarded += 1;
+                        if forwarded == FORWARD_BATCH.0 {
+                            group.next_forward = now.at + FORWARD_BATCH.1;
                         }
                         continue;
                     }

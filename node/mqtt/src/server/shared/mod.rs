@@ -1,7 +1,7 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
 //! The [assignment] says to which node a message falls. That node hands it to its members in turn, or
-//! [passes](passing) it on if they do not take it.
+//! [forwards](forwarding) it if they do not take it.
 //!
 //! The state is [`Shared`]. The rest of the server sees no group and no share, and calls:
 //!
@@ -9,17 +9,17 @@
 //! |---|---|
 //! | a client subscribes or unsubscribes | `join_group`, [`Shared::is_joining`], `leave_group` |
 //! | a member comes, goes, or has other rights | `review_groups_of`, `return_unsent`, `return_to_groups`, `leave_groups`, `review_all_members` |
-//! | a member has room, or the server is woken | `dispatch`, `review_groups`, `review_leaving` |
+//! | a member has room, or the server is woken | `dispatch`, `review_groups`, `review_draining` |
 //! | a session moves, or is saved | `take_backlogs`, `add_backlogs` |
 //! | a round of replicas is due, or the server starts or stops | `review_group_replicas`, `write_group_replicas_of`, `recover_groups`, `write_last_group_replicas` |
-//! | a pass arrives, or the other servers change | `take_pass`, [`review_losses`] |
-//! | filters run short | [`Shared::leaving_count`], `end_idlest_leaving` |
-//! | the server starts, stalls or stops | `forget_shares`, [`Shared::handle_stall`], `end_all_leaving` |
+//! | a forwarded message arrives, or the other servers change | `take_forwarded`, [`review_losses`] |
+//! | filters run short | [`Shared::draining_count`], `end_idlest_draining` |
+//! | the server starts, stalls or stops | `forget_shares`, [`Shared::handle_stall`], `end_all_draining` |
 
 mod assignment;
-mod leaving;
+mod draining;
+mod forwarding;
 mod members;
-mod passing;
 mod replicas;
 
 use std::{
@@ -32,7 +32,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_topics::{Filter, Handle, Item, Message, Now, TopicError, Topics};
 
-use self::{assignment::Assignment, leaving::Leaving, replicas::Replicated};
+use self::{assignment::Assignment, draining::Draining, replicas::Replicated};
 pub(super) use self::{
     assignment::{losses::review as review_losses, succession::Succession},
     replicas::is_partial_replica,
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     /// The groups with members on this node, by their whole names.
     groups: BTreeMap<Arc<str>, Group>,
     /// The groups that listen on without members, oldest first.
-    leaving: Vec<Leaving>,
+    draining: Vec<Draining>,
     /// The groups that have a [replica](replicas), by their whole names.
     replicated: BTreeMap<Arc<str>, Replicated>,
 }
@@ -70,13 +70,13 @@ struct Group {
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
     due: VecDeque<Arc<Message>>,
-    /// A listener without subscriptions. Its queue has messages that are this node's for good: passed to it, brought by
+    /// A listener without subscriptions. Its queue has messages that are this node's for good: forwarded to it, brought by
     /// a session, or assigned early.
     inherited: Handle,
     /// Since when a message has waited in vain for a member.
     stuck: Option<Instant>,
-    /// When the next messages may be passed on.
-    next_pass: Instant,
+    /// When the next messages may be forwarded.
+    next_forward: Instant,
     /// Whether the session of the member that has left last was replaced. Its client is about to subscribe again.
     expects_member: bool,
     /// Whether the group goes on from its [replica](replicas) after a crash, and no member has joined it yet.
@@ -120,12 +120,12 @@ impl Shared {
 
     /// The skipped messages that one group may remember.
     fn skipped_max(&self) -> usize {
-        SKIPPED_MAX / (self.groups.len() + self.leaving.len()).max(1)
+        SKIPPED_MAX / (self.groups.len() + self.draining.len()).max(1)
     }
 
-    /// The number of groups that are [`leaving`]. Each holds a filter.
-    pub(crate) const fn leaving_count(&self) -> usize {
-        self.leaving.len()
+    /// The number of groups that are [`draining`]. Each holds a filter.
+    pub(crate) const fn draining_count(&self) -> usize {
+        self.draining.len()
     }
 
     /// Handles the end of a [stall](super::Stall) of this node, which was no fault of the members.
@@ -188,7 +188,7 @@ impl Group {
             due: VecDeque::new(),
             inherited: topics.add_listener(),
             stuck: None,
-            next_pass: now.at,
+            next_forward: now.at,
             expects_member: false,
             is_recovered: false,
         })
@@ -218,9 +218,9 @@ impl Group {
         }
     }
 
-    /// Passes `message` to another node; see [`PeerShares::recipient`](assignment::peers::PeerShares::recipient). Returns whether it is passed.
-    fn pass(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
-        passing::pass_to_recipient(topics, now, (&self.hash, &self.assignment.peers), message, must_leave)
+    /// Forwards `message` to another node; see [`PeerShares::recipient`](assignment::peers::PeerShares::recipient). Returns whether it is forwarded.
+    fn forward(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
+        forwarding::forward_to_recipient(topics, now, (&self.hash, &self.assignment.peers), message, must_leave)
     }
 
     /// Takes a message that had fallen to another node, or to this one before a restart.

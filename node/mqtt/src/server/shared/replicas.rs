@@ -12,7 +12,7 @@ use std::{
 use banyan_topics::{Handle, Message, Now, Packer, Positions, SESSION_REPLICAS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
-use super::{Group, Shared, Succession, assignment, passing};
+use super::{Group, Shared, Succession, assignment, forwarding};
 use crate::{
     Server, record,
     server::moving::replication::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
@@ -139,7 +139,7 @@ impl Server {
         let prefix = prefix(topics);
         let own = topics.values_below(&prefix).filter(|replica| replica.id().writer == topics.me().0).cloned();
         let (removals, replicas): (Vec<_>, Vec<_>) = own.partition(|replica| replica.payload().is_empty());
-        // Other nodes pass messages to this one until they notice the crash, also for a group that has just ended.
+        // Other nodes forward messages to this one until they notice the crash, also for a group that has just ended.
         let stop = prefix + &record::hash(STOP);
         let last_removal =
             removals.iter().min_by_key(|removal| (topics.age(removal), removal.topic().as_str() != stop));
@@ -147,7 +147,7 @@ impl Server {
         if let Some(since) =
             replicas.iter().map(|replica| topics.age(replica)).max().or(last_ended.map(|it| topics.age(it)))
         {
-            passing::replay(topics, now, listener, since);
+            forwarding::replay(topics, now, listener, since);
         }
         for replica in replicas {
             let Some((name, group)) = Group::recover(topics, now, &replica) else {

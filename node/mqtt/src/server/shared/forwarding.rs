@@ -1,6 +1,6 @@
-//! A message of a group that has fallen to a node whose members hang or have left is *passed* to another node with members.
+//! A message of a group that has fallen to a node whose members hang or have left is *forwarded* to another node with members.
 //!
-//! The pass is a message below the records, so it comes once, also across a partition.
+//! It travels in a message below the records, so it comes once, also across a partition.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,33 +10,33 @@ use banyan_topics::{Draft, Filter, Handle, Message, Now, Packer, RECORDS, Subscr
 use super::assignment::peers::PeerShares;
 use crate::Server;
 
-/// The beginning of the topics of the passes to `node`. The level of the group follows.
+/// The beginning of the topics of the forwarded messages for `node`. The level of the group follows.
 fn prefix(node: PeerId) -> String {
     format!("{RECORDS}passes/{node}/")
 }
 
-/// Lets `listener` get the passes to this node of the last `since`, which were meant for it before it has crashed.
+/// Lets `listener` get the forwarded messages for this node of the last `since`, which were meant for it before it has crashed.
 pub(super) fn replay(topics: &mut Topics, now: Now, listener: Handle, since: Duration) {
     let Ok(filter) = Filter::new(&(prefix(topics.me().0) + "#")) else { return };
     let asked = Subscription { since, values: false, synced: false, ..Subscription::new(vec![filter]) };
-    // Beyond the limit of writers no pass comes at all.
+    // Beyond the limit of writers no forwarded message comes at all.
     let _ = topics.subscribe(now, listener, asked);
 }
 
-/// Passes `message` of the group with this `hash` to its [recipient](PeerShares::recipient). Returns whether it is passed.
-pub(super) fn pass_to_recipient(
+/// Forwards `message` of the group with this `hash` to its [recipient](PeerShares::recipient). Returns whether it is forwarded.
+pub(super) fn forward_to_recipient(
     topics: &mut Topics,
     now: Now,
     (hash, peers): (&str, &PeerShares),
     message: &Arc<Message>,
     must_leave: bool,
 ) -> bool {
-    peers.recipient(topics, message, must_leave).is_some_and(|to| pass(topics, now, (hash, to), message))
+    peers.recipient(topics, message, must_leave).is_some_and(|to| forward(topics, now, (hash, to), message))
 }
 
-/// Passes `message` of the group with this `hash` to the node `to`. Returns whether it is passed.
-pub(super) fn pass(topics: &mut Topics, now: Now, (hash, to): (&str, PeerId), message: &Arc<Message>) -> bool {
-    // All brokers get the pass.
+/// Forwards `message` of the group with this `hash` to the node `to`. Returns whether it is forwarded.
+pub(super) fn forward(topics: &mut Topics, now: Now, (hash, to): (&str, PeerId), message: &Arc<Message>) -> bool {
+    // All brokers get the forwarded message.
     if !topics.brokers().all(|node| topics.may_read(node, message.topic())) {
         return false;
     }
@@ -47,8 +47,8 @@ pub(super) fn pass(topics: &mut Topics, now: Now, (hash, to): (&str, PeerId), me
 }
 
 impl Server {
-    /// Takes `record` if it is a pass to this node.
-    pub(crate) fn take_pass(&mut self, topics: &mut Topics, now: Now, record: &Message) {
+    /// Takes `record` if it is a message that is forwarded to this node.
+    pub(crate) fn take_forwarded(&mut self, topics: &mut Topics, now: Now, record: &Message) {
         if record.is_retained() {
             return;
         }
@@ -56,7 +56,7 @@ impl Server {
         let Some(message) = topics.unpack_message(&mut Unpacker::new(record.payload(), topics.age(record))) else {
             return;
         };
-        // Messages are not signed, so the node that passes one needs the right to write it.
+        // Messages are not signed, so the node that forwards one needs the right to write it.
         if !topics.may_write(record.id().writer, message.topic()) {
             return self.warn(format!(
                 "a message on {:?} for a group is dropped: a rule forbids it",
@@ -67,19 +67,25 @@ impl Server {
             group.inherit(topics, &message);
             return self.set_timeout(now.at);
         }
-        self.pass_without_members(topics, now, hash, &message);
+        self.forward_without_members(topics, now, hash, &message);
     }
 
-    /// Passes on `message` of the group with this `hash`, whose members here have left.
-    pub(super) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, hash: &str, message: &Arc<Message>) {
+    /// Forwards `message` of the group with this `hash`, whose members here have left.
+    pub(super) fn forward_without_members(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        hash: &str,
+        message: &Arc<Message>,
+    ) {
         // The last member may be on its way to a node whose share is not known yet.
-        if let Some(group) = self.shared.leaving.iter_mut().rfind(|group| group.hash == hash) {
+        if let Some(group) = self.shared.draining.iter_mut().rfind(|group| group.hash == hash) {
             group.due.push(Arc::clone(message));
             return self.set_timeout(now.at);
         }
         let mut peers = PeerShares::new(topics.me().0, hash);
         peers.review(topics, now);
-        if !pass_to_recipient(topics, now, (hash, &peers), message, true) {
+        if !forward_to_recipient(topics, now, (hash, &peers), message, true) {
             self.warn(format!(
                 "a message on {:?} is dropped: its group has no member any more",
                 message.topic().as_str()

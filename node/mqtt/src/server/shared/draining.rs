@@ -1,8 +1,8 @@
 //! Drains a group that has lost its last member on this node.
 //!
 //! The node's share ends after the newest message that it has assigned. But more can become its own: an older message of another
-//! writer may still be in transit, a skipped one may fall to it when another share shrinks, and another node may pass it one. So
-//! the group listens a little longer, and passes on what it has not left to a [successor](super::assignment::succession).
+//! writer may still be in transit, a skipped one may fall to it when another share shrinks, and another node may forward one to it. So
+//! the group listens a little longer, and forwards what it has not left to a [successor](super::assignment::succession).
 
 use std::{
     collections::VecDeque,
@@ -14,7 +14,7 @@ use banyan_topics::{Handle, Item, Message, Now, Topics};
 
 use super::{
     assignment::{Assignment, GROWTH_DELAY, peers::PeerShares},
-    passing,
+    forwarding,
 };
 use crate::{Server, record};
 
@@ -24,10 +24,10 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The same on a node that stops.
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);
 /// Most groups that listen on. Each holds a filter.
-const LEAVING_MAX: usize = 64;
+const DRAINING_MAX: usize = 64;
 
 #[derive(Debug)]
-pub(super) struct Leaving {
+pub(super) struct Draining {
     name: Arc<str>,
     /// The topic level that stands for the group.
     pub(super) hash: String,
@@ -43,7 +43,7 @@ pub(super) struct Leaving {
 impl Server {
     /// Takes over the `listener` and the `assignment` of the group `name`, which has no member here any more. The messages
     /// `due` wait for a new member.
-    pub(super) fn begin_leaving(
+    pub(super) fn begin_draining(
         &mut self,
         topics: &mut Topics,
         now: Now,
@@ -54,25 +54,25 @@ impl Server {
         assignment.close();
         let hash = record::hash(name);
         let has_record = self.failover.is_some();
-        let group = Leaving { name: name.into(), hash, listener, assignment, due, since: now.at, has_record };
+        let group = Draining { name: name.into(), hash, listener, assignment, due, since: now.at, has_record };
         let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.assignment.awaits_healing();
         if is_done && topics.brokers().count() <= 1 {
-            return self.end_leaving(topics, now, &group);
+            return self.end_draining(topics, now, &group);
         }
-        if self.shared.leaving.len() >= LEAVING_MAX {
-            self.end_idlest_leaving(topics, now);
+        if self.shared.draining.len() >= DRAINING_MAX {
+            self.end_idlest_draining(topics, now);
         }
         // The rights of the recipient's members decide.
         topics.set_scopes(listener, None);
         topics.set_away(listener, false);
-        self.shared.leaving.push(group);
+        self.shared.draining.push(group);
     }
 
-    /// Passes on what has fallen to the groups that are leaving, and ends those whose time is over.
-    pub(crate) fn review_leaving(&mut self, topics: &mut Topics, now: Now) {
+    /// Forwards what has fallen to the draining groups, and ends those whose time is over.
+    pub(crate) fn review_draining(&mut self, topics: &mut Topics, now: Now) {
         let linger = if self.handover.is_stopping() { LINGER_AT_STOP } else { LINGER };
         let skipped_max = self.shared.skipped_max();
-        let mut all = VecDeque::from(std::mem::take(&mut self.shared.leaving));
+        let mut all = VecDeque::from(std::mem::take(&mut self.shared.draining));
         while let Some(mut group) = all.pop_front() {
             group.due.extend(group.assignment.review(topics, now));
             let may_assign = self.handover.is_stopping() || group.assignment.may_assign(topics, now);
@@ -101,7 +101,7 @@ impl Server {
                 }
             }
             group.due.retain(|message| {
-                !passing::pass_to_recipient(topics, now, (&group.hash, &group.assignment.peers), message, true)
+                !forwarding::forward_to_recipient(topics, now, (&group.hash, &group.assignment.peers), message, true)
             });
             if self.stall.is_none() {
                 group.assignment.forget_skipped(now);
@@ -115,39 +115,40 @@ impl Server {
             }
             if now.at < group.since + linger {
                 self.set_timeout(group.since + linger);
-                self.shared.leaving.push(group);
+                self.shared.draining.push(group);
             } else {
-                self.end_leaving(topics, now, &group);
+                self.end_draining(topics, now, &group);
             }
         }
     }
 
-    /// Ends the leaving group that has been without messages longest. Returns whether there was one.
-    pub(crate) fn end_idlest_leaving(&mut self, topics: &mut Topics, now: Now) -> bool {
-        let Some(idlest) = (0..self.shared.leaving.len()).min_by_key(|at| self.shared.leaving[*at].assignment.newest())
+    /// Ends the draining group that has been without messages longest. Returns whether there was one.
+    pub(crate) fn end_idlest_draining(&mut self, topics: &mut Topics, now: Now) -> bool {
+        let Some(idlest) =
+            (0..self.shared.draining.len()).min_by_key(|at| self.shared.draining[*at].assignment.newest())
         else {
             return false;
         };
-        let group = self.shared.leaving.remove(idlest);
-        self.end_leaving(topics, now, &group);
+        let group = self.shared.draining.remove(idlest);
+        self.end_draining(topics, now, &group);
         true
     }
 
-    /// Ends all leaving groups at once, because the server stops.
-    pub(crate) fn end_all_leaving(&mut self, topics: &mut Topics, now: Now) {
-        for group in std::mem::take(&mut self.shared.leaving) {
-            self.end_leaving(topics, now, &group);
+    /// Ends all draining groups at once, because the server stops.
+    pub(crate) fn end_all_draining(&mut self, topics: &mut Topics, now: Now) {
+        for group in std::mem::take(&mut self.shared.draining) {
+            self.end_draining(topics, now, &group);
         }
     }
 
-    fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
+    fn end_draining(&mut self, topics: &mut Topics, now: Now, group: &Draining) {
         group.assignment.waive(topics, now, &group.hash, group.listener);
         topics.remove_listener(now, group.listener);
         self.watched.push_back((group.listener, false));
         self.abandon_messages(topics, now, (&group.name, &group.assignment.peers), &group.due);
     }
 
-    /// Passes `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.
+    /// Forwards `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.
     pub(super) fn abandon_messages(
         &mut self,
         topics: &mut Topics,
@@ -157,18 +158,18 @@ impl Server {
     ) {
         let hash = record::hash(name);
         let recipient = peers.missed_recipient();
-        let mut passed = 0;
+        let mut forwarded = 0;
         let mut dropped = 0;
         for message in messages.iter().filter(|message| message.draft().qos > 0) {
-            if recipient.is_some_and(|to| passing::pass(topics, now, (&hash, to), message)) {
-                passed += 1;
+            if recipient.is_some_and(|to| forwarding::forward(topics, now, (&hash, to), message)) {
+                forwarded += 1;
             } else {
                 dropped += 1;
             }
         }
-        if passed > 0 {
+        if forwarded > 0 {
             self.warn(format!(
-                "{name:?} has no reachable member; {passed} messages go to a lost node, if it returns within 10 \
+                "{name:?} has no reachable member; {forwarded} messages go to a lost node, if it returns within 10 \
                  minutes"
             ));
         }
