@@ -111,7 +111,7 @@ fn sessions(node: &Node) -> Vec<ClientView> {
         address: session.connection.map(|(address, ..)| address.to_string()),
         transport: session.connection.map(|(_, transport, _)| transport.to_owned()),
         version: session.connection.map(|(.., version)| version.to_owned()),
-        lasting: session.lasts,
+        lasting: session.is_persistent,
         subscriptions: session.subscriptions,
         queued: session.queued,
     })

@@ -71,7 +71,7 @@ impl Client {
         let rest = &self.out[self.written..];
         let is_stopping = self.port.close_permits.is_closed();
         // Drain the input: closing with unread bytes resets the connection, and the client could miss the last packets.
-        let drain_subscribers = async {
+        let close_gracefully = async {
             stream.write_all(rest).await?;
             stream.shutdown().await?;
             if rest.is_empty() && !is_stopping {
@@ -81,9 +81,9 @@ impl Client {
         };
         let permit = self.port.close_permits.try_acquire();
         if permit.is_ok() || is_stopping {
-            drop(timeout(CLOSE_TIMEOUT, drain_subscribers).await);
+            drop(timeout(CLOSE_TIMEOUT, close_gracefully).await);
         } else {
-            drop(drain_subscribers.now_or_never());
+            drop(close_gracefully.now_or_never());
         }
     }
 

@@ -9,10 +9,10 @@ mod client;
 mod client_hello;
 pub mod files;
 pub mod listen;
-mod pieces;
 pub mod port;
 mod problems;
 mod saved;
+mod splitter;
 mod transport;
 mod websocket;
 
@@ -146,8 +146,8 @@ impl Mqtt {
         });
         let mut pause = None;
         let mut turn = 0;
-        let mut upkeep = std::pin::pin!(async {
-            tokio::join!(files.watch(&port, access), port.watch_disk(), port.pulse(), problems::keep_listed(&port))
+        let mut background = std::pin::pin!(async {
+            tokio::join!(files.watch(&port, access), port.watch_disk(), port.heartbeat(), problems::keep_listed(&port))
         });
         let mut failures = Repeats::default();
         loop {
@@ -155,7 +155,7 @@ impl Mqtt {
             tokio::select! {
                 () = &mut stop => break,
                 () = node.closed() => break,
-                _ = &mut upkeep => break,
+                _ = &mut background => break,
                 Some(()) = clients.next() => {}
                 () = port.woken.notified() => port.with(Server::handle_woken),
                 () = sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
@@ -176,7 +176,7 @@ impl Mqtt {
         drop(listeners);
         port.close_permits.close();
         port.with(Server::hand_over);
-        let farewells = async { while clients.next().await.is_some() {} };
+        let closing = async { while clients.next().await.is_some() {} };
         let end = async {
             tokio::select! {
                 () = finish_handover(&port) => {}
@@ -185,7 +185,7 @@ impl Mqtt {
             let (sessions, count) = port.with(Server::suspend);
             saved::save(node.hub(), file, sessions, count).await;
         };
-        tokio::join!(farewells, end);
+        tokio::join!(closing, end);
     }
 }
 

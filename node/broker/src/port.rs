@@ -21,7 +21,7 @@ const CLOSING_MAX: usize = 256;
 const LOG_BURST: u32 = 200;
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
 /// The server is called at least this often. If twice that has passed beyond it, the server counts as stalled.
-const PULSE: Duration = Duration::from_millis(250);
+const HEARTBEAT: Duration = Duration::from_millis(250);
 
 /// The state shared by the connections of one server. Lock order: `state` first, then the topics in `hub`.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl Port {
         let state = &mut *lock(&self.state);
         let due = state.server.poll_timeout();
         let result = self.hub.with(|topics, now| {
-            if let Some(began) = state.pulse.stall_start(now, 3 * PULSE) {
+            if let Some(began) = state.pulse.stall_start(now, 3 * HEARTBEAT) {
                 state.server.handle_stall(topics, now, began);
             }
             call(&mut state.server, topics, now)
@@ -95,10 +95,10 @@ impl Port {
             self.hub.set_waker(handle, is_watched.then_some(&self.woken));
             self.woken.notify_one();
         }
-        while let Some(event) = state.server.poll_event() {
+        while let Some(event) = state.server.poll_info() {
             state.log(&event, false);
         }
-        while let Some(notice) = state.server.poll_notice() {
+        while let Some(notice) = state.server.poll_warning() {
             state.log(&notice, true);
         }
         if state.server.poll_timeout() != due {
@@ -127,9 +127,9 @@ impl Port {
     }
 
     /// Calls the server regularly, so that a stall differs from a quiet time.
-    pub(super) async fn pulse(&self) -> Infallible {
+    pub(super) async fn heartbeat(&self) -> Infallible {
         loop {
-            tokio::time::sleep(PULSE).await;
+            tokio::time::sleep(HEARTBEAT).await;
             self.with(|_, _, _| ());
         }
     }

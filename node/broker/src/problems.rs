@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::port::Port;
 
 const SESSION_GAP: Kind = Kind::loss("session_gap");
-const GAP_IN_DOUBT: Kind = Kind::warning("session_gap").past();
+const POSSIBLE_GAP: Kind = Kind::warning("session_gap").past();
 const SESSION_REPEATS: Kind = Kind::warning("session_repeats").past();
 const SESSION_ABANDONED: Kind = Kind::warning("session_abandoned");
 /// The interval at which the list is brought up to date.
@@ -79,7 +79,7 @@ fn describe(client: &str, violation: Violation) -> (Kind, Report) {
             "publish them again; if the client reads too slowly or stays away for long, raise `topics-queue`",
         ),
         Violation::MaybeLost => {
-            (GAP_IN_DOUBT, "may lack the last messages of a node that has failed", "publish them again if they matter")
+            (POSSIBLE_GAP, "may lack the last messages of a node that has failed", "publish them again if they matter")
         }
         Violation::MaybeRepeated => (
             SESSION_REPEATS,

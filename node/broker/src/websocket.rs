@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Join, ReadBu
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 
 use super::{
-    pieces::{PIECE_BYTES, Pieces},
+    splitter::{FRAGMENT_BYTES, FrameSplitter},
     transport::Duplex,
 };
 
@@ -33,7 +33,7 @@ const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// A WebSocket as a stream of bytes.
 pub(super) struct WebSocket<S> {
-    socket: WebSocketStream<Join<Pieces<ReadHalf<S>>, WriteHalf<S>>>,
+    socket: WebSocketStream<Join<FrameSplitter<ReadHalf<S>>, WriteHalf<S>>>,
     /// The rest of the last message.
     unread: Bytes,
     /// Whether the last message was a ping.
@@ -53,8 +53,8 @@ pub(super) async fn accept<S: Duplex>(mut stream: S) -> io::Result<(WebSocket<S>
     stream.flush().await?;
     let (_, is_foreign) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
     let (reader, writer) = tokio::io::split(stream);
-    let stream = tokio::io::join(Pieces::new(reader), writer);
-    let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(PIECE_BYTES))).serve(stream);
+    let stream = tokio::io::join(FrameSplitter::new(reader), writer);
+    let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(FRAGMENT_BYTES))).serve(stream);
     Ok((WebSocket { socket, unread: Bytes::new(), owes_pong: false }, is_foreign))
 }
 
@@ -172,7 +172,9 @@ mod tests {
                 .to_vec();
         let mut sent = Vec::new();
         let mask = [1, 2, 3, 4];
-        for (first, length) in [(0x82, 5 * MESSAGE_BYTES + 3), (0x02, PIECE_BYTES), (0x00, 0), (0x80, 126), (0x82, 1)] {
+        for (first, length) in
+            [(0x82, 5 * MESSAGE_BYTES + 3), (0x02, FRAGMENT_BYTES), (0x00, 0), (0x80, 126), (0x82, 1)]
+        {
             let payload: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             bytes.extend([first, 0x80 | 127].into_iter().chain((length as u64).to_be_bytes()).chain(mask));
             bytes.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));

@@ -8,7 +8,7 @@
 //! | `server/` | [`Server`]: its inputs and outputs |
 //! | `server/clients/` | a client's packets, from CONNECT to the end of its session |
 //! | `server/failover/` | makes the servers of a mesh act as one |
-//! | `server/moving/` | carries sessions to another node, and across a restart or a crash |
+//! | `server/migration/` | carries sessions to another node, and across a restart or a crash |
 //! | `server/shared/` | shared subscriptions |
 //! | `legacy.rs` | reads what earlier releases have stored |
 //! | `session/`, `access/`, `record.rs`, `codec.rs`, `limits.rs` | what these work with; none of it knows the server |

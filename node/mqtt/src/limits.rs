@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_topics::{Message, PROPERTIES_BYTES_MAX, Topics};
 
-use crate::session::Kind;
+use crate::session::DeliveryKind;
 
 /// The limits of one MQTT server.
 #[derive(Debug, Clone, Copy)]
@@ -12,7 +12,7 @@ pub struct Limits {
     /// Maximum number of sessions, connected or not. At the limit, the session that has been disconnected longest is evicted.
     pub sessions: usize,
     /// Maximum number of connections that have not sent CONNECT. At the limit, the oldest is closed.
-    pub strangers: usize,
+    pub unauthenticated: usize,
     /// Maximum number of subscriptions per session.
     pub subscriptions: usize,
     /// Largest payload of a client's message, in bytes. Each client may have one in its input.
@@ -27,7 +27,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             sessions: 4096,
-            strangers: 2048,
+            unauthenticated: 2048,
             subscriptions: 16_384,
             payload_bytes: 4 << 20,
             expiry_s: u32::MAX,
@@ -44,7 +44,11 @@ impl Limits {
     }
 
     /// How a message from a log is delivered. One that is too old may be a command, which nobody expects to be carried out any more.
-    pub(crate) fn kind_of(&self, topics: &Topics, message: &Message) -> Kind {
-        if !message.is_retained() && topics.age(message) > self.qos0_age { Kind::Late } else { Kind::Live }
+    pub(crate) fn kind_of(&self, topics: &Topics, message: &Message) -> DeliveryKind {
+        if !message.is_retained() && topics.age(message) > self.qos0_age {
+            DeliveryKind::Late
+        } else {
+            DeliveryKind::Live
+        }
     }
 }

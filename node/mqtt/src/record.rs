@@ -23,7 +23,7 @@ pub(crate) struct Record {
     /// Whether the client is connected, or its will is still to be published.
     pub(crate) is_open: bool,
     /// Whether the session outlives its connection.
-    pub(crate) lasts: bool,
+    pub(crate) is_persistent: bool,
     /// The will, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
     /// The client id and the user whose rights the will needs. A stored record may lack them; see [`legacy`](crate::legacy).
@@ -78,7 +78,7 @@ impl Record {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Packer::default();
         out.number(VERSION).bytes(self.holder.0.key_bytes()).number(self.holder.1);
-        out.number(self.is_open).number(self.lasts).number(self.will.is_some());
+        out.number(self.is_open).number(self.is_persistent).number(self.will.is_some());
         if let Some((will, delay_s)) = &self.will {
             out.bytes(will.topic.as_str())
                 .bytes(&will.payload)
@@ -105,7 +105,8 @@ impl Record {
         let mut input = Unpacker::new(message.payload(), Default::default());
         input.number().filter(|version: &u64| *version == VERSION)?;
         let holder = (PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.number()?);
-        let mut record = Self { holder, is_open: input.flag()?, lasts: input.flag()?, will: None, author: None };
+        let mut record =
+            Self { holder, is_open: input.flag()?, is_persistent: input.flag()?, will: None, author: None };
         if input.flag()? {
             let plain = Draft::new(input.text()?.parse().ok()?, Bytes::copy_from_slice(input.bytes()?));
             let will = Draft {

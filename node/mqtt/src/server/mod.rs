@@ -2,7 +2,7 @@
 
 mod clients;
 mod failover;
-mod moving;
+mod migration;
 mod shared;
 mod status;
 mod violations;
@@ -17,15 +17,15 @@ use banyan_topics::{Handle, Now, Topics};
 use bytes::Buf;
 use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason};
 
-pub(crate) use self::moving::Unpacked;
+pub(crate) use self::migration::Unpacked;
 use self::{
     clients::Waiting,
     failover::{Failover, Stall},
-    moving::{Handover, Moves, Replicas},
+    migration::{Handover, Moves, Replicas},
     shared::Shared,
     status::Counters,
 };
-pub use self::{moving::UnreadableSessions, status::ClientStatus, violations::Violation};
+pub use self::{migration::UnreadableSessions, status::ClientStatus, violations::Violation};
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
     access::{Exemptions, Origin},
@@ -38,12 +38,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of unsent responses at which the server stops reading from a connection, in bytes.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of queued log notices, and of violations.
-const NOTICES_MAX: usize = 1024;
+const REPORTS_MAX: usize = 1024;
 
 /// The MQTT server of one node.
 ///
-/// After any call, call [`Server::poll_woken`], [`Server::poll_watched`], [`Server::poll_notice`] and
-/// [`Server::poll_event`] until they return `None`. Call
+/// After any call, call [`Server::poll_woken`], [`Server::poll_watched`], [`Server::poll_warning`] and
+/// [`Server::poll_info`] until they return `None`. Call
 /// [`Server::poll_bytes`] for a connection in three cases: after it has received input, when it or its
 /// [listener](Server::listener) is woken, and at its [deadline](Server::deadline).
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub struct Server {
     awaited: u64,
     connections: BTreeMap<ConnectionId, Connection>,
     /// The connections that have no session and wait for none.
-    strangers: BTreeSet<ConnectionId>,
+    unauthenticated: BTreeSet<ConnectionId>,
     waiting: BTreeMap<ConnectionId, Waiting>,
     /// The connections whose acknowledgements wait for the disk.
     unsaved: BTreeSet<ConnectionId>,
@@ -78,8 +78,8 @@ pub struct Server {
     timeout: Option<Instant>,
     last_id: ConnectionId,
     woken: BTreeSet<ConnectionId>,
-    notices: VecDeque<String>,
-    events: VecDeque<String>,
+    warnings: VecDeque<String>,
+    infos: VecDeque<String>,
 }
 
 impl Server {
@@ -105,28 +105,28 @@ impl Server {
             started: now.at,
             watched: VecDeque::new(),
             connections: BTreeMap::new(),
-            strangers: BTreeSet::new(),
+            unauthenticated: BTreeSet::new(),
             sessions: BTreeMap::new(),
             timeout: None,
             last_id: 0,
             woken: BTreeSet::new(),
-            notices: VecDeque::new(),
-            events: VecDeque::new(),
+            warnings: VecDeque::new(),
+            infos: VecDeque::new(),
         }
     }
 
     /// Registers a new connection, and returns its id. `is_owner` says whether the client is the node's owner.
     pub fn accept(&mut self, now: Now, is_owner: bool) -> ConnectionId {
         let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_owner, exemptions: Exemptions::NONE };
-        if self.strangers.len() >= self.limits.strangers
-            && let Some(oldest) = self.strangers.pop_first()
+        if self.unauthenticated.len() >= self.limits.unauthenticated
+            && let Some(oldest) = self.unauthenticated.pop_first()
         {
             self.connections.remove(&oldest);
             self.woken.insert(oldest);
         }
         self.last_id += 1;
         self.connections.insert(self.last_id, Connection::new(origin, now.at, now.at + CONNECT_TIMEOUT));
-        self.strangers.insert(self.last_id);
+        self.unauthenticated.insert(self.last_id);
         self.last_id
     }
 
@@ -278,7 +278,7 @@ impl Server {
         self.connections.remove(&id);
         self.unsaved.remove(&id);
         self.awaiting_peers.remove(&id);
-        self.strangers.remove(&id);
+        self.unauthenticated.remove(&id);
     }
 
     /// Handles a wake-up of a handle from [`Server::poll_watched`].
@@ -331,7 +331,7 @@ impl Server {
     /// Connected clients.
     #[must_use]
     pub fn clients(&self) -> usize {
-        self.connections.len() - self.strangers.len() - self.waiting.len()
+        self.connections.len() - self.unauthenticated.len() - self.waiting.len()
     }
 
     /// The next connection that must be polled although it has received no input.
@@ -346,24 +346,24 @@ impl Server {
     }
 
     /// The next warning for the node's log, such as a refusal that MQTT may be unable to report to the client.
-    pub fn poll_notice(&mut self) -> Option<String> {
-        self.notices.pop_front()
+    pub fn poll_warning(&mut self) -> Option<String> {
+        self.warnings.pop_front()
     }
 
     /// The next line for the node's log about a client that has come or gone.
-    pub fn poll_event(&mut self) -> Option<String> {
-        self.events.pop_front()
+    pub fn poll_info(&mut self) -> Option<String> {
+        self.infos.pop_front()
     }
 
     pub(crate) fn warn(&mut self, text: String) {
-        if self.notices.len() < NOTICES_MAX {
-            self.notices.push_back(text);
+        if self.warnings.len() < REPORTS_MAX {
+            self.warnings.push_back(text);
         }
     }
 
-    pub(crate) fn inform(&mut self, text: String) {
-        if self.events.len() < NOTICES_MAX {
-            self.events.push_back(text);
+    pub(crate) fn info(&mut self, text: String) {
+        if self.infos.len() < REPORTS_MAX {
+            self.infos.push_back(text);
         }
     }
 }

@@ -9,7 +9,7 @@ use mqtt_proto::Protocol;
 
 use crate::{
     ConnectionId, Server,
-    session::{Kind, State},
+    session::{DeliveryKind, State},
 };
 
 /// The interval at which subscribers get the topics of `$SYS`.
@@ -29,7 +29,7 @@ pub struct ClientStatus {
     /// A number that the session keeps when it moves, and that other sessions of the client do not have.
     pub serial: u64,
     /// Whether the session outlives its connection.
-    pub lasts: bool,
+    pub is_persistent: bool,
     /// The number of subscriptions.
     pub subscriptions: usize,
     /// Messages that wait, or are not acknowledged yet.
@@ -65,7 +65,7 @@ impl Server {
                 connection: connection.map(|open| (open.origin.address, open.origin.transport, version(open.version))),
                 since: session.earlier_absence + now.at.saturating_duration_since(session.since),
                 serial: session.serial,
-                lasts: session.expiry_s > 0,
+                is_persistent: session.expiry_s > 0,
                 subscriptions: session.subscription_count(),
                 queued: topics.queued(session.listener) + session.in_flight.len(),
             }
@@ -88,7 +88,7 @@ impl Server {
         for (name, value) in values {
             let topic = Topic::new(&format!("$SYS/broker/{name}")).expect("the names are topics");
             let message = Message::unlogged(Draft { qos: 0, ..Draft::new(topic, value.into()) });
-            session.enqueue(Arc::new(message), if is_first { Kind::First } else { Kind::Live });
+            session.enqueue(Arc::new(message), if is_first { DeliveryKind::First } else { DeliveryKind::Live });
         }
     }
 

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_topics::{Handle, Now, Topics};
 
-use super::NOTICES_MAX;
+use super::REPORTS_MAX;
 use crate::{Server, session::Session};
 
 /// A peer's message seems younger than it is, by its time in transit. This much is allowed for that.
@@ -29,9 +29,9 @@ pub enum Violation {
 }
 
 impl Violation {
-    /// What `listener` has lost since the last call. Unless it `lasts`, it is promised nothing across a crash.
-    pub(crate) fn take_loss(topics: &mut Topics, listener: Handle, lasts: bool) -> Option<Self> {
-        let may_have_lost = topics.take_maybe_lost(listener) && lasts;
+    /// What `listener` has lost since the last call. Unless it `is_persistent`, it is promised nothing across a crash.
+    pub(crate) fn take_loss(topics: &mut Topics, listener: Handle, is_persistent: bool) -> Option<Self> {
+        let may_have_lost = topics.take_maybe_lost(listener) && is_persistent;
         if topics.take_lost(listener) { Some(Self::Lost) } else { may_have_lost.then_some(Self::MaybeLost) }
     }
 }
@@ -43,7 +43,7 @@ impl Server {
     }
 
     pub(crate) fn report(&mut self, client: &str, violation: Violation) {
-        if self.violations.len() < NOTICES_MAX {
+        if self.violations.len() < REPORTS_MAX {
             self.violations.insert((client.into(), violation));
         }
     }
@@ -68,8 +68,8 @@ impl Server {
 
 impl Session {
     /// The age from which the client may have got a message on the node that had its session before.
-    pub(crate) fn spent_age(&self, now: Now) -> Option<Duration> {
-        let (at, before) = self.spent?;
+    pub(crate) fn duplicate_age(&self, now: Now) -> Option<Duration> {
+        let (at, before) = self.duplicates_before?;
         Some(before.saturating_add(now.at.saturating_duration_since(at)))
     }
 }

@@ -28,7 +28,7 @@ pub type ConnectionId = u64;
 
 /// Why a message is sent to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum DeliveryKind {
     Live,
     /// Live, but too old for QoS 0.
     Late,
@@ -40,7 +40,7 @@ pub(crate) enum Kind {
 
 /// Why a message is not sent to a client that has subscribed to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Miss {
+pub(crate) enum DropReason {
     TooLate,
     TooLarge,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Connection {
     /// Whether the client has closed the connection while its input was held. What it has sent is still to be read.
     pub(crate) is_hung_up: bool,
     /// The kinds of dropped messages that the log has named for this connection.
-    pub(crate) told_misses: BTreeSet<Miss>,
+    pub(crate) logged_drops: BTreeSet<DropReason>,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
     /// The client's limit on unacknowledged messages. The next two fields are its limits on packet size and topic aliases.
@@ -115,7 +115,7 @@ impl Connection {
             heard: now,
             is_unconfirmed: false,
             is_hung_up: false,
-            told_misses: BTreeSet::new(),
+            logged_drops: BTreeSet::new(),
             keep_alive: None,
             in_flight_max: 0,
             packet_bytes_max: usize::MAX,
@@ -163,7 +163,7 @@ pub(crate) struct Session {
     pub(crate) has_moved: bool,
     pub(crate) user: User,
     /// Whether the session has passed to `user` from one with other rights to read.
-    pub(crate) is_borrowed: bool,
+    pub(crate) has_changed_user: bool,
     /// The present rights of `user`.
     pub(crate) rights: Rights,
     /// The topic of the client's record; `None` without failover.
@@ -203,7 +203,7 @@ pub(crate) struct Session {
     pub(crate) is_outdated: bool,
     /// When the client came back to such a session, as an instant and the time before that instant. The client may already have
     /// got the messages that are older.
-    pub(crate) spent: Option<(Instant, Duration)>,
+    pub(crate) duplicates_before: Option<(Instant, Duration)>,
 }
 
 /// What was last written of a session's replica.
@@ -259,7 +259,7 @@ impl Session {
             earlier_absence: Duration::ZERO,
             has_moved: false,
             user: User::Unknown,
-            is_borrowed: false,
+            has_changed_user: false,
             rights: Rights::All,
             record: None,
             claimed: 0,
@@ -280,7 +280,7 @@ impl Session {
             has_new_subscription: false,
             subscribed: None,
             is_outdated: false,
-            spent: None,
+            duplicates_before: None,
         }
     }
 

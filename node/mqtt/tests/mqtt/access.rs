@@ -51,7 +51,7 @@ fn users_need_their_own_passwords_and_each_refusal_names_the_address() {
         bench.wait(1.0);
         let [Packet::Connack(connack)] = &bench.read(id)[..] else { panic!("CONNACK comes") };
         assert_eq!(connack.reason_code == Code::Success, is_admitted, "{user} {password}");
-        let line = if is_admitted { bench.server.poll_event() } else { bench.server.poll_notice() };
+        let line = if is_admitted { bench.server.poll_info() } else { bench.server.poll_warning() };
         assert!(line.as_ref().is_some_and(|line| line.contains("10.0.0.7") && line.contains(user)), "{line:?}");
     }
 }

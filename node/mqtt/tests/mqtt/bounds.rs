@@ -44,13 +44,13 @@ fn a_password_holds_on_this_machine_too_and_a_guess_takes_a_second() {
 fn sessions_strangers_and_subscriptions_are_bounded() {
     let mut bench = Bench::new(
         None,
-        Limits { sessions: 2, strangers: 2, subscriptions: 1, ..Limits::default() },
+        Limits { sessions: 2, unauthenticated: 2, subscriptions: 1, ..Limits::default() },
         Config::default(),
     );
-    let strangers = [(); 3].map(|()| bench.accept(LOCAL));
-    assert_eq!(strangers.map(|id| bench.bytes(id).1), [false, true, true]);
+    let unauthenticated = [(); 3].map(|()| bench.accept(LOCAL));
+    assert_eq!(unauthenticated.map(|id| bench.bytes(id).1), [false, true, true]);
     bench.wait(10.0);
-    assert_eq!(strangers.map(|id| bench.bytes(id).1), [false; 3]);
+    assert_eq!(unauthenticated.map(|id| bench.bytes(id).1), [false; 3]);
     let [a, b] = ["a", "b"].map(|name| bench.open(connect(name, 1000)).0);
     let third = bench.accept(LOCAL);
     bench.send(third, connect("c", 0));
@@ -251,7 +251,7 @@ fn a_message_above_the_packet_size_of_a_subscriber_is_dropped_with_one_warning()
         bench.send(writer, publish("a", payload, 1, packet_id));
     }
     assert_eq!(payloads(&bench.read(reader)), ["fits"]);
-    let warnings: Vec<_> = std::iter::from_fn(|| bench.server.poll_notice()).collect();
+    let warnings: Vec<_> = std::iter::from_fn(|| bench.server.poll_warning()).collect();
     assert!(matches!(&warnings[..], [warning] if warning.contains("Maximum Packet Size")), "{warnings:?}");
     assert_eq!(payloads(&bench.subscribe(writer, "$SYS/broker/publish/messages/dropped", QoS::Level0)), ["2"]);
 }

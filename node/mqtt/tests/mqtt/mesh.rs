@@ -190,8 +190,8 @@ impl Mesh {
             }
         }
         own.due.extend(std::iter::from_fn(|| own.server.poll_woken()));
-        warnings.extend(std::iter::from_fn(|| own.server.poll_notice()));
-        events.extend(std::iter::from_fn(|| own.server.poll_event()));
+        warnings.extend(std::iter::from_fn(|| own.server.poll_warning()));
+        events.extend(std::iter::from_fn(|| own.server.poll_info()));
         violations.extend(std::iter::from_fn(|| own.server.poll_violation()));
         let is_busy = is_woken || !own.due.is_empty();
         if is_woken {

@@ -84,7 +84,7 @@ fn a_session_that_a_limit_forbids_now_costs_no_other() {
         let config = Config { filters: 2, ..Config::default() };
         let mut bench = Bench::new(None, Limits::default(), config);
         bench.server.restore(&mut bench.topics, bench.now, file).expect("it is whole");
-        assert!(bench.server.poll_notice().is_some_and(|notice| notice.contains("\"a\" is dropped")));
+        assert!(bench.server.poll_warning().is_some_and(|notice| notice.contains("\"a\" is dropped")));
         let queues = ["a", "b", "w2"].map(|client| queue(&mut bench, client));
         assert_eq!(queues, [None, Some("one two".into()), Some(String::new())]);
     }

@@ -64,7 +64,7 @@ impl Server {
         let is_here = self.sessions.contains_key(client);
         if is_here {
             self.end_session(topics, now, client, Reason::AdministrativeAction);
-            self.inform(format!("the session of client {client:?} is removed"));
+            self.info(format!("the session of client {client:?} is removed"));
         }
         is_here
     }

@@ -66,7 +66,7 @@ impl Server {
         };
         connection.state = State::Waiting;
         connection.deadline = None;
-        self.strangers.remove(&id);
+        self.unauthenticated.remove(&id);
         let is_behind = self.waiting.values().any(|earlier| earlier.client == client);
         self.waiting.insert(id, Waiting { client, connect, will, asked: None, missed: None, barrier: None });
         if !is_behind {
@@ -82,7 +82,7 @@ impl Server {
         connection.deadline = is_wrong_password.then(|| now.at + WRONG_PASSWORD_DELAY);
         let why = if why.is_empty() { format!("{code:?}") } else { why.to_owned() };
         let text = format!("{} is refused: {why}", connection.describe(client));
-        self.strangers.insert(id);
+        self.unauthenticated.insert(id);
         self.warn(text);
     }
 
@@ -118,7 +118,7 @@ impl Server {
                 return true;
             }
         };
-        let is_clean = waiting.connect.clean_start || !self.pass_session(&client, &user);
+        let is_clean = waiting.connect.clean_start || !self.transfer_session(&client, &user);
         match self.open_session(topics, now, &client, is_clean) {
             Ok(is_resumed) => {
                 // The will that has come with a session is dropped only for one on the same topic, or by its delay.
@@ -203,7 +203,7 @@ impl Server {
             return;
         };
         connection.state = State::Connected(Arc::clone(&client));
-        connection.take_terms(now, &connect);
+        connection.apply_limits(now, &connect);
         connection.status_due = session.reads_status().then_some((now.at, false));
         let expiry_s = connect.properties.session_expiry_interval.unwrap_or(0);
         let properties = ConnackProperties {
@@ -228,7 +228,7 @@ impl Server {
         connection.is_unconfirmed =
             session.is_outdated || barrier.is_some_and(|called| !topics.have_all_confirmed(called));
         if std::mem::take(&mut session.is_outdated) {
-            session.spent = Some((now.at + TRANSIT, Duration::ZERO));
+            session.duplicates_before = Some((now.at + TRANSIT, Duration::ZERO));
         }
         for delivery in &mut session.in_flight {
             delivery.sent = false;
@@ -236,12 +236,12 @@ impl Server {
         topics.set_away(session.listener, false);
         // Nothing can be repeated between sessions of which none lasts.
         let last = session.record.as_ref().and_then(|record| Record::decode(topics.value(record)?));
-        let lasts = session.expiry_s > 0 || last.is_some_and(|last| last.lasts);
+        let is_persistent = session.expiry_s > 0 || last.is_some_and(|last| last.is_persistent);
         let claimed = session.claim(topics, now, now.unix_us);
         if let Some(record) = &session.record {
             topics.set_present(record, true);
             // After the claim, which ends the session on another node before the visit could be taken for a fork of it.
-            if lasts {
+            if is_persistent {
                 visits::write(topics, now, record);
             }
             session.learn_visits(topics);
@@ -249,7 +249,7 @@ impl Server {
         let has_replica = session.record.is_some() && session.expiry_s > 0;
         let who = connection.describe(&client);
         let transport = connection.origin.transport;
-        self.inform(format!(
+        self.info(format!(
             "{who} has connected by {transport}{}",
             if is_resumed { ", and resumes its session" } else { "" }
         ));
@@ -297,7 +297,7 @@ impl Server {
 
 impl Connection {
     /// Takes the keep-alive and the limits that the client asks for.
-    fn take_terms(&mut self, now: Now, connect: &Connect) {
+    fn apply_limits(&mut self, now: Now, connect: &Connect) {
         if connect.keep_alive > 0 {
             let silence = Duration::from_millis(u64::from(connect.keep_alive) * 1500);
             self.keep_alive = Some(silence);

@@ -8,7 +8,7 @@ use mqtt_proto::{Pid, Protocol, v5};
 use crate::{
     ConnectionId, Server, codec,
     server::{Violation, shared, violations::TRANSIT},
-    session::{Connection, Delivery, Kind, Miss, Session, State, Subscription},
+    session::{Connection, Delivery, DeliveryKind, DropReason, Session, State, Subscription},
 };
 
 /// No further QoS 1 or 2 message is sent while this many bytes are unacknowledged.
@@ -44,10 +44,10 @@ impl Server {
             out.extend(std::mem::take(&mut connection.subacks));
         }
         let loss = Violation::take_loss(topics, session.listener, session.expiry_s > 0);
-        let spent_age = session.spent_age(now);
+        let duplicate_age = session.duplicate_age(now);
         let connected = now.at.saturating_duration_since(session.since) + TRANSIT;
         let mut may_repeat = false;
-        let mut misses = BTreeSet::new();
+        let mut drops = BTreeSet::new();
         // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
         let mut bytes: usize = session.in_flight.iter().take(sent).map(Delivery::bytes).sum();
@@ -56,15 +56,17 @@ impl Server {
                 let Some((item, is_first)) = topics.poll_delivery(now, session.listener) else { break };
                 let (kind, message) = match item {
                     Item::Message(message) => (self.limits.kind_of(topics, &message), message),
-                    Item::Value(message) => (if is_first { Kind::First } else { Kind::Correction }, message),
+                    Item::Value(message) => {
+                        (if is_first { DeliveryKind::First } else { DeliveryKind::Correction }, message)
+                    }
                     _ => continue,
                 };
-                if kind == Kind::Live && !message.is_retained() && topics.age(&message) > connected {
+                if kind == DeliveryKind::Live && !message.is_retained() && topics.age(&message) > connected {
                     // A log may bring it only now, but QoS 0 is not kept for a client that is away.
-                    session.enqueue(message, Kind::Late);
-                } else if !session.enqueue(message, kind) && kind == Kind::Late {
+                    session.enqueue(message, DeliveryKind::Late);
+                } else if !session.enqueue(message, kind) && kind == DeliveryKind::Late {
                     self.counters.dropped += 1;
-                    misses.insert(Miss::TooLate);
+                    drops.insert(DropReason::TooLate);
                 }
                 continue;
             }
@@ -77,12 +79,12 @@ impl Server {
                 self.counters.sent += 1;
             } else {
                 self.counters.dropped += 1;
-                misses.insert(Miss::TooLarge);
+                drops.insert(DropReason::TooLarge);
             }
             if is_written && delivery.qos > 0 {
-                if let (Some(spent_age), Some(message)) = (spent_age, &delivery.message) {
+                if let (Some(duplicate_age), Some(message)) = (duplicate_age, &delivery.message) {
                     // Any broker sends a retained value again.
-                    may_repeat |= !delivery.retain && topics.age(message) >= spent_age;
+                    may_repeat |= !delivery.retain && topics.age(message) >= duplicate_age;
                 }
                 delivery.sent = true;
                 delivery.dup = true;
@@ -92,12 +94,12 @@ impl Server {
                 session.in_flight.remove(sent);
             }
         }
-        misses.retain(|miss| connection.told_misses.insert(*miss));
-        let who = if misses.is_empty() { String::new() } else { connection.describe(&client) };
-        for miss in misses {
-            let which = match miss {
-                Miss::TooLate => "of QoS 0 that are older than --mqtt-qos0-age",
-                Miss::TooLarge => "above the Maximum Packet Size that it has asked for",
+        drops.retain(|reason| connection.logged_drops.insert(*reason));
+        let who = if drops.is_empty() { String::new() } else { connection.describe(&client) };
+        for reason in drops {
+            let which = match reason {
+                DropReason::TooLate => "of QoS 0 that are older than --mqtt-qos0-age",
+                DropReason::TooLarge => "above the Maximum Packet Size that it has asked for",
             };
             self.warn(format!("{who} misses messages {which}"));
         }
@@ -109,14 +111,15 @@ impl Server {
 
 impl Session {
     /// Queues `message` for the client once, however many of its subscriptions match. Returns whether it is queued.
-    pub(crate) fn enqueue(&mut self, message: Arc<Message>, kind: Kind) -> bool {
+    pub(crate) fn enqueue(&mut self, message: Arc<Message>, kind: DeliveryKind) -> bool {
         if !self.rights.may_read(message.topic()) {
             return false;
         }
         if let Some(name) = self.group_for(message.topic()) {
             return self.enqueue_shared(message, &name, kind);
         }
-        let is_own = matches!(kind, Kind::Live | Kind::Late) && message.draft().client == Some(self.listener);
+        let is_own =
+            matches!(kind, DeliveryKind::Live | DeliveryKind::Late) && message.draft().client == Some(self.listener);
         let matching = self.matching(message.topic()).filter(|subscription| !(is_own && subscription.no_local));
         let Some(delivery) = Delivery::new(&message, kind, matching) else { return false };
         self.push(Delivery { message: Some(message), ..delivery });
@@ -138,7 +141,7 @@ impl Session {
     }
 
     /// Queues a message that has fallen to this member of the group `name`. Returns whether it is queued.
-    pub(crate) fn enqueue_shared(&mut self, message: Arc<Message>, name: &Arc<str>, kind: Kind) -> bool {
+    pub(crate) fn enqueue_shared(&mut self, message: Arc<Message>, name: &Arc<str>, kind: DeliveryKind) -> bool {
         let Some(delivery) = Delivery::new(&message, kind, self.shared.get(name).into_iter()) else { return false };
         self.push(Delivery { message: Some(message), group: Some(Arc::clone(name)), ..delivery });
         true
@@ -167,17 +170,21 @@ impl Delivery {
     }
 
     /// The terms on which `subscriptions` get `message`, without the message and its packet id; `None` if they do not get it.
-    fn new<'a>(message: &Message, kind: Kind, subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<Self> {
-        let qos_max = message.draft().qos.min(if kind == Kind::Correction { 1 } else { 2 });
+    fn new<'a>(
+        message: &Message,
+        kind: DeliveryKind,
+        subscriptions: impl Iterator<Item = &'a Subscription>,
+    ) -> Option<Self> {
+        let qos_max = message.draft().qos.min(if kind == DeliveryKind::Correction { 1 } else { 2 });
         let mut qos = None;
-        let mut retain = kind == Kind::First;
+        let mut retain = kind == DeliveryKind::First;
         let mut subscription_ids = Vec::new();
         for subscription in subscriptions {
             qos = qos.max(Some(subscription.qos.min(qos_max)));
             retain |= subscription.retain_as_published && message.is_retained();
             subscription_ids.extend(subscription.id);
         }
-        let qos = qos.filter(|qos| *qos > 0 || kind != Kind::Late)?;
+        let qos = qos.filter(|qos| *qos > 0 || kind != DeliveryKind::Late)?;
         subscription_ids.sort_unstable();
         subscription_ids.dedup();
         Some(Self { message: None, packet_id: 0, qos, retain, subscription_ids, group: None, sent: false, dup: false })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use banyan_topics::{Now, RecordState, Topics, Will, WillKind};
 use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
 
-use crate::{ConnectionId, Server, record, server::moving::replicas, session::State};
+use crate::{ConnectionId, Server, record, server::migration::replicas, session::State};
 
 impl Server {
     /// Ends a connection, and tells a client of version 5 the reason.
@@ -16,7 +16,7 @@ impl Server {
         }
         let Some(connection) = self.connections.get_mut(&id) else { return };
         self.woken.insert(id);
-        self.strangers.insert(id);
+        self.unauthenticated.insert(id);
         connection.deadline = None;
         connection.status_due = None;
         connection.input = bytes::BytesMut::new();
@@ -49,7 +49,7 @@ impl Server {
         }
         let who = connection.describe(&client);
         match reason {
-            None => self.inform(format!("{who} has disconnected")),
+            None => self.info(format!("{who} has disconnected")),
             Some(Reason::ServerShuttingDown) => {}
             Some(reason) => self.warn(format!("{who} is disconnected: {reason:?}")),
         }
@@ -150,7 +150,7 @@ impl Server {
             self.forget_packed(topics, now, client);
         }
         self.end_all_draining(topics, now);
-        self.stop_offering(topics, now);
+        self.stop_migrations(topics, now);
         self.end_handover(topics, now);
         self.failover = None;
         (saved, clients.len())

@@ -57,7 +57,7 @@ impl Server {
 
     /// Returns whether `user` may resume the session of `client`. A user with other rights may, and what it may not read is
     /// dropped. So the next such user may not: that is how the former one learns of the loss.
-    pub(crate) fn pass_session(&mut self, client: &str, user: &User) -> bool {
+    pub(crate) fn transfer_session(&mut self, client: &str, user: &User) -> bool {
         let Some(session) = self.sessions.get_mut(client) else { return true };
         if session.user == *user
             || session.user == User::Unknown
@@ -65,10 +65,10 @@ impl Server {
         {
             return true;
         }
-        let was_borrowed = std::mem::replace(&mut session.is_borrowed, true);
-        let outcome = if was_borrowed { "is ended" } else { "loses the messages that this one may not read" };
+        let had_changed_user = std::mem::replace(&mut session.has_changed_user, true);
+        let outcome = if had_changed_user { "is ended" } else { "loses the messages that this one may not read" };
         self.warn(format!("client {client:?} reconnected as a user with other permissions; its session {outcome}"));
-        !was_borrowed
+        !had_changed_user
     }
 
     /// Takes back the unsent deliveries that a connected `client` may not read. Those of a group return to the group.

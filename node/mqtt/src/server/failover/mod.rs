@@ -25,7 +25,7 @@ use crate::{
     Server,
     record::{self, Record},
     server::{
-        moving::{backups, replicas},
+        migration::{backups, replicas},
         shared,
     },
     session::Session,
@@ -132,7 +132,7 @@ impl Session {
         // Another node may have other ACLs, and must not publish a will that this one forbids.
         let will = self.permitted_will().cloned().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
         let author = Some((Arc::clone(&self.client), self.user.clone()));
-        Record { holder: topics.me(), is_open: self.is_open, lasts: self.expiry_s > 0, will, author }
+        Record { holder: topics.me(), is_open: self.is_open, is_persistent: self.expiry_s > 0, will, author }
     }
 
     /// Publishes a *birth*: a message of the client on the topic of its own will. A retained one is given the stamp of a new
@@ -163,7 +163,7 @@ impl Server {
         });
         self.watched.push_back((listener, true));
         backups::write(topics, now);
-        self.offer_sessions(topics, now);
+        self.serve_migrations(topics, now);
         self.accept_handovers(topics, now);
         replicas::note_all_filters(topics);
         self.recover_groups(topics, now, listener);

@@ -14,7 +14,7 @@ use banyan_topics::{Draft, Now, RecordState, Topic, Topics, Will, WillKind, clai
 use crate::{
     Server,
     record::{self, Record},
-    server::moving::replicas,
+    server::migration::replicas,
 };
 
 /// Time for the clients of a lost node to connect elsewhere, before their wills are published.
@@ -112,7 +112,7 @@ impl Server {
             let adopted = if is_own { self.adopt_replica(topics, now, &topic) } else { None };
             // A record that cannot be written is closed by the next server.
             if is_own && adopted.is_none() {
-                if found.lasts && found.holder != topics.me() && !self.replicas.has_expired(topics, &topic) {
+                if found.is_persistent && found.holder != topics.me() && !self.replicas.has_expired(topics, &topic) {
                     lost += 1;
                 }
                 let ended = RecordState::PresumedEnded.stamp(claim).max(stamp.saturating_add(1));
@@ -121,7 +121,7 @@ impl Server {
             } else if found.is_open {
                 let closed = Record { is_open: false, will: None, ..found };
                 let stamp = RecordState::PresumedClosed.stamp(claim);
-                let _ = record::write(topics, now, &topic, closed.lasts.then_some(&closed), stamp);
+                let _ = record::write(topics, now, &topic, closed.is_persistent.then_some(&closed), stamp);
             }
             if let Some(client) = adopted {
                 self.expire(topics, now, &client);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{Group, Shared, Succession, assignment, forwarding};
 use crate::{
     Server, record,
-    server::moving::replication::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
+    server::migration::replication::{self, NOBODY, PAUSE_MAX, RENEWAL, WHOLE_PAUSE_PER_BYTE},
 };
 
 /// The version of the format, and its first number.

@@ -102,7 +102,7 @@ fn question() -> Topic {
 }
 
 impl Server {
-    pub(crate) fn offer_sessions(&mut self, topics: &mut Topics, now: Now) {
+    pub(crate) fn serve_migrations(&mut self, topics: &mut Topics, now: Now) {
         match topics.add_responder(now, question()) {
             Ok(responder) => {
                 self.moves.responder = Some(responder);
@@ -113,7 +113,7 @@ impl Server {
     }
 
     /// Ends all moves.
-    pub(crate) fn stop_offering(&mut self, topics: &mut Topics, now: Now) {
+    pub(crate) fn stop_migrations(&mut self, topics: &mut Topics, now: Now) {
         let moves = std::mem::take(&mut self.moves);
         if let Some(responder) = moves.responder {
             topics.remove_responder(now, responder);
@@ -127,7 +127,7 @@ impl Server {
     pub(crate) fn holder_of(&self, topics: &Topics, client: &str) -> Option<PeerId> {
         self.failover.as_ref()?;
         let found = Record::decode(topics.value(&record::topic(client))?)?;
-        (found.lasts && found.holder.0 != topics.me().0).then_some(found.holder.0)
+        (found.is_persistent && found.holder.0 != topics.me().0).then_some(found.holder.0)
     }
 
     /// Whether the session of `client` is here, or on its way here.
@@ -318,7 +318,7 @@ impl Server {
         }
         session.set_user(topics, &self.access, session.user.clone());
         session.shared.clear();
-        if session.is_outdated || session.spent.is_some() {
+        if session.is_outdated || session.duplicates_before.is_some() {
             topics.set_replicated(session.listener);
         }
         self.insert_session(&client, session);

@@ -137,9 +137,9 @@ pub(crate) fn note_all_filters(topics: &mut Topics) {
 /// ahead of its record.
 fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
     let (Some(value), Some(replica)) = (topics.value(record), topics.value(topic)) else { return false };
-    let claimed = Stored::of(topics, replica).map_or(0, |replica| replica.claimed);
+    let claimed = StoredReplica::of(topics, replica).map_or(0, |replica| replica.claimed);
     replica.payload().is_empty()
-        || (claimed <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.lasts))
+        || (claimed <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.is_persistent))
 }
 
 impl Server {
@@ -197,8 +197,8 @@ impl Server {
             for record in self.replicas.standbys.keys().cloned().collect::<Vec<_>>() {
                 self.review_standby(topics, now, &record);
             }
-            let lasting = self.sessions.values().filter(|session| session.expiry_s > 0);
-            for client in lasting.map(|session| Arc::clone(&session.client)).collect::<Vec<_>>() {
+            let persistent = self.sessions.values().filter(|session| session.expiry_s > 0);
+            for client in persistent.map(|session| Arc::clone(&session.client)).collect::<Vec<_>>() {
                 self.review_violations(topics, &client);
             }
             self.write_replicas(topics, now, false);
@@ -248,8 +248,8 @@ impl Server {
         // A newer replica may be on its way.
         let is_wanted = (topics.is_caught_up() || self.replicas.standbys.contains_key(record))
             && self.client_of(record).is_none()
-            && found.is_some_and(|Record { holder: (holder, _), lasts, .. }| {
-                lasts && (holder == me || (!topics.has_broker(holder) && topics.brokers().next() == Some(me)))
+            && found.is_some_and(|Record { holder: (holder, _), is_persistent, .. }| {
+                is_persistent && (holder == me || (!topics.has_broker(holder) && topics.brokers().next() == Some(me)))
             });
         let is_current = |standby: &Standby| {
             standby.stamp == record::stamp(topics, &topic)
@@ -296,16 +296,17 @@ impl Server {
         // The session's groups begin with what its node cannot have read. That node has the earlier messages when it returns.
         let since = topics.unserved_for(holder);
         self.adopt(topics, now, unpacked, since)?;
-        self.inform(format!("the session of client {client:?} resumes from its replica"));
+        self.info(format!("the session of client {client:?} resumes from its replica"));
         Some(client)
     }
 
     fn read_replica(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Standby> {
         let value = topics.value(record)?;
-        let (holder, claim) = (Record::decode(value).filter(|found| found.lasts)?.holder.0, claim_of(value.unix_us()));
+        let (holder, claim) =
+            (Record::decode(value).filter(|found| found.is_persistent)?.holder.0, claim_of(value.unix_us()));
         let is_adopted = RecordState::of(value.unix_us()) == RecordState::Adopted;
         let value = topics.value(&topic_of(record)?)?;
-        let (stamp, mut replica) = (value.unix_us(), Stored::of(topics, value)?);
+        let (stamp, mut replica) = (value.unix_us(), StoredReplica::of(topics, value)?);
         // An adoption makes the least claim, so the client has not connected in between.
         let is_handed_over = is_adopted && claim.saturating_sub(replica.claimed) <= 2 * STAMP_STEP;
         // Otherwise the client may have used the session on a node whose replica has lost to an older one, or that writes none.
@@ -351,7 +352,7 @@ impl<'a> Head<'a> {
 
 /// A replica of which only the beginning has been read.
 #[derive(Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredReplica {
     writer: PeerId,
     age: Duration,
     bytes: Bytes,
@@ -361,7 +362,7 @@ pub(super) struct Stored {
     pub(super) was_connected: bool,
 }
 
-impl Stored {
+impl StoredReplica {
     fn of(topics: &Topics, value: &Message) -> Option<Self> {
         Self::read(value.id().writer, topics.age(value), value.payload().clone())
     }

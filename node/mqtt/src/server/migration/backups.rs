@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use banyan_topics::{Message, Now, Packer, SESSION_REPLICAS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
-use super::replicas::{Stored, topic_of};
+use super::replicas::{StoredReplica, topic_of};
 use crate::{Server, access::Access, session::Session};
 
 /// Backs up the replicas that this node has written in earlier runs, if there are other servers.
@@ -39,11 +39,11 @@ pub(super) fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
 }
 
 /// The backups of the client that has `record`.
-pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<Stored> {
+pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<StoredReplica> {
     let read = |value: Arc<Message>| {
         let mut input = Unpacker::new(value.payload(), Duration::ZERO);
         let age = Duration::from_micros(input.number()?).saturating_add(topics.age(&value));
-        Stored::read(value.id().writer, age, value.payload().slice_ref(input.bytes()?))
+        StoredReplica::read(value.id().writer, age, value.payload().slice_ref(input.bytes()?))
     };
     // An increment reads as an empty backup, which is none.
     values(topics, record).into_iter().filter_map(read).collect()

@@ -113,7 +113,7 @@ impl Unpacked {
             }
         }
         let _reserved: u64 = input.number()?;
-        self.session.is_borrowed = input.flag()?;
+        self.session.has_changed_user = input.flag()?;
         for (name, _) in &self.shared {
             if input.flag()? {
                 let backlog = self.backlogs.entry(Arc::clone(name)).or_default();
@@ -121,8 +121,8 @@ impl Unpacked {
             }
         }
         // A stored session may end here; see `legacy`.
-        let spent_ms = input.number().filter(|ms| *ms > 0);
-        self.session.spent = spent_ms.map(|ms| (now.at, Duration::from_millis(ms).saturating_add(age)));
+        let duplicate_ms = input.number().filter(|ms| *ms > 0);
+        self.session.duplicates_before = duplicate_ms.map(|ms| (now.at, Duration::from_millis(ms).saturating_add(age)));
         self.session.is_outdated = input.flag().unwrap_or(false);
         Some(())
     }
@@ -202,7 +202,7 @@ impl Session {
         }
         // Reserved.
         out.number(1_u8);
-        out.number(self.is_borrowed);
+        out.number(self.has_changed_user);
         for name in self.shared.keys() {
             let succession = backlogs.get(name).and_then(|backlog| backlog.succession.as_ref());
             out.number(succession.is_some());
@@ -210,8 +210,8 @@ impl Session {
                 succession.pack(topics, now, out);
             }
         }
-        let spent_ms = self.spent_age(now).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        out.number(spent_ms.map_or(0, |ms| ms.saturating_add(1))).number(self.is_outdated);
+        let duplicate_ms = self.duplicate_age(now).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        out.number(duplicate_ms.map_or(0, |ms| ms.saturating_add(1))).number(self.is_outdated);
     }
 
     fn unpack_state(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {
