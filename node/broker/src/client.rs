@@ -99,7 +99,7 @@ impl Client {
         };
         match opened {
             Ok(opened) => {
-                // The owner's browser connects for any page on the web, and the owner's proxy for any client.
+                // A browser or a proxy runs as the node's user, but acts for any web page or remote client. So it is not trusted.
                 let is_owner = is_own_connection && !opened.is_foreign;
                 let origin = Origin {
                     address: self.address,
@@ -110,7 +110,7 @@ impl Client {
                 self.port.with(|server, _, _| server.set_origin(self.id, origin));
                 return Some(opened.stream);
             }
-            // A check whether the port is open.
+            // A health check connects and closes, which is not worth a warning.
             Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) => {}
             Err(error) => self.port.warn(&format!("{} is refused: {error}", self.address)),
         }

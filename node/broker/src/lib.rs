@@ -117,9 +117,9 @@ impl Mqtt {
     /// Serves clients until `stop` completes or the node has left the mesh. Stop the server before the node, so that the
     /// clients' last-will messages can still be published.
     ///
-    /// From this call on the node stores all last values of the mesh. At the end persistent sessions are handed to another node,
-    /// or saved in the data directory. If a node has several servers, only the first shares its clients with other nodes and
-    /// saves its sessions.
+    /// From this call on the node stores all retained values of the mesh. At the end persistent sessions are handed to another
+    /// node, or saved in the data directory. If a node has several servers, only the first shares its clients with other nodes
+    /// and saves its sessions.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
         let Self { listeners, settings, .. } = self;
         let (port, is_first) = Port::open(node.hub(), &settings);

@@ -134,7 +134,7 @@ impl Port {
         }
     }
 
-    /// Tells the server of each save of last values.
+    /// Tells the server of each save of retained values.
     pub(super) async fn watch_disk(&self) -> Infallible {
         if let Some(mut saves) = self.hub.saves() {
             loop {

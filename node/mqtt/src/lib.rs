@@ -1,7 +1,7 @@
 //! The server side of MQTT 3.1, 3.1.1 and 5 without IO, on top of a node's [`Topics`](banyan_topics::Topics).
 //!
-//! A session is a listener with a subscription for each filter; a PUBLISH is a message. `mqtt-proto` reads the packets. Those of
-//! version 3 are converted to version 5 and back, so that the logic exists once.
+//! A session is a listener (a delivery queue of the topics) with a subscription for each filter; a PUBLISH is a message.
+//! `mqtt-proto` reads the packets. Those of version 3 are converted to version 5 and back, so that the logic exists once.
 //!
 //! | place | what |
 //! |---|---|

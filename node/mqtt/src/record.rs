@@ -1,8 +1,8 @@
-//! The record of a client: where its session is, and which will it has. All MQTT servers of a mesh have all records.
+//! The *record* of a client: where its session is, and which will it has. All MQTT servers of a mesh have all records.
 //!
-//! Records are last values, so the one with the greatest stamp wins. A connection *claims* its client id with a new stamp. Each
-//! later [`RecordState`](banyan_topics::RecordState) of that connection is stamped just above its claim, and so loses to the
-//! claim of a later connection.
+//! Records are retained messages, so the one with the greatest timestamp (*stamp*) wins. A connection *claims* its client id with
+//! a new stamp. Each later [`RecordState`](banyan_topics::RecordState) of that connection is stamped just above its claim, and so
+//! loses to the claim of a later connection.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ const VERSION: u64 = 2;
 /// The contents of a record. The record of a session that has ended is empty.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
-    /// The node that has the session, and its epoch.
+    /// The node that has the session, and its epoch (the number of its process run).
     pub(crate) holder: (PeerId, u64),
     /// Whether the client is connected, or its will is still to be published.
     pub(crate) is_open: bool,
@@ -49,7 +49,7 @@ pub(crate) fn short_id(node: &PeerId) -> u64 {
     node.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
 }
 
-/// The stamp of the last value of `topic`; 0 if there is none.
+/// The stamp of the retained value of `topic`; 0 if there is none.
 pub(crate) fn stamp(topics: &Topics, topic: &Topic) -> u64 {
     topics.value(topic).map_or(0, |value| value.unix_us())
 }

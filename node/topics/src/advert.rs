@@ -1,4 +1,7 @@
-//! The advert: the field of a node's gossip row that summarises its topics and questions.
+//! The *advert*: what a node gossips about its topics, in its row (its entry in the peer table).
+//!
+//! An advert does not list topics. It has a few Bloom filters with one hash function over their *first levels* (`a` in `a/b`),
+//! which tell a subscriber whom to ask. Its *epoch* numbers the run of the node's process, and grows with each restart.
 
 use banyan_gossip::TOPICS_BYTES_MAX;
 
@@ -94,15 +97,15 @@ pub(crate) struct Advert {
     pub(crate) epoch: u64,
     /// First levels of the messages written in this epoch.
     pub(crate) writes: Levels,
-    /// First levels of the last values on the node's disk.
+    /// First levels of the retained values on the node's disk.
     pub(crate) keeps: Levels,
-    /// First levels of the messages and last values that the node serves on behalf of lost writers.
+    /// First levels of the messages and retained values that the node serves on behalf of lost writers.
     pub(crate) holds: Levels,
     /// First levels of the questions that the node answers.
     pub(crate) answers: Levels,
     /// First levels of the absent writers, and of the node's own earlier epochs, that the node can name.
     pub(crate) misses: Levels,
-    /// Whether the node stores all last values of the mesh, and serves MQTT clients.
+    /// Whether the node stores all retained values of the mesh, and serves MQTT clients.
     pub(crate) is_broker: bool,
 }
 
@@ -111,7 +114,7 @@ const IS_BROKER: u8 = 1;
 const HAS_MISSES: u8 = 2;
 
 impl Advert {
-    /// The first levels of all messages and last values that the node can serve.
+    /// The first levels of all messages and retained values that the node can serve.
     pub(crate) fn offers(&self) -> Levels {
         self.writes.with(self.keeps).with(self.holds)
     }

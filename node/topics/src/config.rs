@@ -1,4 +1,4 @@
-//! The limits and settings of topics and questions.
+//! The limits and settings of topics, and of questions (the manual's *requests*).
 
 use std::time::Duration;
 
@@ -17,18 +17,19 @@ pub const SUBSCRIPTION_FILTERS_MAX: usize = 256;
 /// Longest wait for the answers to a question.
 pub const ASK_TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
-/// The beginning of the topics of records; see [`Topics::become_broker`](crate::Topics::become_broker).
+/// The prefix of *records*: the retained messages in which MQTT brokers share their state; see
+/// [`Topics::become_broker`](crate::Topics::become_broker).
 pub const RECORDS: &str = "$banyan/";
-/// The least amount by which the stamp of a last value exceeds that of the value that it replaces, in microseconds. The stamps
-/// in between are for wills, which must beat the old value and lose to the next.
+/// The least amount by which the timestamp of a retained value exceeds that of the value that it replaces, in microseconds. The
+/// stamps in between are for wills, which must beat the old value and lose to the next.
 pub const STAMP_STEP: u64 = 8;
 
 pub(crate) const MIB: usize = 1 << 20;
 /// Maximum size of the removals that are older than [`Config::removal_age`].
 pub(crate) const OLD_REMOVALS_BYTES_MAX: usize = 16 * MIB;
-/// Maximum size of the cached last values.
+/// Maximum size of the cached retained values.
 pub(crate) const CACHED_VALUES_BYTES_MAX: usize = 192 * MIB;
-/// Maximum number and size of records, which do not count as last values.
+/// Maximum number and size of records, which do not count as retained values.
 pub(crate) const RECORDS_MAX: usize = 65_536;
 pub(crate) const RECORDS_BYTES_MAX: usize = 64 * MIB;
 /// Maximum size of the records that are replicas of MQTT sessions. They count apart, so that they crowd out no others.
@@ -46,14 +47,15 @@ pub struct Config {
     /// Maximum size of an index of evicted messages, which is kept to count lost messages exactly.
     /// The limit applies separately to this node's own log and to the copies.
     pub index_bytes: usize,
-    /// Maximum number of stored last values: those of topics that were written on this node, or all on a broker.
+    /// Maximum number of stored retained values: those of topics that were written on this node, or all if it serves MQTT.
     pub values: usize,
-    /// Maximum size of the stored last values.
+    /// Maximum size of the stored retained values.
     pub values_bytes: usize,
-    /// Maximum number of cached last values. They are in memory only.
+    /// Maximum number of cached retained values. They are in memory only.
     pub cached_values: usize,
 
-    /// The age from which the removal of a last value may be forgotten. The newest 16 MiB of older ones are kept all the same.
+    /// The age from which the removal of a retained value may be forgotten. The newest 16 MiB of older ones are kept all the
+    /// same.
     pub removal_age: Duration,
     /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
     pub queue_bytes: usize,

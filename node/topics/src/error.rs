@@ -44,7 +44,7 @@ pub enum TopicError {
     /// No known node matches the targets of a question.
     #[error("no node matches {0}")]
     NoTarget(String),
-    /// The message was published, but its last value is not on disk.
+    /// The message was published, but its retained value is not on disk.
     #[error("the message was sent, but its value could not be stored: {0}")]
     NotSaved(String),
     /// The node is leaving the mesh, or has left.

@@ -1,4 +1,7 @@
-//! The queues of this node's listeners. One size limit covers all queues; a message that is in several queues counts once.
+//! The delivery queues of this node's listeners (its local subscribers, such as a program or an MQTT session).
+//!
+//! One size limit covers all queues; a message that is in several queues counts once. Above the limit the slowest consumer loses
+//! its oldest messages, and gets a [`Gap`] in their place. An *epoch* is one run of a writer's process.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,11 +25,11 @@ const LOSSES_MAX: usize = 1024;
 pub enum Item {
     /// A message. Each is delivered once, and the messages of one writer are delivered in order.
     Message(Arc<Message>),
-    /// The last value of a topic. Sent when the subscription starts. Also sent whenever the delivered messages would
+    /// The retained value of a topic. Sent when the subscription starts. Also sent whenever the delivered messages would
     /// leave the listener with a different value than the rest of the mesh. An empty payload means that the value was
     /// removed.
     Value(Arc<Message>),
-    /// All initial last values and requested past messages have been delivered. Sent once.
+    /// All initial retained values and requested past messages have been delivered. Sent once.
     Synced {
         /// Nodes that may have more values or messages, but could not be reached, or have lost values by a damaged file.
         unreached: Vec<PeerId>,
@@ -50,7 +53,8 @@ pub struct Gap {
     pub count: Option<u64>,
     /// Why the messages are lost.
     pub reason: GapReason,
-    /// Whether something of the writer is known to be lost. Otherwise the gap is a doubt: nobody knows what the writer wrote last.
+    /// Whether something of the writer is known to be lost. Otherwise the loss is only possible: nobody knows what the writer
+    /// wrote last.
     pub is_certain: bool,
     /// The epoch of a lost writer, if it is known to have ended.
     pub ended_epoch: Option<u64>,
@@ -88,9 +92,9 @@ pub enum GapReason {
     Slow,
     /// The writer has crashed or stays away, and no other node has all of its messages.
     WriterLost,
-    /// This node has no room for more last values.
+    /// This node has no room for more retained values.
     Full,
-    /// The writer's file of last values was damaged, so a value may be missing or old.
+    /// The writer's file of retained values was damaged, so a value may be missing or old.
     Damaged,
 }
 
@@ -108,7 +112,7 @@ impl GapReason {
     }
 }
 
-/// See [`Queue::ahead`].
+/// The timestamp in [`Queue::ahead`] of a topic whose listener has since got an older value.
 pub(crate) const FALLEN_BACK: u64 = 0;
 
 /// Counts the queues that hold one message.
@@ -117,9 +121,10 @@ pub(crate) type RefCount = Arc<()>;
 #[derive(Debug)]
 pub(crate) enum Entry {
     /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::has_lost`].
-    /// Queues that share the message also share the [`RefCount`], and the last to release that subtracts the message's size from the total.
+    /// Queues that share the message also share the [`RefCount`], and the last to release that subtracts the message's size from
+    /// the total.
     Message(Arc<Message>, bool, Option<RefCount>),
-    /// The last value of a topic, with its [version](Entry::version_of). Skipped on dequeue if the value has changed since.
+    /// The retained value of a topic, with its [version](Entry::version_of). Skipped on dequeue if the value has changed since.
     /// `is_first` says that it begins a subscription; otherwise it is a correction.
     Value {
         topic: Topic,
@@ -145,18 +150,18 @@ pub(crate) struct Queue {
     pub(crate) subscriptions: BTreeSet<u64>,
     /// Whether the subscriptions all have the same filters, and differ only in their positions; see `machine/mqtt/positions.rs`.
     pub(crate) is_continued: bool,
-    /// The number of subscriptions that still wait for their last values. The listener gets nothing until this number is 0.
+    /// The number of subscriptions that still wait for their retained values. The listener gets nothing until this number is 0.
     pub(crate) holding: usize,
-    /// Topics whose last value the listener may lack, each with the earliest time to send the value.
+    /// Topics whose retained value the listener may lack, each with the earliest time to send the value.
     pub(crate) pending: BTreeMap<Topic, Micros>,
     /// The topics of which the listener has had a newer value on another node than this node has, each with that value's stamp.
     /// The stamp is [`FALLEN_BACK`] once a log has given the listener an older value here.
     pub(crate) ahead: BTreeMap<Topic, u64>,
     /// Whether the listener goes on from a replica. Its original may have had values of which the replica knows nothing.
     pub(crate) is_replica: bool,
-    /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
+    /// Whether a retained value was dropped. If so, all retained values are resent once the queue is empty.
     pub(crate) stale: bool,
-    /// Subscriptions whose last values will be queued at the listener's next read. The flag says whether to include removals.
+    /// Subscriptions whose retained values will be queued at the listener's next read. The flag says whether to include removals.
     pub(crate) unlisted: BTreeMap<u64, bool>,
     /// Whether the listener's client is disconnected. If so, only messages for reliable subscriptions are queued.
     pub(crate) away: bool,
@@ -375,7 +380,7 @@ impl Queue {
 }
 
 impl Entry {
-    /// The (timestamp, message number) of a last value. All removals are one version, because a removal that replaces another
+    /// The (timestamp, message number) of a retained value. All removals are one version, because a removal that replaces another
     /// is no change, and causes no entry of its own.
     pub(crate) fn version_of(value: &Message) -> (u64, u64) {
         if value.payload().is_empty() { (0, 0) } else { (value.stamp, value.id.number) }

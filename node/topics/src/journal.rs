@@ -1,10 +1,10 @@
-//! The format of the file of last values: a header with the version, then records that are only ever appended.
+//! The format of the file of retained values: a header with the version, then records that are only ever appended.
 //!
 //! A record is a length (4 bytes, big-endian), a message as on the wire, and the first 8 bytes of the BLAKE3 hash of both. In
 //! place of the message's age stands its *lag*: how much older the stamp is than the message. With it the age follows from the
 //! wall clock, even if the writer's clock is slow.
 //!
-//! The highest bit of the length marks a record of the write-ahead log, which is no last value.
+//! The highest bit of the length marks a record of the write-ahead log, which is no retained value.
 //!
 //! A crash can only truncate the last record. If a topic has several records, the last one wins.
 
@@ -25,10 +25,10 @@ const LOGGED: u32 = 1 << 31;
 #[error("it is not a file of retained messages in version 1 or 2; a newer version of Banyan may have written it")]
 pub struct UnknownFormat;
 
-/// The contents of a file of last values.
+/// The contents of a file of retained values.
 #[derive(Debug, Default)]
 pub struct Loaded {
-    /// The last value of each topic.
+    /// The retained value of each topic.
     pub values: Vec<Arc<Message>>,
     /// The write-ahead log, for [`Topics::restore_wal`](crate::Topics::restore_wal).
     pub logged: Vec<Arc<Message>>,
@@ -38,7 +38,7 @@ pub struct Loaded {
     pub truncated: bool,
 }
 
-/// A last value or a message of the write-ahead log that is to be saved, with its lag. It shares the message's memory.
+/// A retained value or a message of the write-ahead log that is to be saved, with its lag. It shares the message's memory.
 #[derive(Debug)]
 pub struct Record {
     pub(crate) message: Arc<Message>,

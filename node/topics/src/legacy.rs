@@ -2,7 +2,7 @@
 
 use crate::{Message, STAMP_STEP, Topic, Will, WillKind, claim_of, wire::Field};
 
-/// The header of the file of last values up to version 0.5.0. Such a file has no write-ahead log, and is otherwise the same.
+/// The header of the file of retained values up to version 0.5.0. Such a file has no write-ahead log, and is otherwise the same.
 pub(crate) const VALUES_HEADER: &[u8] = b"banyan-values 1\n";
 /// The bit in a message's flags with which versions up to 0.5.0 have marked a will.
 pub(crate) const WILL_FLAG: u8 = 16;

@@ -1,8 +1,8 @@
-//! Topics and questions without IO: small messages from any node to any node.
+//! Pub/sub topics and request-reply without IO: small messages from any node to any node. A request is called a *question* here.
 //!
-//! Each node logs the messages written on it. A node with listeners opens one stream to each peer whose gossip row
-//! advertises a matching first topic level, and sends its filters and log positions. [`Topics`] is the state machine of
-//! one node; `docs/reference/topics.md` describes the behaviour, and `docs/internals/protocol.md` the frames.
+//! Each node logs the messages written on it. A node with listeners opens one stream to each peer whose entry in the gossiped
+//! peer table advertises a matching first topic level (`a` in `a/b`), and sends its filters and log positions. [`Topics`] is the
+//! state machine of one node; `docs/reference/topics.md` describes the behaviour, and `docs/internals/protocol.md` the frames.
 //!
 //! This crate is an inner part of `banyan-node`, which re-exports what programs need. Its other items may change.
 

@@ -1,4 +1,8 @@
-//! The recent messages of one epoch (process run) of one writer. The writer has all of them; a reader has those it received.
+//! An in-memory message log: the recent messages of one epoch (process run) of one writer, numbered from 0. The writer has all of
+//! them; a reader has those it received.
+//!
+//! An evicted message leaves its topic in a run-length index, so that a late reader learns exactly how many of its messages it
+//! lost.
 
 use std::sync::Arc;
 
@@ -41,7 +45,7 @@ struct Head {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEntry<'a>(Entry<'a, Head>);
 
-/// The record of the evicted messages.
+/// What is remembered of the evicted messages.
 #[derive(Debug)]
 struct Index {
     /// The runs with their topics, keyed by their first message number. Runs do not overlap.

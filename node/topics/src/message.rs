@@ -51,7 +51,7 @@ pub struct Draft {
     pub topic: Topic,
     /// The content.
     pub payload: Bytes,
-    /// Whether the message becomes the topic's last value. An empty payload then removes the value.
+    /// Whether the message becomes the topic's retained value. An empty payload then removes the value.
     pub retain: bool,
     /// Whether readers acknowledge the message.
     pub receipt: bool,
@@ -86,11 +86,12 @@ pub struct Message {
     pub(crate) id: MessageId,
     pub(crate) draft: Draft,
     /// The writer's wall clock in microseconds.
-    /// For a last value, it is raised if necessary to exceed that of the replaced value.
+    /// For a retained value, it is raised if necessary to exceed that of the replaced value.
     pub(crate) stamp: u64,
     /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
     pub(crate) written: Micros,
-    /// How far the stamp was behind this node's wall clock at `written`. Set only on the way to and from the file of last values.
+    /// How far the stamp was behind this node's wall clock at `written`. Set only on the way to and from the file of retained
+    /// values.
     pub(crate) lag: Micros,
     /// The connection whose end the message announces, if it is a will.
     pub(crate) will: Option<Box<Will>>,
@@ -122,7 +123,7 @@ impl Message {
         &self.draft.payload
     }
 
-    /// Whether the writer made this message the topic's last value. If the payload is empty, the message removes the value.
+    /// Whether the writer made this message the topic's retained value. If the payload is empty, the message removes the value.
     #[must_use]
     pub const fn is_retained(&self) -> bool {
         self.draft.retain
@@ -162,8 +163,8 @@ impl Message {
         self.id == other.id || (repeats && self.draft.payload == other.draft.payload)
     }
 
-    /// Whether this last value may be a record that ends a connection. It must not overtake the will: a node that has the record
-    /// no longer publishes the will itself.
+    /// Whether this may be the record (the brokers' shared state of a client) that says that a connection has ended. It must not
+    /// overtake the will: a node that has the record no longer publishes the will itself.
     pub(crate) fn is_closing_record(&self) -> bool {
         self.topic().is_record() && RecordState::of(self.stamp) != RecordState::Open
     }
@@ -179,12 +180,12 @@ impl Message {
         self.draft.expiry_s.is_some_and(|seconds| now - self.written > Micros::from(seconds.max(1)) * SECOND)
     }
 
-    /// Whether this last value is a removal or has expired, so that its topic has no value.
+    /// Whether this retained value is a removal or has expired, so that its topic has no value.
     pub(crate) fn is_void(&self, now: Micros) -> bool {
         self.draft.payload.is_empty() || self.is_expired(now)
     }
 
-    /// The sort key for conflicts between last values: the greater rank wins.
+    /// The sort key for conflicts between retained values: the greater rank wins.
     pub(crate) const fn rank(&self) -> (u64, MessageId) {
         (self.stamp, self.id)
     }

@@ -1,4 +1,7 @@
-//! The last value of each topic, as far as this node knows. Merging is commutative, so all nodes end with the same values.
+//! The store of retained messages: each topic's last *value*, as far as this node knows. It is a map of last-writer-wins
+//! registers, so merging is commutative, and all nodes end with the same values.
+//!
+//! The store also has *records*, the retained messages in which MQTT brokers share their state. They have limits of their own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +17,7 @@ use crate::{
 /// The beginning of the topics of the records that are replicas of MQTT sessions.
 pub const SESSION_REPLICAS: &str = "$banyan/sessions/";
 
-/// Last values, and the order in which they changed.
+/// Retained values, and the order in which they changed.
 #[derive(Debug, Default)]
 pub(crate) struct Values {
     entries: BTreeMap<Topic, Entry>,
@@ -43,14 +46,15 @@ pub(crate) struct Entry {
     pub(crate) change: u64,
     /// Whether the value is saved to disk: on a broker, or if the topic was ever written on this node.
     pub(crate) durable: bool,
-    /// The epoch in which the writer itself last sent this value; 0 if it never did.
+    /// The epoch (process run) in which the writer itself last sent this value; 0 if it never did.
     pub(crate) writer_epoch: u64,
     /// Whether the writer may be unable to serve this value, in which case this node serves it.
     pub(crate) orphan: bool,
     pub(crate) wills: Option<Box<WillHistory>>,
 }
 
-/// What this node remembers of the wills of one client. It is kept beside the client's record.
+/// What this node remembers of the wills of one client. It is kept beside the client's record. A *claim* is the timestamp that
+/// identifies one connection, and a *presumed* will is one that another node has published for a lost broker.
 #[derive(Debug, Default)]
 pub(crate) struct WillHistory {
     /// The claim of the connection whose will was delivered last, and that message.
@@ -66,7 +70,7 @@ pub(crate) struct WillHistory {
 /// The message that has retracted a presumed will. A client with a retained will and a birth that is not retained causes both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetractedBy {
-    /// The topic's former last value.
+    /// The topic's former retained value.
     Value,
     /// The client's last message on that topic, which is newer than that value.
     Birth,
@@ -99,7 +103,7 @@ impl Class {
 /// The result of a merge.
 #[derive(Debug)]
 pub(crate) enum Merged {
-    /// The message is now the last value. The field is the value that it replaced.
+    /// The message is now the retained value. The field is the value that it replaced.
     Won(Option<Arc<Message>>),
     /// The message is the current value, or an older one.
     Known,

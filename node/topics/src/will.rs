@@ -1,8 +1,9 @@
 //! The order of a client's connections and wills.
 //!
-//! Last values are last-writer-wins registers, ordered by their stamps. Each connection of an MQTT client *claims* the client's
-//! record with a stamp that is a multiple of [`STAMP_STEP`]. Everything that is later written about that connection is stamped
-//! just above its claim. So it loses to the next connection, whichever node writes it and when.
+//! Retained values are last-writer-wins registers, ordered by their timestamps, or *stamps*. Each connection of an MQTT client
+//! *claims* the client's record (the retained message that tells all brokers where the client is) with a stamp that is a multiple
+//! of [`STAMP_STEP`]. Everything that is later written about that connection is stamped just above its claim. So it loses to the
+//! next connection, whichever node writes it and when.
 
 use crate::{STAMP_STEP, Topic};
 

@@ -1,5 +1,8 @@
 //! The frames of a topics stream. A frame is a length (4 bytes, big-endian), a type byte, and its fields. Unknown types and
 //! bytes after the last known field are skipped.
+//!
+//! The reader opens the stream and is the client. A [`Source`] names one log: a writer and its epoch (process run). *Copies* are
+//! messages that a third node has received, and replays while their writer is unreachable.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -53,14 +56,14 @@ macro_rules! frames {
 frames! {
     /// Asks for [`Frame::Clock`].
     1 Ping {}
-    /// Registers a subscription. With `values`, the peer also sends the matching last values. With `absences`, it sends
+    /// Registers a subscription. With `values`, the peer also sends the matching retained values. With `absences`, it sends
     /// [`Frame::Absent`] for each absent writer that may concern the subscription.
     2 Want { id: u64, filters: Vec<Filter>, values: bool, absences: bool }
     3 Unwant { id: u64 }
     /// Requests the log from `start` on. Takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
     4 Follow { id: u64, start: Start }
     5 Go {}
-    /// Requests the last values of all topics with these first levels, now and whenever they change.
+    /// Requests the retained values of all topics with these first levels, now and whenever they change.
     6 Keep { levels: Levels }
     /// Asks for copies that were offered.
     7 Replay { id: u64, source: Source, start: Start }
@@ -88,11 +91,11 @@ frames! {
     39 Progress { end: u64 }
     /// The subscription has received all messages that were in the log when it started.
     40 CaughtUp { id: u64 }
-    /// The writer is leaving, and has written `end` messages. `withholds` is set if access rules keep a last value from this
+    /// The writer is leaving, and has written `end` messages. `withholds` is set if access rules keep a retained value from this
     /// reader, or a file was damaged. `is_kept` is set if a [`Frame::Keep`] has come.
     41 End { end: u64, withholds: bool, is_kept: bool }
     42 Value { message: Arc<Message> }
-    /// All last values and offers of copies for subscription `id` have been sent.
+    /// All retained values and offers of copies for subscription `id` have been sent.
     43 Listed { id: u64 }
     /// Access rules have withheld a message from this reader, so its copies are incomplete.
     44 Withheld { source: Source }
@@ -108,8 +111,8 @@ frames! {
     49 Replayed { id: u64, source: Source, end: u64, last: bool }
     /// `outcome` is 0 for an answer, 1 if there is no responder, 2 for a failure with its reason as the payload.
     50 Answer { id: u64, outcome: u64, payload: Bytes }
-    /// Names an absent writer that may concern subscription `id`, or the sender if it has lost values. Comes after the last values,
-    /// and before [`Frame::Listed`].
+    /// Names an absent writer that may concern subscription `id`, or the sender if it has lost values. Comes after the retained
+    /// values, and before [`Frame::Listed`].
     52 Absent { id: u64, absence: Absence }
 }
 
@@ -145,16 +148,17 @@ impl Sourceless {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Absence {
     pub(crate) source: Source,
-    /// The first levels of the writer's last values, and of the epoch's messages.
+    /// The first levels of the writer's retained values, and of the epoch's messages.
     pub(crate) keeps: Levels,
     pub(crate) writes: Levels,
-    /// When the node lost sight of the writer, or a time after its own last message. Times are on the local clock, and are sent as ages.
+    /// When the node lost sight of the writer, or a time after its own last message. Times are on the local clock, and are sent
+    /// as ages.
     pub(crate) gone: Micros,
     /// When the node has last seen the writer. It is earlier than `gone` if the node was off itself.
     pub(crate) seen: Micros,
     /// A time after the last matching message, if the node knows that the writer has stopped; else far in the future.
     pub(crate) quiet: Micros,
-    /// Whether the node has all the writer's last values for the subscription, as they were when the writer stopped.
+    /// Whether the node has all the writer's retained values for the subscription, as they were when the writer stopped.
     pub(crate) has_stand_in: bool,
     /// Whether the node was receiving these values until it lost the writer, which has not stopped gracefully.
     pub(crate) was_followed: bool,

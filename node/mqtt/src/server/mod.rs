@@ -1,4 +1,7 @@
-//! The inputs and outputs of a server, and its connections.
+//! The inputs and outputs of a sans-IO MQTT server, and its connections.
+//!
+//! Most inputs first apply the changed *records*: retained messages in which the servers of a mesh tell each other where their
+//! clients are. A *listener* is a session's delivery queue in [`Topics`].
 
 mod clients;
 mod failover;
@@ -51,7 +54,7 @@ pub struct Server {
     limits: Limits,
     access: Access,
     disk: Disk,
-    /// The highest mark for which an acknowledgement has waited.
+    /// The highest [mark](Topics::value_mark) (a sequence number of disk writes) for which an acknowledgement has waited.
     awaited: u64,
     connections: BTreeMap<ConnectionId, Connection>,
     /// The connections that have no session and wait for none.
@@ -299,7 +302,7 @@ impl Server {
         self.awaited
     }
 
-    /// Handles the outcome of a save of last values.
+    /// Handles the outcome of a save of retained values.
     pub fn handle_saved(&mut self, disk: Disk) {
         self.disk = disk;
         self.woken.append(&mut self.unsaved);
@@ -339,8 +342,8 @@ impl Server {
         self.woken.pop_first()
     }
 
-    /// The next handle of the topics to watch (`true`), or to watch no longer. Call [`Server::handle_woken`] when a watched handle
-    /// is woken, and once after beginning to watch it.
+    /// The next handle of the topics to watch (`true`), or to watch no longer. Call [`Server::handle_woken`] when a watched
+    /// handle is woken, and once after beginning to watch it.
     pub fn poll_watched(&mut self) -> Option<(Handle, bool)> {
         self.watched.pop_front()
     }

@@ -67,7 +67,7 @@ impl Server {
 }
 
 impl Session {
-    /// The age from which the client may have got a message on the node that had its session before.
+    /// The age from which a message may be a duplicate, because the node that had the session before may have delivered it.
     pub(crate) fn duplicate_age(&self, now: Now) -> Option<Duration> {
         let (at, before) = self.duplicates_before?;
         Some(before.saturating_add(now.at.saturating_duration_since(at)))

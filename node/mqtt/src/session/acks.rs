@@ -1,5 +1,5 @@
-//! Acknowledgements of a client's messages. That of a retained message, or of one that a persistent session needs, waits until the
-//! message is on disk; the client is read and answered meanwhile.
+//! Acknowledgements of a client's messages. That of a retained message, or of one that a persistent session needs, waits until
+//! the message is on disk; the client is read and answered meanwhile. A *mark* is a sequence number of disk writes.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,8 @@ use mqtt_proto::{
 
 use super::{Connection, Session};
 
-/// How far the last values and the write-ahead log are on disk, as counted by [`Topics::value_mark`](banyan_topics::Topics::value_mark).
+/// How far the retained values and the write-ahead log are on disk, as counted by
+/// [`Topics::value_mark`](banyan_topics::Topics::value_mark).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
     /// The changes up to this mark are saved. `u64::MAX` if acknowledgements do not wait for a disk.

@@ -1,4 +1,7 @@
 //! The state of a connection and of a session. A session may outlive its connection.
+//!
+//! For failover a session has a [record](crate::record), a retained message that tells other servers where it is, and a
+//! *replica*, a stored snapshot from which it resumes after a crash.
 
 pub(crate) mod acks;
 pub(crate) mod visits;
@@ -32,9 +35,10 @@ pub(crate) enum DeliveryKind {
     Live,
     /// Live, but too old for QoS 0.
     Late,
-    /// A last value that answers a SUBSCRIBE. Only these have the RETAIN flag of their own accord.
+    /// A retained value that answers a SUBSCRIBE. Only these have the RETAIN flag of their own accord.
     First,
-    /// A last value that the messages so far would not leave the client with. It may have been sent before, so not with QoS 2.
+    /// A retained value that the messages so far would not leave the client with. It may have been sent before, so not with QoS
+    /// 2.
     Correction,
 }
 
@@ -88,7 +92,7 @@ pub(crate) struct Connection {
 pub(crate) enum State {
     /// The server waits for CONNECT.
     New,
-    /// CONNECT is accepted, and waits for the last values of peers or for the session to come from another node.
+    /// CONNECT is accepted, and waits for the retained values of peers or for the session to come from another node.
     Waiting,
     /// The connection is bound to the session with this client id.
     Connected(Arc<str>),
@@ -168,10 +172,10 @@ pub(crate) struct Session {
     pub(crate) rights: Rights,
     /// The topic of the client's record; `None` without failover.
     pub(crate) record: Option<Topic>,
-    /// The stamp of the session's last claim.
+    /// The timestamp with which the session has last *claimed* its client id in the record.
     pub(crate) claimed: u64,
-    /// The stamp of the last birth that came without a claim. The next holder claims above it, or the birth would seem to be a
-    /// later write, which keeps the will back.
+    /// The timestamp of the last `birth` that came without a claim. The next holder claims above it, or the birth would seem to
+    /// be a later write, which keeps the will back.
     pub(crate) unclaimed_birth: u64,
     pub(crate) visits: Visits,
     /// Distinguishes the session from other sessions of its client. It stays the same when the session moves.

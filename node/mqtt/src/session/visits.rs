@@ -1,8 +1,8 @@
 //! *Visits*: how a server learns that the client of a session has had another session meanwhile.
 //!
-//! The client's [`record`] cannot show that: the greater stamp replaces the other, and clocks may be hours apart. So a
-//! server that begins or resumes a session also writes a value that no other server
-//! overwrites. A session remembers the visits that it knows. After any other visit it may repeat messages.
+//! The client's [`record`] (a retained message that says where it is) cannot show that: the greater timestamp replaces the other,
+//! and clocks may be hours apart. So a server that begins or resumes a session also writes a *visit*, a retained message that no
+//! other server overwrites. A session remembers the visits that it knows. After any other visit it may repeat messages.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +23,7 @@ fn fingerprint(visit: &Message) -> u64 {
     visit.unix_us() ^ record::short_id(&visit.id().writer)
 }
 
-/// Writes a visit of the client that has `record`. The value is a removal, so it expires by itself.
+/// Writes a visit of the client that has `record`. The value is a tombstone, so it expires by itself.
 pub(crate) fn write(topics: &mut Topics, now: Now, record: &Topic) {
     if let Ok(topic) = Topic::new(&format!("{}{}", prefix_of(record), topics.me().0)) {
         // A record that cannot be written is reported when it is claimed.

@@ -1,12 +1,13 @@
-//! Decides of which absent writers a listener is told.
+//! Decides which absent writers are reported to a listener (a local subscriber), because it may lack their messages or retained
+//! values. Reports are per *epoch*: one run of a writer's process. An [`Interest`] is a subscription with its state.
 //!
-//! A new subscription collects the [entries](super::writers) of this node and of some peers, as [`Absence`]s.
+//! A new subscription collects the [writer tables](super::writers) of this node and of some peers, as [`Absence`]s.
 //! [`Topics::missed_writers`] judges them. A writer that has stopped gracefully is not missed if a node *stands in* for it: one
 //! that has read it to its end.
 //!
-//! A missed writer is a *doubt* for a listener that keeps running: a loss is certain only if the writer itself says so, after its
-//! restart. For one that ends at [`Item::Synced`](crate::Item::Synced), it is a failure unless some node was receiving the
-//! writer's values until it was lost.
+//! A missed writer is only a warning for a listener that keeps running: a loss is certain only if the writer itself says so,
+//! after its restart. For one that ends at [`Item::Synced`](crate::Item::Synced), it is a failure unless some node was receiving
+//! the writer's values until it was lost.
 
 use std::time::Duration;
 
@@ -80,8 +81,9 @@ impl Topics {
         absences
     }
 
-    /// Whether `source` has written other messages than records below `levels`. A node's entries for itself have no records, so
-    /// there a first level that shares their bit is not mistaken for them.
+    /// Whether `source` has written other messages than records (the internal ones of MQTT brokers) below the first topic
+    /// `levels`. A node's entries for itself have no records, so there a first level that shares their bit is not mistaken for
+    /// them.
     pub(super) fn has_written(&self, source: Source, entry: &WriterEntry, levels: Levels) -> bool {
         entry.writes.overlaps(if source.writer == self.me.writer { levels } else { levels.without_records() })
     }
@@ -152,7 +154,7 @@ impl Topics {
             && !(position.is_short || position.has_copies)
             && absence.seen > if position.span.is_some() { position.lost.unwrap_or(self.now) } else { interest.since }
         {
-            // A gap that was told as a doubt is told again.
+            // A gap that was reported as possible is reported again, as certain.
             (position.is_short, position.gap_reported) = (true, false);
             self.due.interests.insert(id);
         }
@@ -244,7 +246,7 @@ impl Topics {
         if let Some(interest) =
             self.interests.values().filter(is_meant).min_by_key(|interest| interest.since.abs_diff(start))
         {
-            // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
+            // A stream ends before the peer table shows it, and an epoch that has just ended waits for copies.
             for (source, position) in &interest.positions {
                 let is_cut_off = position.span.is_some() || !self.is_current(*source);
                 if position.state == State::Idle
@@ -300,7 +302,8 @@ impl Topics {
         self.rows.get(writer) == Some(&Presence::Dead)
     }
 
-    /// Whether the writer of `source` is asked itself for `levels`. A live row may be older than what others know of the writer.
+    /// Whether the writer of `source` is asked itself for `levels`. The peer table may be older than what others know of the
+    /// writer.
     fn is_asked(&self, source: Source, levels: Levels) -> bool {
         let has_levels = |peer: &Peer| peer.advert.epoch == source.epoch && peer.advert.offers().overlaps(levels);
         self.has_restarted(source)
@@ -354,8 +357,8 @@ impl Interest {
             && self.reported.get(id) < Some(&(peer.advert.epoch, peer.arrived))
     }
 
-    /// Merges `absence` with what others have said of the same epoch. The later `gone` counts, since a node may have lost sight of
-    /// a writer that went on.
+    /// Merges `absence` with what others have said of the same epoch. The later `gone` counts, since a node may have lost sight
+    /// of a writer that went on.
     fn add_absence(&mut self, absence: Absence) {
         if let Some(known) = self.absences.get_mut(&absence.source) {
             known.keeps = known.keeps.with(absence.keeps);

@@ -1,6 +1,8 @@
-//! The loss of last values by a damaged file. A node cannot know which topics the unreadable records had, so it names itself to
-//! the listeners of all first levels that it has stored, for as long as an absent writer is named. It does the same, as a
-//! doubt, if it cannot tell whether it has lost anything.
+//! Tells subscribers that a damaged file has cost this node retained values.
+//!
+//! The node cannot know which topics the unreadable records had. So it reports itself to the subscribers of every first topic
+//! level (`a` in `a/b`) that it has stored, for as long as an [absent writer](super::absences) is reported. If it cannot tell
+//! whether it has lost anything, it reports a possible loss.
 
 use super::{
     Now, Topics,
@@ -13,10 +15,10 @@ use crate::{
     wire::Absence,
 };
 
-/// The epoch of a node's entry for values that it may have lost. No start has it.
+/// The epoch (the number of a process run) under which a possible loss is entered in the writer table. No real run has it.
 pub(super) const UNSURE: u64 = 0;
 
-/// The first levels below which last values may be lost, and when the loss was noticed.
+/// The first levels below which retained values may be lost, and when the loss was noticed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Damage {
     pub(super) levels: Levels,
@@ -24,9 +26,9 @@ pub(super) struct Damage {
 }
 
 impl Topics {
-    /// Says that this node has lost stored values, or, unless it `is_certain`, that it may have lost values or its entries. Call it
-    /// after [`Topics::unpack_writers`]. Returns whether it has had any. The entries must then be saved before the values, whose
-    /// rewrite ends the evidence.
+    /// Says that this node has lost stored values, or, unless it `is_certain`, that it may have lost values or its writer table.
+    /// Call it after [`Topics::unpack_writers`]. Returns whether it has had any. The table must then be saved before the values,
+    /// whose rewrite ends the evidence.
     pub fn note_damaged_values(&mut self, now: Now, is_certain: bool) -> bool {
         self.advance(now);
         self.writers.stand_in_for_nobody();

@@ -1,8 +1,8 @@
 //! Decides where a subscription gets the messages of each writer: from the writer, from a node with copies, or not at all.
 //!
-//! A subscription has a position, a [`LogPosition`], in each epoch of each writer. The epochs of a writer are read one after
-//! the other. Each position has one *provider* at a time: the writer, or a node with copies. So each message is delivered
-//! once and in order.
+//! A writer starts a new log in each *epoch* (run of its process), and a subscription (an [`Interest`]) has a [`LogPosition`] in
+//! each. The epochs of a writer are read one after the other. Each position has one *provider* at a time: the writer, or a
+//! *holder*: another reader that has kept copies of the messages. So each message is delivered once and in order.
 
 use banyan_gossip::PeerId;
 
@@ -19,7 +19,7 @@ use crate::{
     wire::{Frame, Start},
 };
 
-/// Longest time that a new subscription keeps its listener waiting for last values, once the node has fresh rows.
+/// Longest time that a new subscription keeps its listener waiting for retained values, once the peer table is up to date.
 const VALUES_WAIT_MAX: Micros = SECOND;
 /// Time for other nodes to notice that an epoch has ended, and to offer their copies.
 const OFFER_GRACE: Micros = 3 * SECOND;
@@ -54,7 +54,7 @@ pub(super) struct LogPosition {
     pub(super) replays_log: bool,
     /// The messages that were skipped because the copies begin behind them.
     pub(super) skipped: std::ops::Range<u64>,
-    /// Whether an unread marker (`mqtt/unread.rs`) of this epoch has broken the listener.
+    /// Whether an unread marker (`mqtt/unread.rs`) of this epoch has shown that the listener has lost a message.
     pub(super) is_loss_marked: bool,
 }
 
@@ -100,7 +100,7 @@ impl LogPosition {
         Self { state, ..Self::default() }
     }
 
-    /// Whether the noted message `number` has not come and is not expected any more, or lies behind skipped ones. A marker names
+    /// Whether the marked message `number` has not come and is not expected any more, or lies behind skipped ones. A marker names
     /// only one message of an absence.
     pub(super) fn has_lost(&self, number: u64) -> bool {
         let is_given_up = self.state == State::Closed || (self.state == State::Idle && self.gap_reported);
@@ -174,7 +174,7 @@ impl Interest {
 struct Review {
     /// Whether [`Item::Synced`] must still wait for a pending transfer.
     syncing: bool,
-    /// Whether a peer is still sending last values.
+    /// Whether a peer is still sending retained values.
     listing: bool,
     /// Whether a node with copies has yet to respond.
     offering: bool,
@@ -209,7 +209,7 @@ impl Topics {
             }
         }
         let (listener, phase) = (interest.listener, interest.phase);
-        // A last value would overtake the past messages that a peer has yet to offer.
+        // A retained value would overtake the past messages that a peer has yet to offer.
         let awaits_past = interest.is_syncing() && interest.has_history() && review.listing;
         let is_overdue = self.now - waits_from >= VALUES_WAIT_MAX && !awaits_past;
         let is_released = !(review.listing || review.syncing) || is_overdue;
@@ -275,7 +275,7 @@ impl Topics {
                 }
                 None => interest.created,
             };
-            // A peer refuses the streams of a starting node until it has that node's row.
+            // A peer refuses the streams of a starting node until that node is in its peer table.
             let is_meeting = interest.is_syncing() && self.now < MEETING_WAIT;
             if self.is_silent(peer_id, asked) && !is_meeting {
                 // Only the peer itself can speak of its earlier epochs.
@@ -391,7 +391,8 @@ impl Topics {
             usize::from(source.writer != self.me.writer && self.peers.get(&source.writer).is_some_and(Peer::is_live));
         let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };
         let is_settled = over.is_some_and(|since| self.now - since >= grace) && !review.offering;
-        // A listener that asks for the past takes what there is. A resumed session is owed all of it, and waits as at a position.
+        // A listener that asks for the past takes what there is. A resumed session must get all of it, and waits as at a
+        // position.
         let takes_any = span.is_none() && interest.has_history() && !interest.options.reliable && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)

@@ -1,7 +1,7 @@
-//! The writers that are gone for good, and those that the user may want to declare so.
+//! The writers that are gone for good, and those that the user may want to declare so with `banyan forget`.
 //!
-//! The driver names the members that the mesh has forgotten. No listener is told of them, and the [entries](super::writers) on
-//! them are emptied.
+//! The driver (the code that does the IO) names the nodes that the mesh has forgotten. No subscriber is told of them any more,
+//! and their entries in the [writer table](super::writers) are emptied.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{Micros, SECOND};
 
-/// A listener misses a writer some seconds before its row says that it is dead. One whose row is still live after this time has
-/// not gone.
+/// A listener misses a writer some seconds before the peer table says that it is dead. One that is still live there after this
+/// time has not gone.
 const VERDICT_WAIT: Micros = 60 * SECOND;
 
 impl Topics {

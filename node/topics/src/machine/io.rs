@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
 
-/// Identifies a listener, subscription, question, responder or stream of one node. Handles are not reused.
+/// Identifies a listener (a local subscriber), subscription, question (a request), responder or stream of one node. Handles are
+/// not reused.
 pub type Handle = u64;
 
 /// The tags of a node.
@@ -15,7 +16,7 @@ pub type Tags = BTreeMap<String, String>;
 pub struct Now {
     /// On the monotonic clock.
     pub at: Instant,
-    /// The wall clock, in microseconds since 1970. Used only to order last values and to expire removals.
+    /// The wall clock, in microseconds since 1970. Used only to order retained values and to expire removals.
     pub unix_us: u64,
 }
 
@@ -40,7 +41,7 @@ pub enum Output {
     Close(StreamId),
     /// The owner of this handle may have something to poll.
     Wake(Handle),
-    /// Publish these bytes in this node's gossip row.
+    /// Publish these bytes in this node's row (its entry in the gossiped peer table).
     Advert(Vec<u8>),
 }
 
@@ -83,7 +84,7 @@ pub struct Stats {
     pub recovered: u64,
     /// Bytes of all frames sent to other nodes.
     pub sent_bytes: u64,
-    /// Gaps reported to listeners, without those that are only a doubt.
+    /// Gaps reported to listeners, without those whose loss is not certain.
     pub gaps: u64,
     /// The number of lost messages, summed over the gaps whose size is known.
     pub missed: u64,
@@ -113,8 +114,8 @@ pub struct Stats {
     pub log_bytes: usize,
     /// Memory of the copies of other writers' messages.
     pub copies_bytes: usize,
-    /// Last values on disk, including removals.
+    /// Retained values on disk, including removals.
     pub stored_values: usize,
-    /// Last values in memory only.
+    /// Retained values in memory only.
     pub cached_values: usize,
 }

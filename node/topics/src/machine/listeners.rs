@@ -1,4 +1,5 @@
-//! Listeners and their subscriptions.
+//! Listeners and their subscriptions. A *listener* is a local subscriber with one delivery queue, such as a program or an MQTT
+//! session. A *value* is a topic's retained message, and an *epoch* is one run of a writer's process.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -38,7 +39,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Creates a subscription that delivers the last values, then all new messages.
+    /// Creates a subscription that delivers the retained values, then all new messages.
     #[must_use]
     pub const fn new(filters: Vec<Filter>) -> Self {
         Self { filters, since: Duration::ZERO, values: true, synced: true, reliable: false }
@@ -72,9 +73,9 @@ pub(super) struct Interest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
-    /// Last values are being collected, and the listener gets nothing yet.
+    /// Retained values are being collected, and the listener gets nothing yet.
     Holding,
-    /// The listener has received the last values that arrived in time; others may follow.
+    /// The listener has received the retained values that arrived in time; others may follow.
     Released,
     Synced,
     Retired,
@@ -215,7 +216,7 @@ impl Topics {
         self.poll_delivery(now, listener).map(|(item, _)| item)
     }
 
-    /// Like [`Topics::poll_item`], but also says whether the item is one of the last values with which a subscription begins.
+    /// Like [`Topics::poll_item`], but also says whether the item is one of the retained values with which a subscription begins.
     /// Any other [`Item::Value`] is a correction.
     pub fn poll_delivery(&mut self, now: Now, listener: Handle) -> Option<(Item, bool)> {
         self.advance(now);

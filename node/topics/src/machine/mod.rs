@@ -1,10 +1,12 @@
 //! The state machine of one node.
 //!
 //! A node has two roles on separate streams. As a *client* it opens a stream to a peer, subscribes and asks (`peers.rs`,
-//! `follow.rs`, `receive.rs`); as a *server* it sends its log, last values, copies and answers (`serve.rs`, `offers.rs`). It is
-//! also its own client, over a loopback stream without encoding, so that local and remote messages take the same path.
+//! `follow.rs`, `receive.rs`); as a *server* it sends its log, retained values, copies and answers (`serve.rs`, `offers.rs`). It
+//! is also its own client, over a loopback stream without encoding, so that local and remote messages take the same path.
 //!
-//! What only MQTT servers need is in [`mqtt`].
+//! A *listener* is a local subscriber, a *question* is a request, and an *epoch* is one run of a node's process. A node gossips
+//! an [advert](crate::advert) of its topics in its *row*, its entry in the peer table. What only MQTT servers need is in
+//! [`mqtt`].
 
 mod absences;
 mod damage;
@@ -141,7 +143,7 @@ struct Due {
     /// Subscriptions to process now. Those in `timed` are processed at the next tick.
     interests: BTreeSet<u64>,
     timed: BTreeSet<u64>,
-    /// Listeners with pending last values.
+    /// Listeners with pending retained values.
     pending: BTreeSet<Handle>,
     streams: bool,
     /// Whether a writer may have been lost or may have returned.
@@ -157,7 +159,7 @@ struct Due {
 }
 
 impl Topics {
-    /// Creates the state machine. `epoch` must exceed that of every earlier start; `stored` holds the last values from disk.
+    /// Creates the state machine. `epoch` must exceed that of every earlier start; `stored` holds the retained values from disk.
     #[must_use]
     pub fn new(me: PeerId, epoch: u64, config: Config, stored: Vec<Arc<Message>>, now: Now) -> Self {
         let mut topics = Self {
@@ -237,7 +239,7 @@ impl Topics {
         self.put_at(now, draft, stamp)
     }
 
-    /// Like [`Topics::put`], but with `stamp` for the time of day. A last value loses to one with a later stamp.
+    /// Like [`Topics::put`], but with `stamp` for the time of day. A retained value loses to one with a later stamp.
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.

@@ -1,4 +1,5 @@
-//! Copies of other writers' messages, and serving them while their writer is lost.
+//! Copies of other writers' messages. A reader keeps what it has received, by writer and epoch (process run). While that writer
+//! is unreachable, the reader *offers* its copies to other subscribers, and *replays* them on request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -169,7 +170,7 @@ impl Topics {
         }
     }
 
-    /// Updates which writers are lost, and schedules offers of their copied messages and last values.
+    /// Updates which writers are lost, and schedules offers of their copied messages and retained values.
     pub(super) fn review_losses(&mut self) {
         let sources: Vec<(Source, bool)> =
             self.copies.all.keys().map(|source| (*source, self.is_current(*source))).collect();

@@ -1,4 +1,8 @@
 //! The known peers, and the choice of peers to which this node opens streams.
+//!
+//! The choice goes by each peer's *row* (its entry in the gossiped peer table). The row has an [advert](crate::advert) of the
+//! first topic levels that the peer writes, and its *epoch*, which grows with each restart. An [`Interest`] is a local
+//! subscription.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -88,7 +92,7 @@ pub(super) struct Client {
     /// The number of the next message to read from the peer's log.
     pub(super) cursor: u64,
     /// The subscriptions registered at the peer.
-    /// The value is the request's time, or `None` once all last values have arrived.
+    /// The value is the request's time, or `None` once all retained values have arrived.
     pub(super) wants: BTreeMap<u64, Option<Micros>>,
     pub(super) keep: Levels,
     pub(super) listing: Listing,
@@ -317,7 +321,7 @@ impl Topics {
     }
 
     /// The live peers that write or store topics under `levels`.
-    /// Also includes peers that store last values under the same first levels as this node.
+    /// Also includes peers that store retained values under the same first levels as this node.
     pub(super) fn writers_of(&self, levels: Levels) -> impl Iterator<Item = PeerId> {
         let (me, keeps) = (self.me.writer, self.kept());
         let is_writer =
@@ -371,7 +375,7 @@ impl Topics {
         chosen
     }
 
-    /// Notes that the writer of `source` has sent its last values and absences for subscription `id`.
+    /// Notes that the writer of `source` has sent its retained values and absences for subscription `id`.
     pub(super) fn on_listed(&mut self, source: Source, id: u64) {
         self.writers.missed.remove(&source.writer);
         if let Some(client) = self.clients.get_mut(&source.writer) {

@@ -1,4 +1,5 @@
-//! Questions to other nodes, and the programs on this node that answer.
+//! Request-reply with scatter-gather. A *question* is a request to several nodes, and a *responder* is a program on this node
+//! that answers those of one name.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -322,7 +323,7 @@ impl Topics {
         Some(&self.questions.responders.get(&open.responder)?.name)
     }
 
-    /// Removes a responder; its pending questions fail. This node's row still announces that it may answer such
+    /// Removes a responder; its pending questions fail. This node's gossip still announces that it may answer such
     /// questions, so that a responder that comes and goes causes no gossip.
     pub fn remove_responder(&mut self, now: Now, responder: Handle) {
         let open = self.questions.open.iter().filter(|(_, open)| open.responder == responder).map(|(id, _)| *id);

@@ -1,4 +1,7 @@
 //! Handles the frames received on streams that this node opened: messages, copies, and their control frames.
+//!
+//! A *source* is one writer's log in one epoch (process run). A *holder* is a third node that replays its copies of such a log.
+//! An *interest* is a local subscription, and a *listener* is the queue that it delivers to.
 
 use std::sync::Arc;
 
@@ -391,7 +394,7 @@ struct Route {
     count: u64,
     /// How many of the messages a subscription of the listener has delivered already.
     had: u64,
-    /// Whether any of the listener's receiving subscriptions is reliable. `values` is whether any of them wants last values.
+    /// Whether any of the listener's receiving subscriptions is reliable. `values` is whether any of them wants retained values.
     reliable: bool,
     values: bool,
 }

@@ -1,7 +1,8 @@
-//! Last values: storing them, and keeping each listener's view of them equal to the node's.
+//! Retained messages, called *values* here: storing them, and keeping each listener's (local subscriber's) view of them equal to
+//! the node's. An [`Interest`] is a subscription with its state, and an *epoch* is one run of a writer's process.
 //!
 //! A value can reach a node twice: as a message in its writer's log, and in a separate frame. A listener should get it once.
-//! So a changed value is marked as *owed* (pending) for each listener. The mark is cleared when the log delivers that message;
+//! So a changed value is marked as *pending* for each listener. The mark is cleared when the log delivers that message;
 //! if the log will not, an [`Item::Value`](crate::Item) is sent instead. Delivering a superseded message marks the value again.
 
 use std::{
@@ -29,7 +30,7 @@ use crate::{
     values::{Class, Merged},
 };
 
-/// Least interval at which changed last values are sent to nodes that do not get them from the log.
+/// Least interval at which changed retained values are sent to nodes that do not get them from the log.
 /// Changes of one topic within it are sent as one.
 pub(super) const PUSH_INTERVAL: Micros = 250 * MILLISECOND;
 /// A listener that got an outdated message gets the current value after this delay. More outdated messages often follow,
@@ -69,30 +70,30 @@ impl Topics {
         Record { message: Arc::clone(value), lag, is_logged: false }
     }
 
-    /// The last value of `topic`, which may be a removal.
+    /// The retained value of `topic`, which may be a removal.
     #[must_use]
     pub fn value(&self, topic: &Topic) -> Option<&Arc<Message>> {
         self.values.get(topic).map(|entry| &entry.message)
     }
 
-    /// The last values of the topics that begin with `prefix`, with removals.
+    /// The retained values of the topics that begin with `prefix`, with removals.
     pub fn values_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
         self.values.below(prefix, None).map(|entry| &entry.message)
     }
 
-    /// The first levels of which this node wants all last values.
+    /// The first levels of which this node wants all retained values.
     pub(super) const fn kept(&self) -> Levels {
         if self.mqtt.is_broker() { Levels::ALL } else { self.advert.keeps }
     }
 
-    /// The number of changes of last values and of the write-ahead log so far.
+    /// The number of changes of retained values and of the write-ahead log so far.
     /// All these changes are on disk once a save completes that began at this count or later.
     #[must_use]
     pub const fn value_mark(&self) -> u64 {
         self.values.changes + self.wal.appended()
     }
 
-    /// Whether the file of last values is out of date.
+    /// Whether the file of retained values is out of date.
     #[must_use]
     pub fn has_unsaved(&self) -> bool {
         self.values.needs_rewrite || !self.values.unsaved.is_empty() || self.wal.has_unsaved()
@@ -125,7 +126,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Handles a last value that `sender` has sent in a separate frame, outside the log.
+    /// Handles a retained value that `sender` has sent in a separate frame, outside the log.
     pub(super) fn on_value(&mut self, sender: Source, message: &Arc<Message>) {
         let (topic, writer) = (message.topic(), message.id.writer);
         let is_wanted = self.kept().overlaps(Levels::of(topic)) || !self.trie.covering(topic.as_str()).is_empty();
@@ -143,13 +144,13 @@ impl Topics {
         }
     }
 
-    /// Whether another node's message may become a last value here. A leaving node has packed its persistent listeners already,
-    /// so it takes no value: those listeners get the value as a change after the next start.
+    /// Whether another node's message may become a retained value here. A leaving node has packed its persistent listeners
+    /// already, so it takes no value: those listeners get the value as a change after the next start.
     pub(super) fn takes_value(&self, message: &Message) -> bool {
         message.is_retained() && !self.leaving
     }
 
-    /// Merges a last value; returns `false` if there was no room.
+    /// Merges a retained value; returns `false` if there was no room.
     /// `writer_epoch` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, writer_epoch: u64) -> bool {
         if self.defers(message) {
@@ -194,7 +195,7 @@ impl Topics {
     }
 
     /// `duplicate` repeats the value here. It is news to a listener that has had another value in between, on another node.
-    /// A replica cannot tell whether its original has had the will that a retraction undoes.
+    /// A session that resumes from a replica cannot tell whether its client has got the will that a retraction undoes.
     fn correct_listeners_ahead(&mut self, duplicate: &Message) {
         let is_retraction = duplicate.will.as_ref().is_some_and(|will| will.is_retraction());
         for listener in self.value_listeners(duplicate, None, Phase::Released) {
@@ -221,7 +222,7 @@ impl Topics {
         // A node delivers a retraction only if it has delivered the will. So a listener may be past one that it has never got.
         let is_retraction = old.is_some() && value.will.as_ref().is_some_and(|will| will.is_retraction());
         // It may also be past a presumed will that its former node has deferred. If it had got the will, it would be `ahead`.
-        let was_doubted = |interest: &Interest| {
+        let may_have_missed_will = |interest: &Interest| {
             let ahead = self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()));
             value.will.as_ref().is_some_and(|will| will.is_presumed()) && ahead.is_none_or(|stamp| *stamp < value.stamp)
         };
@@ -235,7 +236,7 @@ impl Topics {
             .filter(|interest| interest.options.values && interest.phase >= phase)
             .filter(|interest| {
                 let is_news = is_new(interest, value) || old.is_some_and(|old| is_new(interest, old));
-                is_news || is_retraction || was_doubted(interest) || may_be_behind(interest)
+                is_news || is_retraction || may_have_missed_will(interest) || may_be_behind(interest)
             })
             .map(|interest| interest.listener)
             .collect()
@@ -251,7 +252,7 @@ impl Topics {
         }
     }
 
-    /// Updates the pending last values of `listener` after the log has delivered a retained message to it.
+    /// Updates the pending retained values of `listener` after the log has delivered a retained message to it.
     pub(crate) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener)
             && let Some(stamp) = queue.ahead.get_mut(message.topic())
@@ -272,7 +273,7 @@ impl Topics {
     fn expects(&self, interest: &Interest, message: &Message) -> bool {
         let source = message.id.source();
         let Some(position) = interest.positions.get(&source) else {
-            // A broker gets the first value below a first level before the row that makes it follow the writer's log.
+            // A broker gets the first value below a first level before the gossip that makes it follow the writer's log.
             let is_fresh = message.written >= interest.since && self.now - message.written < ADVERT_PROPAGATION;
             return is_fresh && self.is_current(source);
         };
@@ -287,7 +288,7 @@ impl Topics {
                 .map_or(message.written >= interest.since, |at| message.id.number >= at)
     }
 
-    /// Queues the pending last values of `listener` that are due by `due` and that no log will deliver.
+    /// Queues the pending retained values of `listener` that are due by `due` and that no log will deliver.
     pub(super) fn send_pending_values(&mut self, listener: Handle, due: Micros) {
         let Some(queue) = self.inbox.queues.get_mut(&listener) else { return };
         let mut pending = std::mem::take(&mut queue.pending);
@@ -316,7 +317,7 @@ impl Topics {
         self.inbox.queues.entry(listener).and_modify(|queue| queue.pending = pending);
     }
 
-    /// Queues the last values for subscription `id`. If no [`Item::Synced`](crate::Item) must follow, the scan for the
+    /// Queues the retained values for subscription `id`. If no [`Item::Synced`](crate::Item) must follow, the scan for the
     /// values waits until the listener reads. So a client cannot trigger more scans than it consumes.
     pub(super) fn list_values(&mut self, id: u64) {
         let Some(interest) = self.interests.get(&id).filter(|interest| interest.options.values) else { return };
@@ -328,7 +329,7 @@ impl Topics {
         }
     }
 
-    /// Inserts the last values that match subscription `id` at the front of its listener's queue.
+    /// Inserts the retained values that match subscription `id` at the front of its listener's queue.
     pub(super) fn queue_values(&mut self, id: u64, with_removals: bool) {
         let Some(interest) = self.interests.get(&id).filter(|interest| interest.options.values) else { return };
         let Some(queue) = self.inbox.queues.get(&interest.listener) else { return };
@@ -359,7 +360,7 @@ impl Topics {
         self.woken.insert(listener);
     }
 
-    /// Marks the last values that their writers no longer serve as orphans.
+    /// Marks the retained values that their writers no longer serve as orphans.
     /// Advertises the topics that this node serves for lost writers.
     pub(super) fn review_orphans(&mut self) {
         let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
@@ -385,8 +386,8 @@ impl Topics {
 
     /// Drops cached values for which this node no longer receives updates, and the oldest removals.
     ///
-    /// A removal is what keeps a returning node from bringing the old value back, and a node may be off for any time. So age alone
-    /// drops none, except among the records, of which every connection leaves one.
+    /// A removal is what keeps a returning node from bringing the old value back, and a node may be off for any time. So age
+    /// alone drops none, except among the records, of which every connection leaves one.
     pub(super) fn sweep_values(&mut self) {
         let (before, kept, now) = (self.values.len(), self.kept(), self.now);
         // The stamp alone is no age: a will has about that of the value before it.

@@ -1,8 +1,9 @@
-//! The serving side of streams that peers opened: their subscriptions, and the sending of the log and the last values.
+//! The serving side of streams that peers opened: their subscriptions, and the sending of the log and the retained values.
 //!
 //! A stream has one cursor into the log, so a message is sent once however many subscriptions match it. If a subscription
-//! starts before the cursor, the cursor moves back. The other subscriptions then skip the messages that they already
-//! have.
+//! starts before the cursor, the cursor moves back. The other subscriptions then skip the messages that they already have.
+//!
+//! A [`Want`] is a subscription of the peer. An *orphan* is a retained value that this node serves because its writer cannot.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -50,10 +51,10 @@ pub(super) struct Served {
     scans: VecDeque<Scan>,
     /// The number of values scanned so far in this poll.
     scanned: usize,
-    /// The sequence numbers of the last-value changes that must still be sent.
+    /// The sequence numbers of the retained-value changes that must still be sent.
     changes: std::ops::Range<u64>,
     /// (Change number, subscription id), ascending.
-    /// A subscription has all its last values once the scans and all changes before its change number are sent.
+    /// A subscription has all its retained values once the scans and all changes before its change number are sent.
     listing: VecDeque<(u64, u64)>,
     pub(super) replays: Replays,
     withheld: bool,
@@ -64,9 +65,9 @@ pub(super) struct Served {
 #[derive(Debug)]
 pub(super) struct Want {
     pub(super) filters: Vec<Filter>,
-    /// Whether all matching last values have been sent, or are being sent.
+    /// Whether all matching retained values have been sent, or are being sent.
     has_values: bool,
-    /// The absent writers that are yet to be named, as they were before the last values were sent.
+    /// The absent writers that are yet to be named, as they were before the retained values were sent.
     absences: Vec<Absence>,
     /// `Some((start, from))` if the subscription follows the log. It began at message `start`. If the stream's cursor
     /// moves back for another subscription, this one needs only the messages from `from` on.
@@ -80,7 +81,7 @@ enum Reply<'a> {
     Logged(LogEntry<'a>),
 }
 
-/// A pass over the last values.
+/// A pass over the retained values.
 #[derive(Debug)]
 struct Scan {
     of: Scope,
@@ -90,7 +91,8 @@ struct Scan {
 #[derive(Debug)]
 enum Scope {
     Filter(u64, Filter),
-    /// The topics whose first level is in `new` but not in `old`: either the closing records, or all others.
+    /// The topics whose first level is in `new` but not in `old`: either the [closing records](Message::is_closing_record) of
+    /// MQTT clients, which must come last, or all others.
     Levels {
         new: Levels,
         old: Levels,
@@ -222,7 +224,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Registers a subscription. A known `id` may be sent again to request the last values.
+    /// Registers a subscription. A known `id` may be sent again to request the retained values.
     fn on_want(&mut self, peer: PeerId, id: u64, want: Want, values: bool) -> Result<(), Malformed> {
         let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
         if !served.wants.contains_key(&id) {
@@ -294,7 +296,7 @@ impl Topics {
         is_read_here
     }
 
-    /// Sends the changed last values on every stream now, without waiting for the usual interval.
+    /// Sends the changed retained values on every stream now, without waiting for the usual interval.
     pub fn push_values(&mut self) {
         self.due.next_push = self.now + PUSH_INTERVAL;
         for served in self.served.values_mut().filter(|served| served.changes.start < self.values.changes) {

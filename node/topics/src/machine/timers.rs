@@ -1,13 +1,13 @@
-//! Timers.
+//! The timers of topics: a short *tick* while work is pending, and a periodic *sweep* that evicts old state.
 
 use super::{Now, StreamId, Topics, follow::epochs, listeners::Phase};
 use crate::{Micros, advert::Levels, micros};
 
 /// Number of sweeps per `Config::log_age`: by default one every 10 s.
 pub(super) const SWEEPS_PER_LOG_AGE: Micros = 60;
-/// One in this many sweeps also checks all last values, peers and subscriptions.
+/// One in this many sweeps also checks all retained values, peers and subscriptions.
 const FULL_SWEEP_EVERY: u64 = 6;
-/// Above this number of known peers, those with neither a row nor a stream are forgotten.
+/// Above this number of known peers, those with neither an entry in the peer table nor a stream are forgotten.
 const PEERS_KEPT: usize = 1024;
 
 impl Topics {

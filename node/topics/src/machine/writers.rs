@@ -1,7 +1,9 @@
-//! A node's entries for writers and responders, from which [`absences`](super::absences) tells a listener what it may lack.
+//! The *writer table*: which first topic levels (`a` in `a/b`) each node has written or answered, and when it went away. From it
+//! [`absences`](super::absences) tells a subscriber what it may lack. There is an entry for each *epoch*, or run of a node's
+//! process.
 //!
-//! The peer table forgets an absent node after minutes, and at a restart. So each node notes the first levels of every writer
-//! itself, and the driver keeps these entries for disk. A node also notes its own epochs, whose logs a crash destroys.
+//! The gossiped peer table drops the *row* of an absent node after minutes, and at a restart, so each node keeps this table on
+//! disk. It has entries for its own epochs too, whose logs a crash destroys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +48,7 @@ pub(super) struct Writers {
     least_reach: Micros,
     /// When this node wrote its first message.
     first_written: Option<Micros>,
-    /// Whether a last value was dropped for want of room. The node then stands in for nobody.
+    /// Whether a retained value was dropped for want of room. The node then stands in for nobody.
     pub(super) has_dropped: bool,
     /// The first levels of this node's stored values before its start; `None` without saved entries.
     pub(super) kept_before: Option<Levels>,
@@ -284,8 +286,8 @@ impl Topics {
         dead
     }
 
-    /// For each writer the worst gap that a running listener or MQTT client has got since the last call. A doubt counts only if
-    /// the epoch has ended, since the messages may still come otherwise, and if it has written more than records.
+    /// For each writer the worst gap that a running listener or MQTT client has got since the last call. An uncertain gap counts
+    /// only if the epoch has ended, since the messages may still come otherwise, and if it has written more than records.
     pub fn take_losses(&mut self) -> Vec<Gap> {
         let mut losses = Vec::new();
         for (writer, gap) in std::mem::take(&mut self.inbox.losses) {
@@ -321,7 +323,7 @@ impl Topics {
             || from_then_on.any(|(_, entry)| entry.levels() == Levels::NONE && !entry.has_left)
     }
 
-    /// Whether this node has a entry for `peer`.
+    /// Whether this node has an entry for `peer`.
     #[must_use]
     pub fn has_noted(&self, peer: PeerId) -> bool {
         self.writers.entries.range(epochs(peer)).next().is_some()

@@ -1,4 +1,4 @@
-//! Sessions whose clients are away make room for those who are here, and can be removed by hand.
+//! Evicts the sessions of disconnected clients when a limit is reached, longest absent first, and removes one on request.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ impl Server {
         Ok(())
     }
 
-    /// Ends draining groups, standbys, and then the sessions that have been away longest, until the node has room for `count` more filters.
+    /// Ends the shared subscriptions that have no member here, the standbys of other nodes' sessions, and then the sessions that
+    /// have been away longest, until the node has room for `count` more filters.
     pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
         loop {
             let (free, limit) = topics.free_filters();

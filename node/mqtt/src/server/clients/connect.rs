@@ -1,4 +1,8 @@
 //! Handles CONNECT: authenticates the client, and creates or resumes its session.
+//!
+//! The client's [`record`], a retained message that all servers have, says which node has the session. The CONNACK waits while
+//! that is fetched, and for a read barrier that makes sure that the records are current. The connection then *claims* the client
+//! id by writing the record.
 
 use std::{
     collections::BTreeSet,
@@ -240,7 +244,8 @@ impl Server {
         let claimed = session.claim(topics, now, now.unix_us);
         if let Some(record) = &session.record {
             topics.set_present(record, true);
-            // After the claim, which ends the session on another node before the visit could be taken for a fork of it.
+            // After the claim, which ends the session on another node before the visit (the trace of this connection) could make
+            // it look forked.
             if is_persistent {
                 visits::write(topics, now, record);
             }

@@ -1,4 +1,5 @@
-//! Sends messages to a client, with flow control.
+//! Sends messages to a client, with flow control. They come from the session's *listener*, its queue in the topics. A *group* is
+//! a shared subscription.
 
 use std::{collections::BTreeSet, sync::Arc};
 

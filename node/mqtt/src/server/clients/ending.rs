@@ -1,4 +1,5 @@
-//! The ends of connections and sessions, and the wills that follow from them.
+//! The ends of connections and sessions, and the wills that follow from them. Other servers learn of an end from the client's
+//! [`record`], a retained message that all of them have.
 
 use std::sync::Arc;
 
@@ -133,8 +134,8 @@ impl Server {
         }
     }
 
-    /// Ends all connections, and publishes all wills. Returns the bytes for [`Server::restore`], which may be none, and the number
-    /// of persistent sessions in them.
+    /// Ends all connections, and publishes all wills. Returns the bytes for [`Server::restore`], which may be none, and the
+    /// number of persistent sessions in them.
     pub fn suspend(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
         // All wills come first, so that they are in the queues that are packed.
         self.disconnect_all(topics, now);

@@ -1,4 +1,4 @@
-//! The packets of a connected client.
+//! Handles the packets of a connected client: PUBLISH, SUBSCRIBE, UNSUBSCRIBE, DISCONNECT and acknowledgements.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     session::{Connection, Session, Subscription, acks::Verdict},
 };
 
-/// Largest birth that is kept to be published again, in bytes.
+/// Largest birth message (one that a client publishes on the topic of its own will) that is kept to be published again, in bytes.
 const BIRTH_BYTES_MAX: usize = 16 * 1024;
 
 /// The server state needed to handle one packet.
@@ -263,7 +263,7 @@ impl Request<'_> {
         };
         let unretained = draft.retain.then(|| Draft { retain: false, ..draft.clone() });
         let written = if self.session.will.as_ref().is_some_and(|(will, _)| will.topic == draft.topic) {
-            // An event of QoS 2 must not come twice; a last value may.
+            // An event of QoS 2 must not come twice; a retained value may.
             let is_kept =
                 (draft.retain || draft.qos < 2) && draft.payload.len() + draft.properties.len() <= BIRTH_BYTES_MAX;
             self.session.birth = is_kept.then(|| draft.clone());

@@ -2,7 +2,7 @@
 //!
 //! | a right is checked | by |
 //! |---|---|
-//! | when a message is queued | the scopes of the session's listener, or of its group's |
+//! | when a message is queued | the allowed topics of the session's queue, or of its shared subscription's |
 //! | when a message is delivered | `Session::enqueue`, and [`Server::withhold`] for what has left the queue |
 //! | when a will is sent | `Server::publish_will`, and `Server::presume_will` for the clients of a lost node |
 
@@ -36,7 +36,7 @@ impl Server {
             }
             let is_other_user = user != session.user;
             session.set_user(topics, &self.access, user);
-            // The record has the will and its user only while the will is permitted.
+            // The client's record, which other servers read, has the will and its user only while the will is permitted.
             let has_will = session.permitted_will().is_some();
             if has_will != had_will || (has_will && is_other_user) {
                 // A record that cannot be written was reported when the client connected.

@@ -1,4 +1,6 @@
-//! One client id is one client in the whole mesh. Each server compares its sessions with the [records](crate::record):
+//! Session takeover across nodes: one client id is one client in the whole mesh. A connection *claims* its id by writing the
+//! client's [record](crate::record), a retained message that all servers have, with a greater timestamp. Each server compares its
+//! sessions with the records:
 //!
 //! | the record says | this server |
 //! |---|---|
@@ -150,7 +152,7 @@ impl Session {
 }
 
 impl Server {
-    /// Shares clients and last values with the other servers of the mesh from now on. Call it before the first client is
+    /// Shares clients and retained values with the other servers of the mesh from now on. Call it before the first client is
     /// accepted. `expects_peers` says whether the node has had peers before; if so, clients wait briefly for them.
     pub fn join(&mut self, topics: &mut Topics, now: Now, expects_peers: bool) {
         let Some(listener) = topics.become_broker(now, expects_peers) else { return };
@@ -206,7 +208,7 @@ impl Server {
         while may_retract && let Some(record) = topics.poll_contradicted() {
             self.retract_will(topics, now, &record);
         }
-        // The listener makes the records come at once, but they are read as last values.
+        // The listener makes the records come at once, but they are read as retained values.
         while let Some(item) = topics.poll_item(now, listener) {
             if let Item::Message(message) = item {
                 self.take_forwarded(topics, now, &message);
@@ -244,7 +246,8 @@ impl Server {
         self.abandon(topics, now, &client);
     }
 
-    /// Publishes the will of a connection that the record `later` has replaced, if its birth would stay the last value for good.
+    /// Publishes the will of a connection that the record `later` has replaced, if its birth would stay the retained value for
+    /// good.
     fn retire_birth(&mut self, topics: &mut Topics, now: Now, client: &str, later: Option<&Record>) {
         let Some(session) = self.sessions.get(client) else { return };
         let Some((will, _)) = session.permitted_will() else { return };

@@ -1,7 +1,8 @@
-//! The wills of clients whose server is lost. An *orphan* is an open record for which no running node has a session.
+//! The wills of clients whose server is lost. An *orphan* is a client's [`record`] (the retained message that says where it is
+//! connected) that is still open, and for which no running node has a session.
 //!
 //! Such a will is only presumed: the server may only be cut off, and the client may be back under another id. So **it is not
-//! published while a live connection has a will on the same topic**, nor over a last value that was written since the server
+//! published while a live connection has a will on the same topic**, nor over a retained value that was written since the server
 //! was last heard. `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
 
 use std::{

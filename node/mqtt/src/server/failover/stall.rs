@@ -1,6 +1,7 @@
-//! A server that was *stalled*, as by swapping or a paused machine, finds old bytes in its sockets. Their clients may have given up
-//! and gone on at another node. So it holds all input until the other servers have confirmed their records. The connections that
-//! these records replace end unread, and an old CONNECT replaces no newer connection.
+//! A server that was *stalled*, as by swapping or a paused machine, finds old bytes in its sockets. Their clients may have given
+//! up and gone on at another node. So it holds all input until the other servers have confirmed that it has their records (the
+//! retained messages that say where each client is). The connections that these records replace end unread, and an old CONNECT
+//! replaces no newer connection.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ const HOLD_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stall {
     began: Instant,
-    /// When the server went on, and made its barrier.
+    /// When the server went on, and started its read barrier.
     ended: Instant,
     /// Whether the held input is being read.
     is_released: bool,

@@ -1,4 +1,5 @@
-//! At its start, a node backs up the [replicas](super::replicas) that it has written, as last values of their own.
+//! At its start, a node backs up the [replicas](super::replicas) that it has written: the stored snapshots of its sessions. Each
+//! backup is a retained value of its own. A `record` argument is the topic that identifies a client.
 //!
 //! Another node may have started earlier, and have resumed a session from an older replica. Its next replica then replaces this
 //! node's, which alone has the messages in between. So **a session takes from each backup the messages that it has not read.**

@@ -15,14 +15,15 @@ use crate::Server;
 
 /// Time after which a stopping server waits only for the sessions that are on their way. A container is killed after 10 s.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
-/// Most sessions in one offer. Each is a question, of which a node has 1,024 open at most.
+/// Most sessions in one offer. Each takes a request ([`Question`]), of which a node has 1,024 open at most.
 const OFFER_SESSIONS_MAX: usize = 128;
 
 /// The state of a server on both sides of a hand-over.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     responder: Option<Handle>,
-    /// The offers that this server has accepted, each with the id of its question. That is answered when all sessions are fetched.
+    /// The offers that this server has accepted, each with the id of its question. That is answered when all sessions are
+    /// fetched.
     accepted: Vec<(u64, Vec<Arc<str>>)>,
     /// Whether this server is about to stop, and begins no further exchange of QoS 2.
     pub(crate) is_winding_down: bool,

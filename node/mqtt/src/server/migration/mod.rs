@@ -1,9 +1,10 @@
-//! Carries persistent sessions to another node, each as a [snapshot].
+//! Session migration: carries persistent sessions to another node, each as a [snapshot].
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the snapshot, piece by piece. The holder
-//! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client. So a piece
-//! can be asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its
-//! [replica](replicas).
+//! gives the session up with the first piece, and keeps the snapshot until the other node has claimed the client, by writing its
+//! [`record`] (the retained message that says where it is). So a piece can be asked for again if its stream breaks. If the holder
+//! stays out of reach, the session goes on from its [replica](replicas). Pieces are fetched by request-reply, in which a request
+//! is a [`Question`].
 
 pub(super) mod backups;
 mod handover;

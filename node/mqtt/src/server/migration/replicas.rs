@@ -1,9 +1,11 @@
-//! The *replica* of a persistent session: its [snapshot](super::snapshot) as a last value, and so on the disk of every server.
+//! The *replica* of a persistent session: its [snapshot](super::snapshot) as a retained value, and so on the disk of every
+//! server.
 //!
 //! **When a session's node has lost it, or cannot be asked for it, the session goes on from its replica.** The replica has
 //! positions in the writers' logs, which supply what was written later. Logs are short, so one server keeps a *standby* of each
-//! such session: it collects the messages and renews the replica. A standby claims nothing, since the session's node may only be
-//! cut off. Any server removes a replica whose session it knows to be over.
+//! such session: it collects the messages and renews the replica. A standby leaves the client's [`record`] (the retained message
+//! that says where the session is) alone, since the session's node may only be cut off. Any server removes a replica whose
+//! session it knows to be over.
 //!
 //! A replica also names the session's *durable filters*. Every server keeps the messages that it writes for them in its
 //! write-ahead log, so they outlive a crash however old the replica is. A SUBACK therefore waits until the replica is on disk.
@@ -36,7 +38,7 @@ use crate::{
 
 /// The time between two rounds of replicas, which leaves a change time to reach the other servers within a second.
 const ROUND: Duration = Duration::from_millis(800);
-/// Longest wait of a SUBACK for other servers, as for the last values of a subscription.
+/// Longest wait of a SUBACK for other servers, as for the retained values of a subscription.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 /// The packet ids that a session skips when it goes on from a replica: 65,536 by the golden ratio, so that repeated leaps stay
 /// apart.

@@ -1,8 +1,8 @@
 //! The file in which persistent sessions outlive a restart.
 //!
 //! After its first line the file is a sequence of CBOR records (RFC 8742). Each session is a record. So is each queued message,
-//! which is stored once however many sessions wait for it, and so is the node's log. A record has its own hash, and begins with a mark by which the reader
-//! finds the next record behind damage. So damage costs only the sessions that it touches.
+//! which is stored once however many sessions wait for it, and so is the node's log. A record has its own hash, and begins with a
+//! mark by which the reader finds the next record behind damage. So damage costs only the sessions that it touches.
 
 use std::{sync::Arc, time::Duration};
 
@@ -48,7 +48,7 @@ enum Item {
         index: u64,
         message: ByteBuf,
     },
-    /// The log of one epoch of this node, for the sessions of nodes that are down too.
+    /// The message log of one run of this node, for the sessions of nodes that are down too.
     Log(ByteBuf),
 }
 
@@ -110,7 +110,8 @@ impl Server {
                 is_whole = false;
                 continue;
             };
-            // Behind damage the reader may meet a record that a client has sent as a payload. No client knows the time of the stop.
+            // Behind damage the reader may meet a record that a client has sent as a payload. No client knows the time of the
+            // stop.
             if entry.saved_us != first.get_or_insert((entry.saved_us, entry.sessions)).0 {
                 continue;
             }

@@ -13,7 +13,8 @@ use crate::{
     session::{Delivery, Session, Subscription},
 };
 
-/// A session that has been read from a snapshot. It has a listener already, so it must be adopted or that listener removed.
+/// A session that has been read from a snapshot. It has a listener (a queue in the topics) already, so it must be adopted or that
+/// listener removed.
 #[derive(Debug)]
 pub(crate) struct Unpacked {
     pub(crate) session: Session,

@@ -1,8 +1,9 @@
-//! Drains a group that has lost its last member on this node.
+//! Drains a group (a shared subscription) that has lost its last member on this node.
 //!
-//! The node's share ends after the newest message that it has assigned. But more can become its own: an older message of another
-//! writer may still be in transit, a skipped one may fall to it when another share shrinks, and another node may forward one to it. So
-//! the group listens a little longer, and forwards what it has not left to a [successor](super::assignment::succession).
+//! The node's *share*, its weight in the rendezvous hashing of the group's messages, ends after the newest message that it has
+//! assigned. But more can become its own: an older message of another writer may still be in transit, a skipped one may fall to
+//! it when another share shrinks, and another node may forward one to it. So the group listens a little longer, and forwards what
+//! it has not left to a [successor](super::assignment::succession).
 
 use std::{
     collections::VecDeque,
@@ -29,14 +30,15 @@ const DRAINING_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct Draining {
     name: Arc<str>,
-    /// The topic level that stands for the group.
+    /// The hash of the group's name, which stands for it in topics.
     pub(super) hash: String,
     listener: Handle,
     assignment: Assignment,
     /// Messages for which no recipient is known yet.
     pub(super) due: Vec<Arc<Message>>,
     since: Instant,
-    /// Whether the group keeps this node's record up to date. A later share of this node takes that over.
+    /// Whether the group keeps this node's record (the retained message with its share) up to date. A later share of this node
+    /// takes that over.
     has_record: bool,
 }
 

@@ -1,6 +1,8 @@
-//! A message of a group that has fallen to a node whose members hang or have left is *forwarded* to another node with members.
+//! Forwards a message of a group (a shared subscription) to another node with members, if it was assigned to a node whose members
+//! hang or have left.
 //!
-//! It travels in a message below the records, so it comes once, also across a partition.
+//! It travels inside an ordinary message on a topic below `$banyan/`, so it comes once, also across a partition. A group is named
+//! there by the `hash` of its name.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +12,7 @@ use banyan_topics::{Draft, Filter, Handle, Message, Now, Packer, RECORDS, Subscr
 use super::assignment::peers::PeerShares;
 use crate::Server;
 
-/// The beginning of the topics of the forwarded messages for `node`. The level of the group follows.
+/// The beginning of the topics of the forwarded messages for `node`. The hash of the group follows.
 fn prefix(node: PeerId) -> String {
     format!("{RECORDS}passes/{node}/")
 }

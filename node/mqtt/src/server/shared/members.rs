@@ -1,4 +1,5 @@
-//! Members join and leave their groups, and are handed the groups' messages.
+//! Clients join and leave their groups (shared subscriptions), and are handed the groups' messages in turn. A node's *share* is
+//! its weight in the rendezvous hashing that assigns each message to a node, and follows from its members.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
-//! The [assignment] says to which node a message falls. That node hands it to its members in turn, or
-//! [forwards](forwarding) it if they do not take it.
+//! The [assignment] says to which node a message falls, by each node's *share*: its weight in rendezvous hashing. That node hands
+//! it to its members in turn, or [forwards](forwarding) it if they do not take it.
 //!
 //! The state is [`Shared`]. The rest of the server sees no group and no share, and calls:
 //!
@@ -61,7 +61,7 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 struct Group {
     listener: Handle,
-    /// The topic level that stands for the group.
+    /// The hash of the group's name, which stands for it in topics.
     hash: String,
     filter: Box<str>,
     members: BTreeSet<Arc<str>>,
@@ -218,7 +218,8 @@ impl Group {
         }
     }
 
-    /// Forwards `message` to another node; see [`PeerShares::recipient`](assignment::peers::PeerShares::recipient). Returns whether it is forwarded.
+    /// Forwards `message` to another node; see [`PeerShares::recipient`](assignment::peers::PeerShares::recipient). Returns
+    /// whether it is forwarded.
     fn forward(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
         forwarding::forward_to_recipient(topics, now, (&self.hash, &self.assignment.peers), message, must_leave)
     }

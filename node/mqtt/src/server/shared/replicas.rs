@@ -1,8 +1,9 @@
-//! The *replica* of a group: what waits for it on this node and its positions in the writers' logs, as a last value.
+//! The *replica* of a group (a shared subscription): what waits for it on this node and its positions in the writers' logs,
+//! stored as a retained value.
 //!
 //! A group with a persistent member has one. Only its own node reads it, after a crash, and then goes on as its own
-//! [successor](super::assignment::succession). It does not know when it has crashed, so its former share counts until the
-//! start, except for the messages that other nodes list as taken over.
+//! [successor](super::assignment::succession). It does not know when it has crashed, so its former share (its weight in the
+//! assignment of messages) counts until the start, except for the messages that other nodes list as taken over.
 
 use std::{
     sync::Arc,
@@ -49,7 +50,7 @@ fn read_head(input: &mut Unpacker<'_>) -> Option<bool> {
     input.flag()
 }
 
-/// Whether the last value `replica` is that of a group which lacks waiting messages.
+/// Whether the retained value `replica` is that of a group which lacks waiting messages.
 pub(crate) fn is_partial_replica(replica: &Message) -> bool {
     replica.topic().as_str().strip_prefix(SESSION_REPLICAS).is_some_and(|rest| rest.starts_with(GROUPS))
         && read_head(&mut Unpacker::new(replica.payload(), Duration::ZERO)) == Some(true)

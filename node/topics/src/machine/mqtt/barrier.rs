@@ -1,7 +1,8 @@
-//! A read barrier, the *barrier*, by which a broker makes sure that it has the records of all other brokers.
+//! A read barrier, by which an MQTT broker makes sure that it has the *records* of all other brokers: the retained messages that
+//! say where their clients are.
 //!
-//! A client that cannot reach its session resumes it at another broker, and nothing in its packets shows that when it returns.
-//! So before a session is resumed, each reachable broker *confirms* that it has sent all its records.
+//! A client that cannot reach its session resumes it at another broker, and nothing in its packets shows that when it returns. So
+//! before a session is resumed, each reachable broker *confirms* that it has sent all its records.
 
 use std::time::Instant;
 
@@ -26,7 +27,8 @@ fn marks() -> String {
 }
 
 impl Topics {
-    /// Writes this broker's mark unless it exists. The mark is a removal, so that of a retired node expires by itself.
+    /// Writes this broker's mark unless it exists. The mark is a tombstone (an empty retained message), so that of a retired node
+    /// expires by itself.
     pub(crate) fn mark_broker(&mut self, now: Now) {
         let topic = Topic::known(&format!("{}{}", marks(), self.me.writer));
         if self.mqtt.broker.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me)
@@ -45,7 +47,8 @@ impl Topics {
         self.values.below(&prefix, None).map(|mark| mark.message.id.writer).filter(|id| *id != self.me.writer).collect()
     }
 
-    /// Asks all peers that this node reads from to confirm, and returns the time of the call. The broker's listener is woken by each answer.
+    /// Asks all peers that this node reads from to confirm, and returns the time of the call. The broker's listener is woken by
+    /// each answer.
     pub fn start_barrier(&mut self, now: Now) -> Instant {
         self.advance(now);
         self.mqtt.barrier_started = Some(self.now);
@@ -53,7 +56,8 @@ impl Topics {
         now.at
     }
 
-    /// Asks for the end mark, which follows all last values that a peer has at that time. Each stream has one request at most.
+    /// Asks for the end mark, which follows all retained values that a peer has at that time. Each stream has one request at
+    /// most.
     pub(crate) fn send_barrier(&mut self) {
         let mut due = Vec::new();
         for (id, client) in
@@ -84,7 +88,8 @@ impl Topics {
     }
 
     /// The other brokers that have not confirmed since `time`. After [`Config::log_age`](crate::Config::log_age) without a
-    /// stream, a broker counts as gone: the logs bridge no longer partition either. So does one that [has stopped](Peer::has_stopped).
+    /// stream, a broker counts as gone: the logs bridge no longer partition either. So does one that [has
+    /// stopped](Peer::has_stopped).
     fn unconfirmed(&self, time: Micros) -> impl Iterator<Item = (PeerId, Option<&Peer>)> {
         let reachable = self.brokers().filter(|id| *id != self.me.writer && self.mqtt.broker.is_some());
         let brokers = self.marked_brokers().into_iter().chain(reachable);
@@ -114,7 +119,7 @@ impl Topics {
 
     pub(super) fn is_absent(&self, broker: &PeerId) -> bool {
         match self.peers.get(broker) {
-            // A peer may open a stream before its row has come.
+            // A peer may open a stream before it is in the peer table.
             Some(peer) if peer.is_live() && peer.advert.epoch > 0 => peer.selected && !self.has_values_of(*broker),
             _ => true,
         }

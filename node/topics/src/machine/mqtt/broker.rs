@@ -1,7 +1,8 @@
-//! The *broker*: the role of a node that stores every last value of the mesh, so that it can stand in for any other node.
+//! A *broker* is a node that serves MQTT. It stores every retained message of the mesh, so that it can stand in for any other
+//! node. At its start it waits until it has *caught up* with the retained values of its peers.
 //!
-//! Brokers also share *records*: last values below [`RECORDS`], in which MQTT servers tell each other where their clients are.
-//! This module only carries records and reports their changes. `banyan-mqtt` says what they mean.
+//! Brokers also share *records*: retained values below [`RECORDS`], in which MQTT servers tell each other where their clients
+//! are. This module only carries records and reports their changes. `banyan-mqtt` says what they mean.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,7 +69,7 @@ impl Topics {
         self.config.filters += 1;
         let filter = Filter::new(&format!("{RECORDS}#")).expect("it is a filter");
         let records = Subscription { values: false, synced: false, ..Subscription::new(vec![filter]) };
-        // Beyond the limit of writers the records come only as last values, which is a little later.
+        // Beyond the limit of writers the records come only as retained values, which is a little later.
         let _ = self.subscribe(now, listener, records);
         // The values of other writers are served only as orphans, so they are no reason to ask this node, or to miss it.
         let own = self.values.below("", None).filter(|entry| entry.message.id.writer == self.me.writer);
@@ -87,7 +88,7 @@ impl Topics {
         Frame::Want { id: END_MARK, filters, values: false, absences: false }
     }
 
-    /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a broker.
+    /// Whether this node has the retained values of all peers that it can reach. Always `true` unless it is a broker.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.mqtt.broker.as_ref().is_none_or(|broker| broker.is_caught_up)
@@ -150,7 +151,7 @@ impl Topics {
         self.woken.extend(self.mqtt.broker.as_ref().map(|broker| broker.listener));
     }
 
-    /// Whether `node` has sent all its last values on the present stream.
+    /// Whether `node` has sent all its retained values on the present stream.
     #[must_use]
     pub fn has_values_of(&self, node: PeerId) -> bool {
         self.clients.get(&node).is_some_and(|client| client.listing.has_listed)
@@ -183,8 +184,9 @@ impl Topics {
         self.allows(Right::Publish, topic, &node)
     }
 
-    /// Writes the replica of a session. It is a last value but is not logged, since it would push messages out of the log. Unless
-    /// it `is_authoritative`, it ranks just above the replica that it replaces, and so loses to any that this node has not seen.
+    /// Writes the replica of a session: the snapshot from which it resumes after a crash. It is a retained value but is not
+    /// logged, since it would push messages out of the log. Unless it `is_authoritative`, it ranks just above the replica that it
+    /// replaces, and so loses to any that this node has not seen.
     ///
     /// # Errors
     /// [`TopicError`]: nothing was written.
@@ -203,7 +205,7 @@ impl Topics {
         let last = self.value(&topic).map_or(0, |replica| replica.stamp);
         let stamp =
             if is_authoritative { last.saturating_add(REPLICA_STEP).max(now.unix_us) } else { last.saturating_add(1) };
-        // No log has this epoch, so no stream waits for one to deliver the value.
+        // No log has the epoch (process run) 0, so no stream waits for one to deliver the value.
         let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
         let draft = Draft::record(topic, payload);
         self.store_own(&Arc::new(Message { id, draft, stamp, written: self.now, lag: 0, will: None }))
@@ -229,7 +231,7 @@ impl Topics {
         }
     }
 
-    /// Handles a message that has become the last value of its topic, in place of `old`.
+    /// Handles a message that has become the retained value of its topic, in place of `old`.
     pub(crate) fn on_value_kept(&mut self, message: &Message, old: Option<&Arc<Message>>) {
         if let Some(broker) = &mut self.mqtt.broker
             && message.id.source() != self.me

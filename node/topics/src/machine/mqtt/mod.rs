@@ -1,8 +1,9 @@
-//! What only MQTT servers need of topics: to stand in for each other, and to carry sessions from node to node.
+//! What only MQTT servers need of topics: to stand in for each other, and to carry sessions from node to node. They share their
+//! state in *records*, which are retained messages below `$banyan/`. Each session reads from a *listener*, its delivery queue.
 //!
 //! | part | gives a server |
 //! |---|---|
-//! | [`broker`] | all last values of the mesh, and the records of the other servers |
+//! | [`broker`] | all retained values of the mesh, and the records of the other servers |
 //! | [`wills`], [`outranked`] | the wills that are to be believed, in their right rank |
 //! | [`barrier`] | whether the other servers have sent all their records |
 //! | [`unread`] | whether a crashed writer had messages for a session |
@@ -18,7 +19,7 @@
 //! |---|---|
 //! | a message is written | `append_to_wal`, `note_unread` |
 //! | a message arrives, and is queued or lost | `compare_clocks`, `admit`, `on_reliable_gap` |
-//! | a last value arrives, is stored, or is pending for a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
+//! | a retained value arrives, is stored, or is pending for a listener | `defers`, `on_value_kept`, `is_retracted_by_birth` |
 //! | a subscription has advanced | `merge_subscriptions` |
 //! | the peers change | `on_membership_changed`, [`Contact::note_absent`], [`Contact::note_unlisted`] |
 //! | a stream to a peer is reviewed, answered or ended | `send_barrier`, `on_end_mark`, `on_peer_answered`, `review_broker`, `on_peer_disconnected` |
@@ -72,7 +73,7 @@ pub(super) struct Mqtt {
 }
 
 impl Mqtt {
-    /// Whether this node is a [`broker`], and so stores the last values of all writers.
+    /// Whether this node is a [`broker`], and so stores the retained values of all writers.
     pub(super) const fn is_broker(&self) -> bool {
         self.broker.is_some()
     }

@@ -1,7 +1,8 @@
 //! A retained will that is outranked by an earlier write.
 //!
-//! A will ranks just above the last value that its server knows, so that it loses to a later connection on any node. A write that was
-//! still on its way to that server outranks the will too, although it came first. The server then publishes the will again, above that write.
+//! Retained messages are last-writer-wins by timestamp. A will ranks just above the retained value that its server knows, so that
+//! it loses to a later connection on any node. A write that was still on its way to that server outranks the will too, although
+//! it came first. The server then publishes the will again, above that write.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::{
 };
 
 impl Topics {
-    /// Called when a last value has replaced `old`. Remembers a will that this node has published for a client of its own.
+    /// Called when a retained value has replaced `old`. Remembers a will that this node has published for a client of its own.
     pub(super) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
         let is_own_will =
             old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.kind == WillKind::Confirmed);
@@ -28,7 +29,7 @@ impl Topics {
 
     /// Publishes the outranked wills again, unless their clients are back.
     pub(super) fn repeat_outranked(&mut self, now: Now) {
-        // The records of later connections may be on their way.
+        // The client may have reconnected, and the record (the brokers' shared state of it) may be on its way.
         let Some(broker) = self.mqtt.broker.as_mut().filter(|broker| broker.is_caught_up) else { return };
         for (topic, message) in std::mem::take(&mut broker.outranked) {
             let (Some(will), Some(value)) = (&message.will, self.value(&topic).cloned()) else { continue };

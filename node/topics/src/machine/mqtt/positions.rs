@@ -1,5 +1,6 @@
-//! The positions of a listener in the writers' logs, without its queue. Unlike a [snapshot](super::snapshot), they can be added
-//! to a listener that is running already.
+//! The positions (offsets) of a listener in the writers' logs, without its queue. A listener is a local subscriber, and a writer
+//! has one log for each epoch (process run). Shared subscriptions take positions from node to node: unlike a
+//! [snapshot](super::snapshot), they can be added to a listener that is running already.
 //!
 //! The listener then has several subscriptions with the same filters, each of which reads from its own positions. A listener gets
 //! a message once, however many of its subscriptions match. A subscription that has met an older one is ended.
@@ -132,7 +133,7 @@ impl Positions {
 }
 
 impl Topics {
-    /// Ends the wait of `listener` for last values, so that its whole queue can be read.
+    /// Ends the wait of `listener` for retained values, so that its whole queue can be read.
     pub fn release_listener(&mut self, listener: Handle) {
         let Some(queue) = self.inbox.queues.get_mut(&listener) else { return };
         queue.holding = 0;
@@ -216,7 +217,8 @@ impl Topics {
         Some(Positions(all))
     }
 
-    /// Makes `listener` get what is unread at `positions`, besides what it gets already. Its subscriptions must all be like `asked`.
+    /// Makes `listener` get what is unread at `positions`, besides what it gets already. Its subscriptions must all be like
+    /// `asked`.
     ///
     /// # Errors
     /// As [`Topics::subscribe`]. The listener may then go on at only some of the positions.

@@ -1,4 +1,5 @@
-//! What a session does with its listener besides reading it. Its queue outlasts a connection.
+//! What an MQTT session does with its listener (its delivery queue) besides reading it. The queue outlasts a connection. A
+//! *reliable* subscription is one with QoS 1 or 2.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +12,8 @@ use crate::{
 };
 
 impl Topics {
-    /// Changes [`Subscription::reliable`](crate::Subscription::reliable) without interrupting the subscription. With `values`, the last values are resent.
+    /// Changes [`Subscription::reliable`](crate::Subscription::reliable) without interrupting the subscription. With `values`,
+    /// the retained values are resent.
     pub fn resubscribe(&mut self, now: Now, subscription: Handle, reliable: bool, values: bool) {
         self.advance(now);
         let Some(interest) = self.interests.get_mut(&subscription) else { return };
@@ -31,7 +33,8 @@ impl Topics {
         self.settle();
     }
 
-    /// Whether a listener waits for the last values of a new subscription, which takes 1 s at most once the node has fresh rows.
+    /// Whether a listener waits for the retained values of a new subscription, which takes 1 s at most once the peer table is up
+    /// to date.
     #[must_use]
     pub fn is_holding(&self, listener: Handle) -> bool {
         self.inbox.queues.get(&listener).is_some_and(|queue| queue.holding > 0)
@@ -109,7 +112,8 @@ impl Topics {
     }
 
     /// Limits the messages that are queued for `listener` from now on to those in any of `scopes`; `None` lifts the limit.
-    /// Other messages are left out without a gap. So are changes of last values, but not the values that begin a subscription.
+    /// Other messages are left out without a gap. So are changes of retained values, but not the values that begin a
+    /// subscription.
     pub fn set_scopes(&mut self, listener: Handle, scopes: Option<Vec<Arc<Scope>>>) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.scopes = scopes;

@@ -1,4 +1,5 @@
-//! When peers were last in reach, and whether their clocks agree. From that a server tells what a lost node may have got.
+//! When peers were last in reach, and whether their clocks agree. From that an MQTT broker tells what a lost node may have got. A
+//! node's *epoch* grows with each restart.
 
 use std::time::Duration;
 
@@ -94,7 +95,8 @@ impl Topics {
         self.schedule_marker_review();
     }
 
-    /// Notes the brokers that are still behind a partition, from which a peer has come back. It has begun at the time `disconnected`.
+    /// Notes the brokers that are still behind a partition, from which a peer has come back. It has begun at the time
+    /// `disconnected`.
     fn note_left_behind(&mut self, disconnected: Micros) {
         for id in self.absent_brokers() {
             let Some(peer) = self.peers.get(&id) else { continue };

@@ -1,7 +1,8 @@
 //! A *snapshot*: listeners as bytes, to be continued on another node or after a restart.
 //!
-//! A listener is its queue, and for each subscription its position in each writer's log. The node that unpacks it asks the
-//! writers for what follows these positions, so no message is lost or repeated on the way.
+//! A listener is the subscriber behind an MQTT session: its queue, and for each subscription its position in each writer's log.
+//! The node that unpacks it asks the writers for what follows these positions, so no message is lost or repeated on the way. A
+//! *replica* is a snapshot that is taken while the session goes on, to survive a crash.
 
 use std::{
     collections::BTreeMap,
@@ -324,11 +325,11 @@ impl Topics {
     }
 
     pub(super) fn packed_state(&self, source: Source, position: &LogPosition, to: PeerId) -> u64 {
-        // The listener has all that this node has written, and after a restart that epoch is over.
+        // The listener has all that this node has written, and after a restart that epoch (process run) is over.
         if position.state == State::Closed || (to == self.me.writer && source == self.me) { CLOSED } else { OPEN }
     }
 
-    /// The last values that `listener` has got or will get, by the hashes of their topics.
+    /// The retained values that `listener` has got or will get, by the hashes of their topics.
     fn listed_values(&self, listener: Handle, only_reliable: bool) -> BTreeMap<u64, Arc<Message>> {
         let filters = self
             .subscriptions_of(listener)
@@ -341,7 +342,8 @@ impl Topics {
         values.map(|value| (hash(value.topic()), Arc::clone(value))).collect()
     }
 
-    /// Sends `listener` its last values again, as far as a node that has served its client since `age` ago may have lacked them.
+    /// Sends `listener` its retained values again, as far as a node that has served its client since `age` ago may have lacked
+    /// them.
     pub fn correct_values(&mut self, listener: Handle, age: Duration) {
         let since = self.now - micros(age.saturating_add(self.config.log_age));
         for value in self.listed_values(listener, false).into_values().filter(|value| value.written > since) {
@@ -349,7 +351,7 @@ impl Topics {
         }
     }
 
-    /// Reads the stamps of the last values that the listener has had on `from`, and marks the newer ones here as pending.
+    /// Reads the stamps of the retained values that the listener has had on `from`, and marks the newer ones here as pending.
     fn unpack_values(&mut self, listener: Handle, from: PeerId, snapshot: &mut Unpacker<'_>) -> Option<()> {
         let known = (0..snapshot.number::<usize>()?).map(|_| snapshot.number().zip(snapshot.number()));
         let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;

@@ -1,9 +1,11 @@
 //! *Unread markers*: how a reader learns that a writer has crashed with messages for it.
 //!
-//! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a partition. So while a
-//! broker is out of reach, the other brokers note on which topics they write with QoS 1 or 2, and the number of one such
-//! message. A marker is a record, so it outlives a crash. A reliable subscription that ends that epoch before the noted number,
-//! or skips messages before it, [is broken](Topics::has_lost_messages).
+//! A log is in memory, and a reader cannot tell a writer that was dead from one that went on behind a partition. So while an MQTT
+//! broker is out of reach, the other brokers write a marker for each topic on which they publish with QoS 1 or 2, with the number
+//! of one such message. A marker is a *record*, a retained message on every broker's disk, so it outlives a crash.
+//!
+//! If a subscription with QoS 1 or 2 reaches the end of that writer's epoch (process run) before the marked number, or skips
+//! messages before it, it [has lost messages](Topics::has_lost_messages).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -167,7 +169,7 @@ impl Topics {
         }
     }
 
-    /// Breaks the subscriptions that have lost a noted message.
+    /// Flags the subscriptions that have lost a marked message.
     pub(super) fn review_markers(&mut self) {
         let prefix = prefix();
         let of_lost_writers = self.values_below(&prefix).filter(|record| !self.is_current(record.id.source()));
@@ -199,7 +201,7 @@ impl Topics {
         readers
     }
 
-    /// Breaks the subscription `id` if it will never get the message `number` that `record` notes.
+    /// Flags the subscription `id` if it will never get the message `number` that `record` marks.
     fn compare_with_marker(&mut self, id: u64, record: &Message, number: u64) {
         let Some(interest) = self.interests.get_mut(&id) else { return };
         if !interest.options.reliable || interest.phase == Phase::Retired || record.written < interest.since {

@@ -1,9 +1,10 @@
 //! The write-ahead log: the messages of this node that a *durable filter* matches, on their way to the disk.
 //!
-//! The replica of a persistent session has positions in the writers' logs, and names the filters that it reads with QoS 1 or 2.
-//! All brokers have all replicas, so a writer knows which of its messages a session needs, even one whose node is off. It saves
-//! those in the [file of last values](crate::journal). After a crash it offers them as the log of its earlier epoch, to the
-//! subscriptions whose filters are durable, and the sessions read on from their positions.
+//! The *replica* of a persistent MQTT session (its stored snapshot) has positions in the writers' logs, and names the filters
+//! that it reads with QoS 1 or 2. All brokers have all replicas, so a writer knows which of its messages a session needs, even
+//! one whose node is off. It saves those in the [file of retained values](crate::journal). After a crash it offers them as the
+//! log of its earlier epoch (process run), to the subscriptions whose filters are durable, and the sessions read on from their
+//! positions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

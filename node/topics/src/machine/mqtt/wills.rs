@@ -1,11 +1,12 @@
 //! Decides which wills of MQTT clients a broker delivers.
 //!
-//! When a server is lost, another node publishes the wills of its clients. Such a will is only *presumed*, because the server may
-//! just be cut off. The client's record can refute it: the server still runs, the server has ended the connection itself, or the
-//! client has connected again.
+//! When a broker is lost, another node publishes the wills of its clients. Such a will is only *presumed*, because its server may
+//! just be cut off. The client's *record* (a retained message with the state of its connection, which is identified by a
+//! timestamp, the *claim*) can refute it: the server still runs, the server has ended the connection itself, or the client has
+//! connected again.
 //!
-//! A broker neither delivers a refuted will nor makes it a last value. It writes the topic's present value once more, ranked just
-//! above the will. This *retraction* reaches only the listeners that may have got the will.
+//! A broker neither delivers a refuted will nor makes it a retained value. It writes the topic's present value once more, ranked
+//! just above the will. This *retraction* reaches only the listeners that may have got the will.
 
 use std::sync::Arc;
 
@@ -112,7 +113,7 @@ impl Topics {
         wills.is_some_and(|wills| wills.retracted == Some((will.claim, RetractedBy::Birth)))
     }
 
-    /// Whether a third node has had the client since its will, or has replaced the will as a last value.
+    /// Whether a third node has had the client since its will, or has replaced the will as a retained value.
     fn is_overtaken(&self, message: &Message, will: &Will) -> bool {
         let source = message.id.source();
         if let Some(record) = self.value(&will.record)
@@ -128,7 +129,7 @@ impl Topics {
             })
     }
 
-    /// Whether a message must not become a last value now, because it is a presumed will that this broker does not believe.
+    /// Whether a message must not become a retained value now, because it is a presumed will that this broker does not believe.
     pub(crate) fn defers(&mut self, message: &Arc<Message>) -> bool {
         let Some(will) = &message.will else { return self.defers_closing(message) };
         if !self.would_win(message) || self.credibility(message, will) == Credibility::Believed {
@@ -212,7 +213,7 @@ impl Topics {
         }
     }
 
-    /// Whether the last value on the topic of `presumed` is a will with the same payload, or another node's presumption of
+    /// Whether the retained value on the topic of `presumed` is a will with the same payload, or another node's presumption of
     /// `will`.
     fn holds_same_will(&self, presumed: &Message, will: &Will) -> bool {
         let Some(value) = self.value(presumed.topic()) else { return false };

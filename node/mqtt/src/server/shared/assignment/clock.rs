@@ -1,4 +1,5 @@
-//! Converts the times of day of another clock, in microseconds, to those of this node.
+//! Converts the times of day of another clock, in microseconds, to those of this node. Shared subscriptions assign messages by
+//! timestamp, so they must allow for clock skew.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -15,7 +16,8 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// The event's age is within `ages`. Its stamp is the same on all nodes, but useless if clocks disagree, or if it is that of a will.
+    /// The event's age is within `ages`. Its stamp is the same on all nodes, but useless if clocks disagree, or if it is that of
+    /// a will.
     pub(crate) fn new(now: Now, stamp: u64, ages: RangeInclusive<Duration>) -> Self {
         let time = |age: &Duration| now.unix_us.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
         let earliest = time(ages.end());

@@ -1,6 +1,6 @@
-//! Each server publishes when it has lost its stream to a node with members of groups. None of its later messages has reached
-//! that node. The other servers cannot know that time themselves: they notice the loss seconds later, or only after a stall or a
-//! partition of their own.
+//! Each server publishes when it has lost its stream to a node with members of shared subscriptions. None of its later messages
+//! has reached that node. The other servers cannot know that time themselves: they notice the loss seconds later, or only after a
+//! stall or a partition of their own.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +18,8 @@ fn prefix(lost: PeerId) -> String {
     format!("{RECORDS}losses/{lost}/")
 }
 
-/// The epoch of the lost node, and the microseconds from the end of its stream to `report`; `None` if the report is removed.
+/// The epoch (process run) of the lost node, and the microseconds from the end of its stream to `report`; `None` if the report is
+/// removed.
 fn decode(report: &Message) -> Option<(u64, u64)> {
     let mut input = Unpacker::new(report.payload(), Duration::ZERO);
     Some((input.number()?, input.number()?))

@@ -1,8 +1,8 @@
-//! Assigns each message of a shared subscription to one node, by weighted rendezvous hashing.
+//! Assigns each message of a shared subscription (a *group*) to one node, by weighted rendezvous hashing.
 //!
-//! Every node with members gets every message. Each publishes its [share]: how many members it had at which time. From the shares
-//! at the time of a message, all nodes compute the same winner without asking each other. A change moves only messages to or
-//! from the node that has changed:
+//! Every node with members gets every message. Each publishes its [share] in a retained message, its *record*: how many members
+//! it had at which time. From the shares at the time of a message, all nodes compute the same winner without asking each other. A
+//! change moves only messages to or from the node that has changed:
 //!
 //! - A share grows a little in the future, so that the others know of it in time.
 //! - A share shrinks in the past, just after the last message that its node has assigned. The others remember the messages that

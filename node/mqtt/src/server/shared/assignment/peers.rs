@@ -1,4 +1,5 @@
-//! What a node knows of the other [shares](super::share) of a group: their records, and which of their nodes are out of reach.
+//! What a node knows of the other nodes that serve a shared subscription: their [shares](super::share) (their weights in
+//! rendezvous hashing over time), which they publish in retained *records*, and which of them are out of reach.
 //!
 //! The share of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
 //! later one, with what the node has taken behind a partition. The [reports](super::losses) of the writers may end the share

@@ -1,4 +1,5 @@
-//! The *share* of one node in a group: how many members the node had at which time, and the record that tells the others.
+//! The *share* of one node in a group (a shared subscription): its weight in rendezvous hashing, which follows from how many
+//! members it had at which time. A retained message, the node's *record*, tells the others.
 //!
 //! Times are those of day, in microseconds.
 
@@ -40,7 +41,7 @@ struct Fallback {
     times: Range<u64>,
 }
 
-/// The claim of a node to a message; the greatest wins.
+/// A node's score for a message; the greatest wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Score {
     /// The message is a little older than a fallback. It may only seem so, because the clock of its writer is slow.
@@ -53,7 +54,7 @@ pub(crate) enum Score {
         seniority: u64,
         node: u64,
     },
-    /// With the node's draw.
+    /// With the hash of the node and the message.
     Away(u64),
     Connected(u64),
 }
@@ -79,7 +80,7 @@ pub(crate) fn is_current(topics: &Topics, id: MessageId) -> bool {
 }
 
 impl Score {
-    /// The claim to `message` of a `node` with this `weight`.
+    /// The score for `message` of a `node` with this `weight`.
     pub(crate) fn of(weight: u32, node: &PeerId, message: &Message) -> Option<Self> {
         let seed = mix(mix(short_id(node)) ^ mix(short_id(&message.id().writer) ^ message.id().number));
         match weight {
@@ -202,7 +203,7 @@ impl Share {
         self.fallbacks.drain(..self.fallbacks.len().saturating_sub(FALLBACKS_MAX));
     }
 
-    /// The claim of `node` to `message`, which was written at `time`.
+    /// The score of `node` for `message`, which was written at `time`.
     pub(crate) fn score(&self, node: &PeerId, message: &Message, time: u64) -> Option<Score> {
         match self.weight_at(time) {
             0 => self.fallbacks.iter().map(|fallback| fallback.score(node, time)).max()?,

@@ -1,4 +1,7 @@
-//! The messages of a group that a node has assigned without a node that was out of reach; see [`assignment`](super).
+//! *Takeovers*: the ranges of a shared subscription's messages that this node has assigned while another node was out of reach.
+//!
+//! They are published in this node's record of the subscription, a retained message. So a node that was only cut off does not
+//! deliver them again; see [`assignment`](super).
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +32,7 @@ pub(crate) struct Takeovers(Vec<Takeover>);
 #[derive(Debug, Clone)]
 struct Takeover {
     lost: u64,
-    /// The writer and its epoch.
+    /// The writer and its epoch (process run).
     writer: (u64, u64),
     first: u64,
     last: u64,

@@ -1,8 +1,9 @@
-//! A group that ends on a node forgets what it has [skipped](super::skipped), and gets no late message any more. Some of these
-//! messages may still fall to its share: one that was kept behind a partition, or one whose winner shrinks its share or ends a
-//! takeover.
+//! A group (a shared subscription) that ends on a node forgets the messages that it has [left to others](super::skipped), and
+//! gets no late message any more. Some of these may still fall to its *share*, its weight in rendezvous hashing: one that was
+//! kept behind a partition, or one whose winner shrinks its share or ends a takeover.
 //!
-//! So the node writes a *waiver*, which names them. Its share has no score for these messages, and the next node takes them.
+//! So the node writes a *waiver*, a retained message which names them. Its share has no score for these messages, and the next
+//! node takes them.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
