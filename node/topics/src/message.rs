@@ -101,7 +101,7 @@ impl Message {
     /// Wraps a draft that is handed to one client, and is in no log.
     #[must_use]
     pub fn unlogged(draft: Draft) -> Self {
-        let id = MessageId { writer: PeerId::from_key_bytes([0; 32]), epoch: 0, number: 0 };
+        let id = MessageId { writer: PeerId::default(), epoch: 0, number: 0 };
         Self { id, draft, stamp: 0, written: crate::TIME_MAX, lag: 0, will: None }
     }
 

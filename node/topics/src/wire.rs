@@ -432,7 +432,7 @@ impl Field for Sourceless {
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
-        take_message(Source { writer: PeerId::from_key_bytes([0; 32]), epoch: 0 }, input, now).map(Self)
+        take_message(Source { writer: PeerId::default(), epoch: 0 }, input, now).map(Self)
     }
 }
 

@@ -21,7 +21,7 @@ pub struct Now {
 }
 
 /// One stream to a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct StreamId {
     /// The other end.
     pub peer: PeerId,

@@ -23,8 +23,8 @@ use crate::{
 /// Most filters of ended subscriptions that are remembered.
 const RETIRED_FILTERS_MAX: usize = 4096;
 
-/// What a listener subscribes to.
-#[derive(Debug, Clone)]
+/// What a listener subscribes to. The default has no filter and no option.
+#[derive(Debug, Clone, Default)]
 pub struct Subscription {
     /// The filters. A message that matches several of them is delivered once.
     pub filters: Vec<Filter>,
@@ -47,7 +47,7 @@ impl Subscription {
 }
 
 /// A subscription with its state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Interest {
     pub(super) listener: Handle,
     pub(super) options: Subscription,
@@ -71,9 +71,10 @@ pub(super) struct Interest {
     pub(super) stands_in: BTreeMap<PeerId, u64>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Phase {
     /// Retained values are being collected, and the listener gets nothing yet.
+    #[default]
     Holding,
     /// The listener has received the retained values that arrived in time; others may follow.
     Released,
@@ -142,14 +143,7 @@ impl Topics {
             created: self.now,
             since: self.now - micros(asked.since),
             options: asked,
-            phase: Phase::Holding,
-            positions: BTreeMap::new(),
-            offers: BTreeMap::new(),
-            refused: Vec::new(),
-            absences: BTreeMap::new(),
-            damages: BTreeMap::new(),
-            reported: BTreeMap::new(),
-            stands_in: BTreeMap::new(),
+            ..Interest::default()
         };
         self.interests.insert(id, interest);
         self.due.interests.insert(id);

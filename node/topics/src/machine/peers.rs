@@ -72,7 +72,7 @@ pub(super) struct Peer {
 }
 
 /// A stream that this node has opened.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) stream: StreamId,
     decoder: Decoder,
@@ -429,20 +429,13 @@ impl Topics {
         let stream = StreamId { peer, serving: false, handle: self.handle() };
         let client = Client {
             stream,
-            decoder: Decoder::default(),
-            out: Outbox::default(),
             opened: self.now,
             heard: self.now,
             needed: self.now,
-            epoch: None,
             expected_epoch: self.peers.get(&peer).map_or(0, |known| known.epoch),
-            offset: (0, 0),
+            // The server sends its clock first, without a ping.
             pinged: true,
-            cursor: 0,
-            wants: BTreeMap::new(),
-            keep: Levels::NONE,
-            listing: Listing::default(),
-            needs_go: false,
+            ..Client::default()
         };
         self.clients.insert(peer, client);
         if peer != self.me.writer {

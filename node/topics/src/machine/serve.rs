@@ -28,7 +28,7 @@ use crate::{
 const SCAN_STEPS_MAX: usize = 4096;
 
 /// A stream that a peer has opened.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Served {
     pub(super) stream: StreamId,
     pub(super) decoder: Decoder,
@@ -154,28 +154,15 @@ impl Topics {
         self.stats.refused_streams += u64::from(refused);
         let mut out = Outbox::default();
         out.push(if refused { Frame::Refused {} } else { Frame::Clock { epoch: self.me.epoch, clock: self.now } });
+        let changes = self.values.changes..self.values.changes;
         let served = Served {
             stream,
-            decoder: Decoder::default(),
             out,
             refused,
-            wants: BTreeMap::new(),
-            trie: Trie::default(),
-            filters: 0,
-            staged: BTreeMap::new(),
             cursor: self.head,
             reported_cursor: self.head,
-            progress_due: false,
-            lost_before: 0,
-            catching_up: VecDeque::new(),
-            keep: Levels::NONE,
-            scans: VecDeque::new(),
-            scanned: 0,
-            changes: self.values.changes..self.values.changes,
-            listing: VecDeque::new(),
-            replays: Replays::default(),
-            withheld: false,
-            ended: None,
+            changes,
+            ..Served::default()
         };
         self.served.insert(peer, served);
         self.woken.insert(stream.handle);

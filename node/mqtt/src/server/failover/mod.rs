@@ -37,7 +37,7 @@ use crate::{
 const WILLS_MAX: usize = 65_536;
 
 /// The state of a server that shares its clients with the other servers of the mesh.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Failover {
     /// The listener to all records.
     listener: Handle,
@@ -156,13 +156,7 @@ impl Server {
     /// accepted. `expects_peers` says whether the node has had peers before; if so, clients wait briefly for them.
     pub fn join(&mut self, topics: &mut Topics, now: Now, expects_peers: bool) {
         let Some(listener) = topics.become_broker(now, expects_peers) else { return };
-        self.failover = Some(Failover {
-            listener,
-            reviewed: None,
-            clients: BTreeMap::new(),
-            orphans: Orphans::new(),
-            wills: BTreeMap::new(),
-        });
+        self.failover = Some(Failover { listener, ..Failover::default() });
         self.watched.push_back((listener, true));
         backups::write(topics, now);
         self.serve_migrations(topics, now);

@@ -20,7 +20,7 @@ fn prefix(node: PeerId) -> String {
 /// Lets `listener` get the forwarded messages for this node of the last `since`, which were meant for it before it has crashed.
 pub(super) fn replay(topics: &mut Topics, now: Now, listener: Handle, since: Duration) {
     let Ok(filter) = Filter::new(&(prefix(topics.me().0) + "#")) else { return };
-    let asked = Subscription { since, values: false, synced: false, ..Subscription::new(vec![filter]) };
+    let asked = Subscription { filters: vec![filter], since, ..Subscription::default() };
     // Beyond the limit of writers no forwarded message comes at all.
     let _ = topics.subscribe(now, listener, asked);
 }

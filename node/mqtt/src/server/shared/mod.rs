@@ -141,8 +141,7 @@ impl Shared {
 fn subscription(name: &str, since: Duration) -> Result<banyan_topics::Subscription, TopicError> {
     // The whole name is checked too, which bounds the name of the group.
     let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
-    let plain = banyan_topics::Subscription::new(vec![filter]);
-    Ok(banyan_topics::Subscription { since, values: false, synced: false, reliable: true, ..plain })
+    Ok(banyan_topics::Subscription { filters: vec![filter], since, values: false, synced: false, reliable: true })
 }
 
 /// Whether a member is connected, and can be given another message.

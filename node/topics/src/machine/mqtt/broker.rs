@@ -68,7 +68,7 @@ impl Topics {
         self.values.keep_all(&self.config);
         self.config.filters += 1;
         let filter = Filter::new(&format!("{RECORDS}#")).expect("it is a filter");
-        let records = Subscription { values: false, synced: false, ..Subscription::new(vec![filter]) };
+        let records = Subscription { filters: vec![filter], ..Subscription::default() };
         // Beyond the limit of writers the records come only as retained values, which is a little later.
         let _ = self.subscribe(now, listener, records);
         // The values of other writers are served only as orphans, so they are no reason to ask this node, or to miss it.

@@ -50,7 +50,7 @@ const HEALING_TIME: Duration = Duration::from_secs(5);
 const LAST_RECORD_S: u32 = 60;
 
 /// The shares of one group. Times are those of day, in microseconds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Assignment {
     own: Share,
     pub(crate) peers: PeerShares,
@@ -90,20 +90,7 @@ impl Assignment {
             own.takeovers = former.takeovers.clone();
             peers.add_former(former);
         }
-        Self {
-            own,
-            peers,
-            healed: 0,
-            reviewed: None,
-            listens_from,
-            waits_until: 0,
-            newest: 0,
-            skipped: Skipped::default(),
-            has_changed: false,
-            is_closed: false,
-            predecessors: Predecessors::default(),
-            ceded: None,
-        }
+        Self { own, peers, listens_from, ..Self::default() }
     }
 
     /// Sets the number of this node's members that take messages; `None` if it has no members.

@@ -20,7 +20,7 @@ use super::{
 };
 
 /// The other shares of one group. A former share of this node is among them. Times are those of day, in microseconds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PeerShares {
     me: PeerId,
     /// The beginnings of the topics of the group's records, and of its waivers.
@@ -153,13 +153,8 @@ impl PeerShare {
 impl PeerShares {
     /// The shares of other nodes in the group with this `hash`, before any record is read.
     pub(crate) fn new(me: PeerId, hash: &str) -> Self {
-        Self {
-            me,
-            prefix: format!("{}{hash}/", share::prefix()),
-            waivers_prefix: waivers::prefix(hash),
-            all: BTreeMap::new(),
-            absent: BTreeMap::new(),
-        }
+        let prefix = format!("{}{hash}/", share::prefix());
+        Self { me, prefix, waivers_prefix: waivers::prefix(hash), ..Self::default() }
     }
 
     /// Adds the former `share` of this node.
