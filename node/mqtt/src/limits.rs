@@ -43,8 +43,7 @@ impl Limits {
         self.payload_bytes + PROPERTIES_BYTES_MAX + 2048
     }
 
-    /// How a message from a log is delivered. One that is too old may be a command, which nobody expects to be carried out any
-    /// more.
+    /// How a message from a log is delivered. One that is too old may be a command, which must not be carried out any more.
     pub(crate) fn kind_of(&self, topics: &Topics, message: &Message) -> DeliveryKind {
         if !message.is_retained() && topics.age(message) > self.qos0_age {
             DeliveryKind::Late

@@ -1,8 +1,7 @@
 //! A sorted map from numbers to byte strings, packed into blocks.
 //!
 //! A log takes in and evicts a message for each one that is written. With an allocation and a B-tree entry for each, that cost
-//! more than all else that a node does with the message. Here an entry that is added at the end or removed at the front costs
-//! neither.
+//! more than all else that a node does with the message. Here appending, and removing from the front, cost neither.
 
 use std::collections::VecDeque;
 

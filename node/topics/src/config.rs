@@ -54,8 +54,7 @@ pub struct Config {
     /// Maximum number of cached retained values. They are in memory only.
     pub cached_values: usize,
 
-    /// The age from which the removal of a retained value may be forgotten. The newest 16 MiB of older ones are kept all the
-    /// same.
+    /// The age from which the removal of a retained value may be forgotten. The newest 16 MiB of older ones are still kept.
     pub removal_age: Duration,
     /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
     pub queue_bytes: usize,

@@ -53,8 +53,7 @@ pub struct Gap {
     pub count: Option<u64>,
     /// Why the messages are lost.
     pub reason: GapReason,
-    /// Whether something of the writer is known to be lost. Otherwise the loss is only possible: nobody knows what the writer
-    /// wrote last.
+    /// Whether something of the writer is known to be lost. Otherwise nobody knows what the writer wrote last.
     pub is_certain: bool,
     /// The epoch of a lost writer, if it is known to have ended.
     pub ended_epoch: Option<u64>,
@@ -121,8 +120,7 @@ pub(crate) type RefCount = Arc<()>;
 #[derive(Debug)]
 pub(crate) enum Entry {
     /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::has_lost`].
-    /// Queues that share the message also share the [`RefCount`], and the last to release that subtracts the message's size from
-    /// the total.
+    /// The last queue to release the [`RefCount`] subtracts the message's size from the total.
     Message(Arc<Message>, bool, Option<RefCount>),
     /// The retained value of a topic, with its [version](Entry::version_of). Skipped on dequeue if the value has changed since.
     /// `is_first` says that it begins a subscription; otherwise it is a correction.

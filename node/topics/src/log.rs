@@ -1,8 +1,7 @@
 //! An in-memory message log: the recent messages of one epoch (process run) of one writer, numbered from 0. The writer has all of
 //! them; a reader has those it received.
 //!
-//! An evicted message leaves its topic in a run-length index, so that a late reader learns exactly how many of its messages it
-//! lost.
+//! An evicted message leaves its topic in a run-length index, so that a late reader learns exactly how many it has lost.
 
 use std::sync::Arc;
 

@@ -90,8 +90,7 @@ pub struct Message {
     pub(crate) stamp: u64,
     /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
     pub(crate) written: Micros,
-    /// How far the stamp was behind this node's wall clock at `written`. Set only on the way to and from the file of retained
-    /// values.
+    /// How far the stamp was behind this node's wall clock at `written`. Set only when it is saved or loaded.
     pub(crate) lag: Micros,
     /// The connection whose end the message announces, if it is a will.
     pub(crate) will: Option<Box<Will>>,

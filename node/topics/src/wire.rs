@@ -151,8 +151,7 @@ pub(crate) struct Absence {
     /// The first levels of the writer's retained values, and of the epoch's messages.
     pub(crate) keeps: Levels,
     pub(crate) writes: Levels,
-    /// When the node lost sight of the writer, or a time after its own last message. Times are on the local clock, and are sent
-    /// as ages.
+    /// When the node lost sight of the writer, or a time after its own last message. Times are local, and are sent as ages.
     pub(crate) gone: Micros,
     /// When the node has last seen the writer. It is earlier than `gone` if the node was off itself.
     pub(crate) seen: Micros,

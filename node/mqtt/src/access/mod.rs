@@ -18,8 +18,7 @@ pub struct Origin {
     pub address: SocketAddr,
     /// The name of the transport, for people.
     pub transport: &'static str,
-    /// Whether the client is a program of the node's user or of root, on loopback. While no password is set, only those are
-    /// admitted.
+    /// Whether the client is a program of the node's user or of root, on loopback. Without a password only those are admitted.
     pub is_owner: bool,
     /// What the port does not check.
     pub exemptions: Exemptions,

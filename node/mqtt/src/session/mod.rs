@@ -37,8 +37,7 @@ pub(crate) enum DeliveryKind {
     Late,
     /// A retained value that answers a SUBSCRIBE. Only these have the RETAIN flag of their own accord.
     First,
-    /// A retained value that the messages so far would not leave the client with. It may have been sent before, so not with QoS
-    /// 2.
+    /// A retained value that corrects what the client has got so far. It may be a duplicate, so it never has QoS 2.
     Correction,
 }
 

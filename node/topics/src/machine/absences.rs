@@ -302,8 +302,7 @@ impl Topics {
         self.rows.get(writer) == Some(&Presence::Dead)
     }
 
-    /// Whether the writer of `source` is asked itself for `levels`. The peer table may be older than what others know of the
-    /// writer.
+    /// Whether the writer of `source` is asked itself for `levels`. The peer table may be older than what others know.
     fn is_asked(&self, source: Source, levels: Levels) -> bool {
         let has_levels = |peer: &Peer| peer.advert.epoch == source.epoch && peer.advert.offers().overlaps(levels);
         self.has_restarted(source)

@@ -391,8 +391,7 @@ impl Topics {
             usize::from(source.writer != self.me.writer && self.peers.get(&source.writer).is_some_and(Peer::is_live));
         let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };
         let is_settled = over.is_some_and(|since| self.now - since >= grace) && !review.offering;
-        // A listener that asks for the past takes what there is. A resumed session must get all of it, and waits as at a
-        // position.
+        // A listener that asks for the past takes what there is. A resumed session must get all of it, so it waits.
         let takes_any = span.is_none() && interest.has_history() && !interest.options.reliable && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)

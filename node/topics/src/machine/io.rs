@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
 
-/// Identifies a listener (a local subscriber), subscription, question (a request), responder or stream of one node. Handles are
-/// not reused.
+/// Identifies a listener (a local subscriber), subscription, question (a request), responder or stream. Handles are not reused.
 pub type Handle = u64;
 
 /// The tags of a node.

@@ -1,6 +1,5 @@
 //! The log of a node across an orderly restart. After the start the node holds it as copies of its own earlier epoch (process
-//! run), and [offers](super::offers) them to readers like the copies of a lost writer. So a reader that was down as well misses
-//! nothing.
+//! run), and [offers](super::offers) them to readers like the copies of a lost writer. So a reader that was down too loses none.
 
 use std::{sync::Arc, time::Duration};
 

@@ -141,7 +141,7 @@ impl Session {
         None
     }
 
-    /// Queues a message that has fallen to this member of the group `name`. Returns whether it is queued.
+    /// Queues a message that has been assigned to this member of the group `name`. Returns whether it is queued.
     pub(crate) fn enqueue_shared(&mut self, message: Arc<Message>, name: &Arc<str>, kind: DeliveryKind) -> bool {
         let Some(delivery) = Delivery::new(&message, kind, self.shared.get(name).into_iter()) else { return false };
         self.push(Delivery { message: Some(message), group: Some(Arc::clone(name)), ..delivery });

@@ -240,8 +240,7 @@ impl Server {
         self.abandon(topics, now, &client);
     }
 
-    /// Publishes the will of a connection that the record `later` has replaced, if its birth would stay the retained value for
-    /// good.
+    /// Publishes the will of a connection that the record `later` has replaced, if its birth would stay retained for good.
     fn retire_birth(&mut self, topics: &mut Topics, now: Now, client: &str, later: Option<&Record>) {
         let Some(session) = self.sessions.get(client) else { return };
         let Some((will, _)) = session.permitted_will() else { return };

@@ -22,8 +22,7 @@ const OFFER_SESSIONS_MAX: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     responder: Option<Handle>,
-    /// The offers that this server has accepted, each with the id of its question. That is answered when all sessions are
-    /// fetched.
+    /// The offers that this server has accepted, each with the id of its question. It is answered once they are fetched.
     accepted: Vec<(u64, Vec<Arc<str>>)>,
     /// Whether this server is about to stop, and begins no further exchange of QoS 2.
     pub(crate) is_winding_down: bool,

@@ -1,5 +1,4 @@
-//! The *replica* of a persistent session: its [snapshot](super::snapshot) as a retained value, and so on the disk of every
-//! server.
+//! The *replica* of a persistent session: its [snapshot](super::snapshot) as a retained value, and so on every server's disk.
 //!
 //! **When a session's node has lost it, or cannot be asked for it, the session goes on from its replica.** The replica has
 //! positions in the writers' logs, which supply what was written later. Logs are short, so one server keeps a *standby* of each
@@ -165,7 +164,7 @@ impl Server {
         }
         session.update_replica(topics, now, true);
         self.write_group_replicas_of(topics, now, &client);
-        // The writers must know the filters before the client counts on them. A barrier follows the replica.
+        // The writers must know the filters before the client counts on them. A read barrier behind the replica confirms that.
         topics.push_values();
         let subscribed = (topics.value_mark(), topics.start_barrier(now));
         self.sessions.entry(Arc::clone(&client)).and_modify(|session| session.subscribed = Some(subscribed));

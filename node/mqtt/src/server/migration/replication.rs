@@ -1,5 +1,4 @@
-//! When the [replica](super::replicas) of a session (the snapshot from which it resumes after a crash) is written, and how much
-//! of it.
+//! When the [replica](super::replicas) of a session (its snapshot for crash recovery) is written, and how much of it.
 //!
 //! Every replica goes to the disk of every server, and long queues would wear out an SD card. So **each session is paced by its
 //! own size**, and the queue of a client that is away is written whole only now and then. In between come *increments*:

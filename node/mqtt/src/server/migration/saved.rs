@@ -110,8 +110,7 @@ impl Server {
                 is_whole = false;
                 continue;
             };
-            // Behind damage the reader may meet a record that a client has sent as a payload. No client knows the time of the
-            // stop.
+            // Behind damage the reader may meet a record inside a client's payload. No client knows the time of the stop.
             if entry.saved_us != first.get_or_insert((entry.saved_us, entry.sessions)).0 {
                 continue;
             }

@@ -149,7 +149,7 @@ fn pack_numbers<T: Copy + Into<u64>>(numbers: impl ExactSizeIterator<Item = T>, 
 
 impl Session {
     pub(crate) fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, backlogs: &Backlogs, out: &mut Packer) {
-        // What marks a message as the client's own does not travel.
+        // For No Local: the next node could not tell that the client has published these messages itself.
         topics.retain_queued(self.listener, |message| {
             message.draft().client != Some(self.listener)
                 || !self.shared.is_empty()

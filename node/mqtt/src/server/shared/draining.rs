@@ -1,9 +1,9 @@
 //! Drains a group (a shared subscription) that has lost its last member on this node.
 //!
 //! The node's *share*, its weight in the rendezvous hashing of the group's messages, ends after the newest message that it has
-//! assigned. But more can become its own: an older message of another writer may still be in transit, a skipped one may fall to
-//! it when another share shrinks, and another node may forward one to it. So the group listens a little longer, and forwards what
-//! it has not left to a [successor](super::assignment::succession).
+//! assigned. But more can become its own: an older message of another writer may still be in transit, a skipped one may be
+//! assigned to it when another share shrinks, and another node may forward one to it. So the group listens a little longer, and
+//! forwards what it has not left to a [successor](super::assignment::succession).
 
 use std::{
     collections::VecDeque,
@@ -70,7 +70,7 @@ impl Server {
         self.shared.draining.push(group);
     }
 
-    /// Forwards what has fallen to the draining groups, and ends those whose time is over.
+    /// Forwards what has been assigned to the draining groups, and ends those whose time is over.
     pub(crate) fn review_draining(&mut self, topics: &mut Topics, now: Now) {
         let linger = if self.handover.is_stopping() { LINGER_AT_STOP } else { LINGER };
         let skipped_max = self.shared.skipped_max();

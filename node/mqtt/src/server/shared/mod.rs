@@ -1,6 +1,6 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
-//! The [assignment] says to which node a message falls, by each node's *share*: its weight in rendezvous hashing. That node hands
+//! The [assignment] says to which node a message goes, by each node's *share*: its weight in rendezvous hashing. That node hands
 //! it to its members in turn, or [forwards](forwarding) it if they do not take it.
 //!
 //! The state is [`Shared`]. The rest of the server sees no group and no share, and calls:
@@ -68,7 +68,7 @@ struct Group {
     assignment: Assignment,
     /// The member that got the last message.
     last: Arc<str>,
-    /// Messages that fall to this node, and wait for a member with room.
+    /// Messages that are assigned to this node, and wait for a member with room.
     due: VecDeque<Arc<Message>>,
     /// A listener without subscriptions. Its queue has messages that are this node's for good: forwarded to it, brought by
     /// a session, or assigned early.
@@ -94,7 +94,7 @@ pub(crate) struct Backlog {
 /// The backlogs of groups, by the names of these.
 pub(crate) type Backlogs = BTreeMap<Arc<str>, Backlog>;
 
-/// Who gets a message that has fallen to this node.
+/// Who gets a message that has been assigned to this node.
 enum Choice {
     /// The connected member with this client id.
     Connected(Arc<str>),
@@ -223,7 +223,7 @@ impl Group {
         forwarding::forward_to_recipient(topics, now, (&self.hash, &self.assignment.peers), message, must_leave)
     }
 
-    /// Takes a message that had fallen to another node, or to this one before a restart.
+    /// Takes a message that had been assigned to another node, or to this one before a restart.
     fn inherit(&self, topics: &mut Topics, message: &Arc<Message>) {
         topics.requeue(self.inherited, message);
     }
@@ -277,7 +277,7 @@ impl Group {
         });
     }
 
-    /// The next message that has fallen to this node already.
+    /// The next message that has been assigned to this node already.
     fn next_assigned(&mut self, topics: &mut Topics, now: Now) -> Option<Arc<Message>> {
         if let Some(message) = self.due.pop_front() {
             return Some(message);
@@ -290,7 +290,7 @@ impl Group {
         None
     }
 
-    /// The next message that falls to this node.
+    /// The next message that is assigned to this node.
     fn next(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) -> Option<Arc<Message>> {
         if let Some(message) = self.next_assigned(topics, now) {
             return Some(message);

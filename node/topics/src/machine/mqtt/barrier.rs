@@ -47,8 +47,7 @@ impl Topics {
         self.values.below(&prefix, None).map(|mark| mark.message.id.writer).filter(|id| *id != self.me.writer).collect()
     }
 
-    /// Asks all peers that this node reads from to confirm, and returns the time of the call. The broker's listener is woken by
-    /// each answer.
+    /// Asks all peers that this node reads from to confirm, and returns the time. Each answer wakes the broker's listener.
     pub fn start_barrier(&mut self, now: Now) -> Instant {
         self.advance(now);
         self.mqtt.barrier_started = Some(self.now);
@@ -56,8 +55,7 @@ impl Topics {
         now.at
     }
 
-    /// Asks for the end mark, which follows all retained values that a peer has at that time. Each stream has one request at
-    /// most.
+    /// Asks for the end mark, which follows all retained values that a peer has at that time. A stream has one request at most.
     pub(crate) fn send_barrier(&mut self) {
         let mut due = Vec::new();
         for (id, client) in

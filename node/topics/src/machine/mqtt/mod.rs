@@ -60,7 +60,7 @@ pub(super) struct Mqtt {
     /// Set once this node is a broker.
     broker: Option<Broker>,
     unread: Unread,
-    /// When the last barrier was made.
+    /// When the last [`barrier`] was started.
     barrier_started: Option<Micros>,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,

@@ -217,7 +217,7 @@ impl Topics {
         Some(Positions(all))
     }
 
-    /// Makes `listener` get what is unread at `positions`, besides what it gets already. Its subscriptions must all be like
+    /// Makes `listener` also get what is unread at `positions`. Its subscriptions must all be like
     /// `asked`.
     ///
     /// # Errors

@@ -33,8 +33,7 @@ impl Topics {
         self.settle();
     }
 
-    /// Whether a listener waits for the retained values of a new subscription, which takes 1 s at most once the peer table is up
-    /// to date.
+    /// Whether a listener waits for the retained values of a new subscription, for at most 1 s once the peers are known.
     #[must_use]
     pub fn is_holding(&self, listener: Handle) -> bool {
         self.inbox.queues.get(&listener).is_some_and(|queue| queue.holding > 0)
@@ -112,8 +111,7 @@ impl Topics {
     }
 
     /// Limits the messages that are queued for `listener` from now on to those in any of `scopes`; `None` lifts the limit.
-    /// Other messages are left out without a gap. So are changes of retained values, but not the values that begin a
-    /// subscription.
+    /// Other messages are left out without a gap. So are changes of retained values, but not those that begin a subscription.
     pub fn set_scopes(&mut self, listener: Handle, scopes: Option<Vec<Arc<Scope>>>) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.scopes = scopes;

@@ -342,8 +342,7 @@ impl Topics {
         values.map(|value| (hash(value.topic()), Arc::clone(value))).collect()
     }
 
-    /// Sends `listener` its retained values again, as far as a node that has served its client since `age` ago may have lacked
-    /// them.
+    /// Resends `listener` the retained values that another node, which has served its client since `age` ago, may have lacked.
     pub fn correct_values(&mut self, listener: Handle, age: Duration) {
         let since = self.now - micros(age.saturating_add(self.config.log_age));
         for value in self.listed_values(listener, false).into_values().filter(|value| value.written > since) {

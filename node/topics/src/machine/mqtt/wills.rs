@@ -129,7 +129,7 @@ impl Topics {
             })
     }
 
-    /// Whether a message must not become a retained value now, because it is a presumed will that this broker does not believe.
+    /// Whether a message must not be stored as retained now, because it is a presumed will that this broker does not believe.
     pub(crate) fn defers(&mut self, message: &Arc<Message>) -> bool {
         let Some(will) = &message.will else { return self.defers_closing(message) };
         if !self.would_win(message) || self.credibility(message, will) == Credibility::Believed {

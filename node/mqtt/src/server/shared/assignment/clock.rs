@@ -16,8 +16,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// The event's age is within `ages`. Its stamp is the same on all nodes, but useless if clocks disagree, or if it is that of
-    /// a will.
+    /// The event's age is within `ages`. Its stamp is the same on all nodes, but useless for a will or if clocks disagree.
     pub(crate) fn new(now: Now, stamp: u64, ages: RangeInclusive<Duration>) -> Self {
         let time = |age: &Duration| now.unix_us.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
         let earliest = time(ages.end());

@@ -18,8 +18,7 @@ fn prefix(lost: PeerId) -> String {
     format!("{RECORDS}losses/{lost}/")
 }
 
-/// The epoch (process run) of the lost node, and the microseconds from the end of its stream to `report`; `None` if the report is
-/// removed.
+/// The epoch (process run) of the lost node, and the microseconds from the end of its stream to `report`; `None` if removed.
 fn decode(report: &Message) -> Option<(u64, u64)> {
     let mut input = Unpacker::new(report.payload(), Duration::ZERO);
     Some((input.number()?, input.number()?))

@@ -243,7 +243,7 @@ impl Assignment {
         if pause.is_zero() { None } else { Some(pause) }
     }
 
-    /// Reads the records. Returns the skipped messages that fall to this node now.
+    /// Reads the records. Returns the skipped messages that are assigned to this node now.
     pub(crate) fn review(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
         self.follow_clock(now);
         let has_changed = self.peers.review(topics, now);
@@ -272,7 +272,7 @@ impl Assignment {
         }
     }
 
-    /// Returns the skipped messages that fall to this node now.
+    /// Returns the skipped messages that are assigned to this node now.
     fn take_skipped(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
         let mut taken = Vec::new();
         let mut skipped = std::mem::take(&mut self.skipped);
@@ -296,12 +296,12 @@ impl Assignment {
         self.skipped.expire(now.at);
     }
 
-    /// Whether a skipped message may fall to this node when a partition ends.
+    /// Whether a skipped message may be assigned to this node when a partition ends.
     pub(crate) fn awaits_healing(&self) -> bool {
         self.peers.partition().is_some_and(|partition| self.skipped.has_any_before(partition))
     }
 
-    /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
+    /// Whether `message` is assigned to this node. If not, it is remembered, with at most `skipped_max` others.
     pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Message, skipped_max: usize) -> bool {
         let time = Clock::of(topics, now, message).time;
         if self.takes_at(topics.me().0, now, message, time) {
@@ -370,7 +370,7 @@ impl Assignment {
         })
     }
 
-    /// Whether `message` has fallen to `taker`, because all nodes with a higher score were out of its reach.
+    /// Whether `message` has been assigned to `taker`, because all nodes with a higher score were out of its reach.
     fn has_taken_over(&self, me: PeerId, (score, taker): (Score, PeerId), message: &Message, time: u64) -> bool {
         let Some(takeovers) = self.takeovers_of(me, taker) else { return false };
         if takeovers.is_empty() {

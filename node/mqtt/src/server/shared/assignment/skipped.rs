@@ -1,5 +1,5 @@
-//! The messages of a shared subscription that rendezvous hashing has assigned to other nodes. They may still fall to this one
-//! when another node's [share](super) (its weight over time) shrinks retroactively.
+//! The messages of a shared subscription that rendezvous hashing has assigned to other nodes. They may still be assigned to this
+//! one when another node's [share](super) (its weight over time) shrinks retroactively.
 //!
 //! The news of that comes within seconds, unless the share's node is cut off. So the messages from before a partition are kept
 //! until it ends, or the share is forgotten.

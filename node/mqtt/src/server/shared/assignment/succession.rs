@@ -1,9 +1,8 @@
-//! A group (a shared subscription) goes on where it has stopped reading, when its last member on a node moves or the node
-//! restarts.
+//! A group (a shared subscription) resumes where it stopped reading, when its last member on a node moves or the node restarts.
 //!
 //! The member's snapshot has the group's positions in the writers' logs. The next node reads on from there, and takes the unread
-//! messages that fall to the former node's [share] (its weight in rendezvous hashing), or to the share of a node that the former
-//! one has succeeded.
+//! messages that are assigned to the former node's [share] (its weight in rendezvous hashing), or to the share of a node that the
+//! former one has succeeded.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! A group (a shared subscription) that ends on a node forgets the messages that it has [left to others](super::skipped), and
-//! gets no late message any more. Some of these may still fall to its *share*, its weight in rendezvous hashing: one that was
-//! kept behind a partition, or one whose winner shrinks its share or ends a takeover.
+//! gets no late message any more. Some of these may still be assigned to its *share*, its weight in rendezvous hashing: one that
+//! was kept behind a partition, or one whose winner shrinks its share or ends a takeover.
 //!
 //! So the node writes a *waiver*, a retained message which names them. Its share has no score for these messages, and the next
 //! node takes them.
