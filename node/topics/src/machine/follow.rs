@@ -224,7 +224,7 @@ impl Topics {
         let missed = if is_synced_now { Some(self.missed_writers(&mut interest, review.unreached)) } else { None };
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
-            self.marker(listener, Item::Refused(writer));
+            self.queue_notice(listener, Item::Refused(writer));
         }
         if phase == Phase::Holding && reached != phase {
             self.list_values(id);
@@ -234,7 +234,7 @@ impl Topics {
         if let Some(Missed { unreached, missing }) = missed {
             self.due.streams = true;
             self.send_pending_values(listener, TIME_MAX);
-            self.marker(listener, Item::Synced { unreached, missing });
+            self.queue_notice(listener, Item::Synced { unreached, missing });
         }
         if review.timed || reached != Phase::Synced {
             self.due.timed.insert(id);

@@ -377,7 +377,7 @@ mod tests {
         let (other, _) = listen_at(30, 0..0);
         topics.take_unread(listener, other, &[]);
         let position = &topics.interests[&id].positions[&source];
-        assert_eq!(position.position(0), Some(30));
+        assert_eq!(position.next_number(0), Some(30));
         assert!(position.has_lost(5));
     }
 }
