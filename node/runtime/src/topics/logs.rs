@@ -16,7 +16,7 @@ const FILE: Sealed = Sealed { name: "topics-log", header: b"banyan-topics-log 1\
 /// The body of the file; `None` if there is nothing to save.
 pub(super) fn pack(topics: &Topics, now: Now) -> Option<Vec<u8>> {
     let me = topics.me().0;
-    if topics.has_keeper(me) {
+    if topics.has_broker(me) {
         return None;
     }
     let logs = topics.pack_logs();
