@@ -77,7 +77,7 @@ pub fn mqtt(data: &[u8]) {
     const CONNECT: [&[u8]; 2] = [b"\x10\x0d\0\x04MQTT\x04\0\0\x09\0\x01a", b"\x10\x0e\0\x04MQTT\x05\0\0\x09\0\0\x01b"];
     let mut now = Now { at: Instant::now(), unix_us: 1 };
     let _ = (Passwords::parse(&String::from_utf8_lossy(data)), Acl::parse(&String::from_utf8_lossy(data)));
-    let limits = Limits { sessions: 3, strangers: 2, subscriptions: 8, ..Limits::default() };
+    let limits = Limits { sessions: 3, unauthenticated: 2, subscriptions: 8, ..Limits::default() };
     let (mut node, mut server) = (node(now), Server::new(Access::default(), limits, now));
     server.join(&mut node, now, false);
     let mut clients = [None; 2];
