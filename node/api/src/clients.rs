@@ -9,10 +9,15 @@ use axum::{
 use banyan_broker::port::Port;
 use banyan_proto::views::View;
 use banyan_runtime::Node;
-use banyan_system::text;
 use serde::{Deserialize, Serialize};
 
-use super::{Shared, error::ApiError, json_view, query};
+use super::{
+    Shared,
+    error::ApiError,
+    json_view,
+    query::{self, NoQuery},
+    topics::name_in,
+};
 
 /// `GET /v1/status/clients`: the MQTT sessions on this node, in the order of their ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,8 +59,7 @@ impl View for ClientView {
     const SCHEMA: &'static str = "banyan.client/v1";
 }
 
-pub(super) async fn list(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+pub(super) async fn list(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(ClientsView { clients: sessions(&shared.node) }))
 }
 
@@ -63,10 +67,9 @@ pub(super) async fn list(State(shared): State<Shared>, uri: Uri) -> Result<Respo
 pub(super) async fn remove(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
     // A client id may be longer than other names, and have control characters.
-    let raw = uri.path().strip_prefix("/v1/clients/").unwrap_or_default();
-    let id = text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))?;
+    let id = name_in(&uri, "/v1/clients/")?;
     if !remove_session(&shared.node, &id) {
-        let message = format!("this node has no session of client {:?}", id.chars().take(64).collect::<String>());
+        let message = format!("this node has no session of client {}", query::quoted(&id));
         return Err(ApiError::new(
             StatusCode::NOT_FOUND,
             "not_found",

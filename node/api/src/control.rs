@@ -9,7 +9,7 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::State,
-    http::{StatusCode, Uri},
+    http::StatusCode,
     response::Response,
     routing::{get, post, put},
 };
@@ -25,7 +25,7 @@ use banyan_proto::{
 use banyan_runtime::ForgetError;
 use tokio_util::sync::CancellationToken;
 
-use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
+use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query::NoQuery};
 
 /// A callback that replaces the log filter, or returns why the filter is invalid.
 pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
@@ -68,29 +68,25 @@ pub(super) fn routes() -> Router<Shared> {
 
 type Answer = Result<Response, ApiError>;
 
-async fn capacity(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::expect_none(&uri)?;
+async fn capacity(State(shared): State<Shared>, _: NoQuery, body: Body) -> Answer {
     let CapacityRequest { capacity } = read(body, r#"{"capacity":4}"#).await?;
     shared.node.set_capacity(capacity).await?;
     let status = shared.node.status().await?;
     Ok(json_view(Capacity { capacity: status.capacity, slots_free: status.slots_free }))
 }
 
-async fn tags(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::expect_none(&uri)?;
+async fn tags(State(shared): State<Shared>, _: NoQuery, body: Body) -> Answer {
     let TagsRequest { set, unset } = read(body, r#"{"set":{"site":"berlin"},"unset":["rack"]}"#).await?;
     Ok(json_view(Tags { tags: shared.node.change_tags(set, unset).await? }))
 }
 
 /// `POST /v1/events`.
-pub(super) async fn tell(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::expect_none(&uri)?;
+pub(super) async fn tell(State(shared): State<Shared>, _: NoQuery, body: Body) -> Answer {
     let TellRequest { name, payload } = read(body, r#"{"name":"deploy","payload":"v2"}"#).await?;
     Ok(json_view(Told { id: shared.node.tell(name, payload).await? }))
 }
 
-async fn join(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::expect_none(&uri)?;
+async fn join(State(shared): State<Shared>, _: NoQuery, body: Body) -> Answer {
     const HINT: &str = r#"send {"invitation":"INVITATION"} or {"address":"machine-a:4001"}"#;
     let peer = match read(body, r#"{"address":"machine-a:4001"}"#).await? {
         JoinRequest { address: Some(address), invitation: None } => shared.node.join(&address).await?,
@@ -103,8 +99,7 @@ async fn join(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
     Ok(json_view(Joined { peer_id: peer.to_string() }))
 }
 
-async fn leave(State(shared): State<Shared>, program: Option<Extension<Leaving>>, uri: Uri) -> Answer {
-    query::expect_none(&uri)?;
+async fn leave(State(shared): State<Shared>, program: Option<Extension<Leaving>>, _: NoQuery) -> Answer {
     if let Some(Extension(leaving)) = program {
         leaving.asked.cancel();
         leaving.done.cancelled().await;
@@ -113,8 +108,7 @@ async fn leave(State(shared): State<Shared>, program: Option<Extension<Leaving>>
     Ok(json_view(Left { peer_id: shared.node.peer_id().to_string() }))
 }
 
-async fn forget(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::expect_none(&uri)?;
+async fn forget(State(shared): State<Shared>, _: NoQuery, body: Body) -> Answer {
     let ForgetRequest { peers } = read(body, r#"{"peers":["node-7"]}"#).await?;
     if !(1..=VERDICTS_MAX).contains(&peers.len()) {
         let message = format!("a request names 1 to {VERDICTS_MAX} peers");
@@ -130,8 +124,7 @@ async fn forget(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
     Ok(json_view(ForgottenPeers { peers }))
 }
 
-async fn log(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
-    query::expect_none(&uri)?;
+async fn log(State(shared): State<Shared>, _: NoQuery, body: Body) -> Answer {
     let set = shared.controls.log.ok_or_else(|| not_configurable("what is logged"))?;
     let log: Log = read(body, r#"{"filter":"debug"}"#).await?;
     let hint = "write debug, or warn,banyan_node=debug";
@@ -139,8 +132,7 @@ async fn log(State(shared): State<Shared>, uri: Uri, body: Body) -> Answer {
     Ok(json_view(log))
 }
 
-async fn config(State(shared): State<Shared>, uri: Uri) -> Answer {
-    query::expect_none(&uri)?;
+async fn config(State(shared): State<Shared>, _: NoQuery) -> Answer {
     let config = shared.controls.config.ok_or_else(|| not_configurable("the configuration"))?;
     let config = config.read().expect("nobody panics while writing it").clone();
     Ok(json_view(config))

@@ -13,7 +13,7 @@ use super::{
     Shared,
     error::ApiError,
     json_view, not_allowed,
-    query::{self, name_after},
+    query::{self, NoQuery, name_after},
     wait,
 };
 use crate::logs;
@@ -32,13 +32,11 @@ pub(super) fn routes() -> Router<Shared> {
         .route("/v1/log/lines", get(log_lines))
 }
 
-async fn repairs(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn repairs(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(shared.node.repairs().await?))
 }
 
-async fn sites(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn sites(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(shared.node.sites(None).await?))
 }
 
@@ -58,8 +56,7 @@ async fn ping(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiErr
     Ok(json_view(shared.node.ping(name.strip_suffix("/ping").unwrap_or(&name)).await?))
 }
 
-async fn problems(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn problems(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     let problems = shared.node.problems();
     Ok(json_view(ProblemList { problems: problems.list(), ended: problems.ended() }))
 }
@@ -74,12 +71,10 @@ async fn dismiss(State(shared): State<Shared>, uri: Uri) -> Result<Response, Api
     Ok(json_view(ProblemList { problems, ended: Vec::new() }))
 }
 
-async fn doctor(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn doctor(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(shared.node.checkup().await?))
 }
 
-async fn log_lines(uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn log_lines(_: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(LogLines { lines: logs::lines() }))
 }

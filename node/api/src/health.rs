@@ -11,14 +11,18 @@ use banyan_proto::views::Health;
 use banyan_runtime::core::readiness::Readiness;
 use tokio::time::timeout;
 
-use super::{Shared, error::ApiError, json_view, query};
+use super::{
+    Shared,
+    error::ApiError,
+    json_view,
+    query::{self, NoQuery},
+};
 
 /// The timeout for the node's main loop to respond to a health check.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Liveness check: succeeds if the node's main loop responds in time.
-pub(super) async fn livez(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+pub(super) async fn livez(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(probe(&shared).await?.0))
 }
 

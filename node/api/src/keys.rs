@@ -18,7 +18,13 @@ use banyan_proto::{
 use banyan_runtime::INVITE_MAX;
 use banyan_transport::keys::KeyError;
 
-use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
+use super::{
+    Shared,
+    body::read,
+    error::ApiError,
+    json_view, not_allowed,
+    query::{self, NoQuery},
+};
 
 /// Maximum number of nodes that one invitation admits.
 const USES_MAX: u32 = 10_000;
@@ -54,8 +60,12 @@ async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body
     Ok(json_view(shared.node.keys().await?))
 }
 
-async fn invitations(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn invitations(
+    State(shared): State<Shared>,
+    method: Method,
+    _: NoQuery,
+    body: Body,
+) -> Result<Response, ApiError> {
     match method {
         Method::GET | Method::HEAD => {}
         Method::POST => return invite(&shared, body).await,

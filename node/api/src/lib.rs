@@ -139,6 +139,7 @@ use self::{
     control::Controls,
     error::ApiError,
     pace::{Outlet, Pace},
+    query::NoQuery,
     streaming::Heartbeat,
     track_path::Action,
 };
@@ -187,18 +188,15 @@ fn router(shared: Shared) -> Router {
         .with_state(shared)
 }
 
-async fn status(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn status(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(shared.node.status().await?))
 }
 
-async fn peers(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn peers(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(shared.node.peers().await?))
 }
 
-async fn tracks(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn tracks(State(shared): State<Shared>, _: NoQuery, headers: HeaderMap) -> Result<Response, ApiError> {
     Ok(json_view(if asks_nobody(&headers) { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
 }
 
@@ -207,8 +205,7 @@ async fn stream_events(State(shared): State<Shared>, uri: Uri, headers: HeaderMa
     Ok(events::events(&shared.node, wanted, shared.stopping))
 }
 
-async fn describe(uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn describe(_: NoQuery) -> Result<Response, ApiError> {
     Ok(Json(openapi::document()).into_response())
 }
 

@@ -14,7 +14,6 @@ use banyan_proto::views::{
     library::{JobView, RootRequest, ShareRequest, StartRequest},
     transfers::WithdrawRequest,
 };
-use banyan_system::text::percent_decode;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 
@@ -51,11 +50,10 @@ impl Route {
         let unknown = || ApiError::unknown_route(path);
         let rest = path.strip_prefix(PREFIX).ok_or_else(unknown)?;
         if let Some(text) = rest.strip_prefix("/packages/") {
-            let text = percent_decode(text).ok_or_else(|| ApiError::bad_encoding(text))?;
-            return Ok(Self::Package(selector(&text)?));
+            return Ok(Self::Package(selector(&query::decode(text)?)?));
         }
         if let Some(text) = rest.strip_prefix("/transfers/") {
-            return Ok(Self::Transfers(Some(percent_decode(text).ok_or_else(|| ApiError::bad_encoding(text))?)));
+            return Ok(Self::Transfers(Some(query::decode(text)?)));
         }
         let segments: Vec<&str> = rest.split('/').skip(1).take(4).collect();
         let number = |text: &str| text.parse().map_err(|_| unknown());

@@ -3,8 +3,8 @@
 use std::{fmt::Display, str::FromStr, time::Duration};
 
 use axum::{
-    extract::Query,
-    http::{HeaderMap, HeaderName, Uri},
+    extract::{FromRequestParts, Query},
+    http::{HeaderMap, HeaderName, Uri, request::Parts},
 };
 use banyan_gossip::Label;
 use banyan_proto::{
@@ -119,28 +119,14 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             "receivers" => {
                 publish.receivers = Some(parse_receivers(&value).map_err(|error| invalid_value(error, "receivers=3"))?)
             }
-            "timeout" => {
-                publish.timeout =
-                    Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
-            }
+            "timeout" => publish.timeout = Some(timeout_value(&value)?),
             "keep" => publish.keep = Some(parse_keep(&value).map_err(|error| invalid_value(error, "keep=10m"))?),
             "reconnect" => {
-                let wrong = |_| invalid_value(format!("reconnect is no {}", quoted(&value)), "reconnect=true");
-                publish.reconnect = value.to_ascii_lowercase().parse().map_err(wrong)?;
+                publish.reconnect = value.to_ascii_lowercase().parse().map_err(|_| not_boolean(&key, &value))?
             }
-            "stored" => {
-                let wrong = |_| invalid_value(format!("stored is no {}", quoted(&value)), "stored=true");
-                is_stored = value.parse().map_err(wrong)?;
-            }
-            "parts" => {
-                let wrong = |_| invalid_value(format!("parts is no {}", quoted(&value)), "parts=true");
-                publish.in_parts = value.parse().map_err(wrong)?;
-            }
-            "resume" => {
-                let wrong =
-                    |_| invalid_value(format!("{} is not an epoch", quoted(&value)), "the banyan-epoch of the answer");
-                epoch = Some(value.parse().map_err(wrong)?);
-            }
+            "stored" => is_stored = value.parse().map_err(|_| not_boolean(&key, &value))?,
+            "parts" => publish.in_parts = value.parse().map_err(|_| not_boolean(&key, &value))?,
+            "resume" => epoch = Some(typed(&value, "an epoch", "the banyan-epoch of the answer")?),
             "replay" => {
                 let wrong = || invalid_value(format!("{} is not a replay", quoted(&value)), "replay=FIRST_ID:COUNT");
                 stretches = Some(parse_stretches(&value).ok_or_else(wrong)?);
@@ -232,10 +218,7 @@ pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Opti
     for (key, value) in pairs(uri)? {
         match key.as_str() {
             "from" => from = parse_from(&value).map_err(|error| invalid_value(error, "from=latest or from=oldest"))?,
-            "position" => {
-                let wrong = |_| invalid_value(format!("{} is not a position", quoted(&value)), "position=EPOCH:ID");
-                position = Some(value.parse().map_err(wrong)?);
-            }
+            "position" => position = Some(typed(&value, "a position", "position=EPOCH:ID")?),
             "name" if may_have_name => name = Some(Label::new(&value)?),
             _ => return Err(unknown_parameter(&key, "from and position, and with POST also name")),
         }
@@ -281,18 +264,12 @@ pub(super) fn subscribe(uri: &Uri) -> Result<Subscribe, ApiError> {
     for (key, value) in pairs(uri)? {
         match key.as_str() {
             "framing" => subscribe.framing = Some(framing(&value)?),
-            "passive" => {
-                let wrong = |_| invalid_value(format!("passive is no {}", quoted(&value)), "passive=true");
-                subscribe.is_passive = value.parse().map_err(wrong)?;
-            }
+            "passive" => subscribe.is_passive = value.parse().map_err(|_| not_boolean(&key, &value))?,
             "from" => {
                 let wrong = |error| invalid_value(error, "from=latest, from=newest, from=oldest or from=42");
                 subscribe.from = Some(parse_from(&value).map_err(wrong)?);
             }
-            "timeout" => {
-                subscribe.timeout =
-                    Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
-            }
+            "timeout" => subscribe.timeout = Some(timeout_value(&value)?),
             _ => return Err(unknown_parameter(&key, "from, framing, passive and timeout")),
         }
     }
@@ -349,45 +326,30 @@ pub fn parse_since(text: &str) -> Result<Since, String> {
 
 /// Parses the parameter `timeout`, if present.
 pub(super) fn timeout(uri: &Uri) -> Result<Option<Duration>, ApiError> {
-    let mut timeout = None;
-    for (key, value) in pairs(uri)? {
-        match key.as_str() {
-            "timeout" => {
-                timeout =
-                    Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
-            }
-            _ => return Err(unknown_parameter(&key, "timeout")),
-        }
-    }
-    Ok(timeout)
+    only(uri, "timeout", timeout_value)
 }
 
 /// Parses the parameter `min_peers`, which defaults to 0.
 pub(super) fn min_peers(uri: &Uri) -> Result<usize, ApiError> {
-    let mut peers = 0;
-    for (key, value) in pairs(uri)? {
-        match key.as_str() {
-            "min_peers" => {
-                let no_number =
-                    |_| invalid_value(format!("{} is not a number of peers", quoted(&value)), "min_peers=3");
-                peers = value.parse().map_err(no_number)?;
-            }
-            _ => return Err(unknown_parameter(&key, "min_peers")),
-        }
-    }
-    Ok(peers)
+    let peers = only(uri, "min_peers", |value| typed(value, "a number of peers", "min_peers=3"))?;
+    Ok(peers.unwrap_or(0))
 }
 
 /// Parses the parameter `subject`, if present.
 pub(super) fn subject(uri: &Uri) -> Result<Option<String>, ApiError> {
-    let mut subject = None;
+    only(uri, "subject", |value| Ok(value.to_owned()))
+}
+
+/// Parses a query that may have the parameter `name`, and no other.
+fn only<T>(uri: &Uri, name: &str, parse: fn(&str) -> Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+    let mut found = None;
     for (key, value) in pairs(uri)? {
-        match key.as_str() {
-            "subject" => subject = Some(value),
-            _ => return Err(unknown_parameter(&key, "subject")),
+        if key != name {
+            return Err(unknown_parameter(&key, name));
         }
+        found = Some(parse(&value)?);
     }
-    Ok(subject)
+    Ok(found)
 }
 
 /// The values of a query that has all of `keys`, and no others.
@@ -413,6 +375,17 @@ pub(super) fn expect_none(uri: &Uri) -> Result<(), ApiError> {
     }
 }
 
+/// An extractor that rejects a request with any query parameter.
+pub(super) struct NoQuery;
+
+impl<S: Sync> FromRequestParts<S> for NoQuery {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(request: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        expect_none(&request.uri).map(|()| Self)
+    }
+}
+
 fn pairs(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
     let Query(pairs) = Query::try_from_uri(uri)
         .map_err(|_| ApiError::bad_argument("the query cannot be read", "write it as name=value&name=value"))?;
@@ -425,13 +398,25 @@ fn framing(value: &str) -> Result<Framing, ApiError> {
         .map_err(|error: super::framing::UnknownFraming| invalid_value(error.to_string(), "framing=lines, for example"))
 }
 
+fn timeout_value(value: &str) -> Result<Duration, ApiError> {
+    parse_timeout(value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))
+}
+
+/// Parses a `value` that has to be `what`, such as "a position".
+fn typed<T: FromStr>(value: &str, what: &str, example: &str) -> Result<T, ApiError> {
+    value.parse().map_err(|_| invalid_value(format!("{} is not {what}", quoted(value)), example))
+}
+
+fn not_boolean(key: &str, value: &str) -> ApiError {
+    invalid_value(format!("{key} is no {}", quoted(value)), &format!("{key}=true"))
+}
+
 fn invalid_value(message: String, example: &str) -> ApiError {
     ApiError::bad_argument(message, &format!("write {example}"))
 }
 
 pub(super) fn unknown_parameter(key: &str, known: &str) -> ApiError {
-    let key: String = key.chars().take(64).collect();
-    ApiError::bad_argument(format!("unknown argument {key:?}"), &format!("this route takes {known}"))
+    ApiError::bad_argument(format!("unknown argument {}", quoted(key)), &format!("this route takes {known}"))
 }
 
 /// Where a subscription starts: `latest`, `newest`, `oldest` or an object id.
@@ -496,14 +481,19 @@ pub fn parse_timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Quotes untrusted text for a message, shortened and on one line.
-fn quoted(text: &str) -> String {
+pub(super) fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(64).collect::<String>())
+}
+
+/// Percent-decodes a part of a path.
+pub(super) fn decode(raw: &str) -> Result<String, ApiError> {
+    text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))
 }
 
 /// The percent-decoded part of the path that follows the prefix `beginning`.
 pub(super) fn name_after(uri: &Uri, beginning: &str) -> Result<String, ApiError> {
     let raw = uri.path().strip_prefix(beginning).ok_or_else(|| ApiError::unknown_route(uri.path()))?;
-    let name = text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))?;
+    let name = decode(raw)?;
     if name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         return Err(ApiError::bad_argument("the name is too long or holds control characters", "write a short name"));
     }

@@ -28,7 +28,7 @@ use super::{
     listen::listen,
     not_allowed,
     put::{write, write_batch},
-    query,
+    query::{self, NoQuery},
     streaming::{self, Heartbeat},
 };
 
@@ -51,8 +51,7 @@ pub(super) fn routes() -> Router<Shared> {
         .route("/v1/topics/{*topic}", writes)
 }
 
-async fn status(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn status(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     Ok(json_view(view(&shared.node)))
 }
 
@@ -167,8 +166,7 @@ where
 
 /// The rest of the path after `prefix`.
 pub(super) fn name_in(uri: &Uri, prefix: &str) -> Result<String, ApiError> {
-    let name = uri.path().strip_prefix(prefix).unwrap_or_default();
-    percent_decode(name).ok_or_else(|| ApiError::bad_encoding(name))
+    query::decode(uri.path().strip_prefix(prefix).unwrap_or_default())
 }
 
 /// The decoded query parameters. As in form encoding `+` is a space, except where it can be the wildcard: as a whole level.
@@ -209,8 +207,7 @@ pub(super) fn parse_duration(key: &str, value: &str) -> Result<Duration, ApiErro
 }
 
 pub(super) fn invalid(key: &str, value: &str, example: &str) -> ApiError {
-    let value: String = value.chars().take(64).collect();
-    ApiError::bad_argument(format!("{value:?} is not a valid {key}"), &format!("write {example}"))
+    ApiError::bad_argument(format!("{} is not a valid {key}", query::quoted(value)), &format!("write {example}"))
 }
 
 impl From<TopicError> for ApiError {

@@ -4,9 +4,8 @@
 //! The last segment is always the action, so a track may even be called `tree`.
 
 use banyan_gossip::TrackName;
-use banyan_system::text::percent_decode;
 
-use super::error::ApiError;
+use super::{error::ApiError, query};
 
 /// The common prefix of the track routes.
 pub(super) const PREFIX: &str = "/v1/tracks/";
@@ -51,8 +50,12 @@ pub(super) fn parse(path: &str) -> Result<(TrackName, Action), ApiError> {
         "pause" => Action::Pause,
         _ => return Err(unknown()),
     };
-    let track = percent_decode(track).ok_or_else(|| ApiError::bad_encoding(track))?;
-    Ok((TrackName::new(&track)?, action))
+    Ok((parse_track(track)?, action))
+}
+
+/// Parses a percent-encoded track name.
+pub(super) fn parse_track(raw: &str) -> Result<TrackName, ApiError> {
+    Ok(TrackName::new(&query::decode(raw)?)?)
 }
 
 #[cfg(test)]

@@ -47,8 +47,8 @@ pub fn parse_condition(text: &str) -> Result<Condition, String> {
             Ok(Condition::Receivers(track, query::parse_receivers(count)?))
         }
         _ => Err(format!(
-            "{:?} is not a valid condition: expected ready, peers=N, track=T, receivers=N@T or transfer=NAME",
-            text.chars().take(64).collect::<String>()
+            "{} is not a valid condition: expected ready, peers=N, track=T, receivers=N@T or transfer=NAME",
+            query::quoted(text)
         )),
     }
 }

@@ -14,8 +14,8 @@ use banyan_system::guessing::WRONG_SECRET_DELAY;
 use banyan_video::live::{Audience, invitation::Code};
 
 use super::{
-    super::{error::ApiError, header_contains, password::cookies},
-    parse_track, query_value, split_live_path, split_segment_path,
+    super::{error::ApiError, header_contains, password::cookies, track_path::parse_track},
+    query_value, split_live_path, split_segment_path,
 };
 
 const COOKIE_PREFIX: &str = "banyan-only-";

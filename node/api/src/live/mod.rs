@@ -46,7 +46,7 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tokio_util::sync::CancellationToken;
 
-use super::{Shared, error::ApiError, json_view, password::Key, subscribe::END_TRAILER};
+use super::{Shared, error::ApiError, json_view, password::Key, subscribe::END_TRAILER, track_path::parse_track};
 
 pub(super) use banyan_video::live::{Audience, hls::Playlists};
 
@@ -166,11 +166,6 @@ fn split_live_path(uri: &Uri) -> Result<(TrackName, &str), ApiError> {
 /// The value of a query parameter.
 pub(super) fn query_value(uri: &Uri, name: &str) -> Option<String> {
     percent_decode(uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?)
-}
-
-pub(super) fn parse_track(track: &str) -> Result<TrackName, ApiError> {
-    let track = percent_decode(track).ok_or_else(|| ApiError::bad_encoding(track))?;
-    Ok(TrackName::new(&track)?)
 }
 
 /// The relative path from `uri` to the server's root.

@@ -11,7 +11,7 @@ use std::{sync::atomic::AtomicU64, time::SystemTime};
 
 use axum::{
     extract::State,
-    http::{Uri, header},
+    http::header,
     response::{IntoResponse, Response},
 };
 use banyan_proto::views::{TrackHere, problems::Problem};
@@ -32,13 +32,12 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use super::{Shared, error::ApiError, query};
+use super::{Shared, error::ApiError, query::NoQuery};
 
 /// The content type that scrapers expect.
 pub(super) const MEDIA_TYPE: &str = "application/openmetrics-text";
 
-pub(super) async fn metrics(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+pub(super) async fn metrics(State(shared): State<Shared>, _: NoQuery) -> Result<Response, ApiError> {
     let content_type = format!("{MEDIA_TYPE}; version=1.0.0; charset=utf-8");
     Ok(([(header::CONTENT_TYPE, content_type)], text(&shared.node).await?).into_response())
 }

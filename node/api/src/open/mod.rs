@@ -30,7 +30,7 @@ use axum::{
     Router,
     body::Body,
     extract::State,
-    http::{StatusCode, Uri},
+    http::StatusCode,
     middleware,
     response::Response,
     routing::{get, post},
@@ -54,7 +54,7 @@ use super::{
     listener::Listener,
     not_allowed,
     page::{SCRIPT, file},
-    query,
+    query::NoQuery,
     server::accept_all,
 };
 
@@ -131,7 +131,7 @@ struct Page {
 /// The routes `POST /v1/open` and `POST /v1/share`, which are served only on the unix socket.
 pub(super) fn routes() -> Router<Shared> {
     let library =
-        async |State(shared): State<Shared>, uri: Uri, body: Body| open(shared, Purpose::Library, uri, body).await;
+        async |State(shared): State<Shared>, _: NoQuery, body: Body| open(shared, Purpose::Library, body).await;
     let routes = Router::new().route("/v1/open", post(library).fallback(async || not_allowed("POST")));
     if !cfg!(feature = "video") {
         return routes;
@@ -141,12 +141,12 @@ pub(super) fn routes() -> Router<Shared> {
 
 async fn open_sharing(
     State(shared): State<Shared>,
-    uri: Uri,
+    _: NoQuery,
     extensions: axum::http::Extensions,
     body: Body,
 ) -> Result<Response, ApiError> {
     let purpose = Purpose::Sharing(extensions.get().cloned().unwrap_or_default());
-    open(shared, purpose, uri, body).await
+    open(shared, purpose, body).await
 }
 
 /// Opens the page for sharing again, on the same port, if it was open when the node stopped.
@@ -168,8 +168,7 @@ pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
     }
 }
 
-async fn open(shared: Shared, purpose: Purpose, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+async fn open(shared: Shared, purpose: Purpose, body: Body) -> Result<Response, ApiError> {
     let OpenRequest { uid } = read(body, "{}").await?;
     let uid = uid.unwrap_or_else(users::own);
     let ticket = new_secret().map_err(|error| open_failed(&error))?;

@@ -16,7 +16,7 @@ use std::{pin::pin, time::Duration};
 use axum::{
     body::Body,
     extract::State,
-    http::{Uri, header},
+    http::header,
     response::{IntoResponse, Response},
 };
 use banyan_files::library::{Library, Order, ReadRequest, Unread};
@@ -28,7 +28,7 @@ use http_body_util::BodyExt;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{Shared, error::ApiError, query, streaming};
+use super::{Shared, error::ApiError, query::NoQuery, streaming};
 
 /// The first byte of an answer with the bytes that were asked for.
 pub const DATA: u8 = 0;
@@ -117,8 +117,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     ciborium::from_reader(bytes).ok()
 }
 
-pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
+pub(super) async fn send(State(shared): State<Shared>, _: NoQuery, body: Body) -> Result<Response, ApiError> {
     let mut answers = Frames::new(body);
     let order = timeout(ANSWER_TIMEOUT, answers.next(ORDER_BYTES_MAX)).await.ok().flatten();
     let short = order.as_ref().filter(|bytes| bytes.len() <= FRAME_BYTES_MAX);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::{
     body::Body,
     extract::State,
-    http::{HeaderMap, StatusCode, Uri},
+    http::{HeaderMap, StatusCode},
     response::Response,
 };
 use banyan_files::library::{Library, LibraryError, Links, Listing, Order};
@@ -21,16 +21,15 @@ use super::{
     listing::{self, Unlisted},
     targets::{Targets, parts},
 };
-use crate::{Shared, body, error::ApiError, json_view, query, streaming};
+use crate::{Shared, body, error::ApiError, json_view, streaming};
 
 /// Answers when the files are hashed and the job has begun. Until then, a disconnect cancels the transfer.
 pub(crate) async fn send(
     State(shared): State<Shared>,
-    uri: Uri,
+    _: NoQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    query::expect_none(&uri)?;
     let request: SendRequest = body::read(body, r#"{"path":"/srv/model","to":["tag:gpu"]}"#).await?;
     check(&request)?;
     let library = shared.node.sender();

@@ -50,9 +50,10 @@ use super::{
     error::ApiError,
     http::single_header,
     json_view,
-    live::{Audience, parse_track, query_value},
+    live::{Audience, query_value},
     not_allowed,
     page::{SCRIPT, file},
+    track_path::parse_track,
 };
 
 const FILES: [(&str, &str, &str); 11] = [
