@@ -1,10 +1,6 @@
 //! The list of this node's MQTT clients, and the removal of their sessions.
 
-use axum::{
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::{extract::State, http::Uri, response::Response};
 #[cfg(feature = "mqtt")]
 use banyan_broker::port::Port;
 use banyan_proto::views::View;
@@ -70,12 +66,7 @@ pub(super) async fn remove(State(shared): State<Shared>, uri: Uri) -> Result<Res
     let id = name_in(&uri, "/v1/clients/")?;
     if !remove_session(&shared.node, &id) {
         let message = format!("this node has no session of client {}", query::quoted(&id));
-        return Err(ApiError::new(
-            StatusCode::NOT_FOUND,
-            "not_found",
-            message,
-            "`banyan clients` lists the sessions on each node",
-        ));
+        return Err(ApiError::not_found(message, "`banyan clients` lists the sessions on each node"));
     }
     Ok(json_view(ClientsView { clients: sessions(&shared.node) }))
 }

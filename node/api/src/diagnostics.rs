@@ -3,7 +3,7 @@
 use axum::{
     Router,
     extract::State,
-    http::{StatusCode, Uri},
+    http::Uri,
     response::Response,
     routing::{delete, get},
 };
@@ -66,7 +66,7 @@ async fn dismiss(State(shared): State<Shared>, uri: Uri) -> Result<Response, Api
     let problems = shared.node.dismiss(kind, query::subject(&uri)?.as_deref()).await?;
     if problems.is_empty() {
         let hint = "`banyan status` shows the kind of each problem";
-        return Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", "no such problem is listed", hint));
+        return Err(ApiError::not_found("no such problem is listed", hint));
     }
     Ok(json_view(ProblemList { problems, ended: Vec::new() }))
 }

@@ -52,6 +52,14 @@ impl ApiError {
         Self::new(StatusCode::BAD_REQUEST, "invalid_argument", message, hint)
     }
 
+    pub(super) fn not_found(message: impl Into<String>, hint: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "not_found", message, hint)
+    }
+
+    pub(super) fn internal(message: impl Into<String>, hint: &str) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message, hint)
+    }
+
     pub(super) fn too_many_connections() -> Self {
         let hint = "end some subscriptions or publications of this node";
         Self::new(

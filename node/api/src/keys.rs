@@ -87,7 +87,7 @@ async fn invitation(State(shared): State<Shared>, method: Method, uri: Uri) -> R
     match shared.node.admission().revoke(id) {
         Err(KeyError::Keyring(KeyringError::Spent)) => {
             let message = format!("this node has no open invitation {text}");
-            return Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", message, HINT));
+            return Err(ApiError::not_found(message, HINT));
         }
         revoked => revoked?,
     }

@@ -32,8 +32,8 @@ use super::{
     error::ApiError,
     query, sse,
     topics::{
-        Ids, Labels, arguments, invalid, json_lines_response, parse_duration, parse_flag, payload_view, until_stopped,
-        write_json_line,
+        Ids, Labels, arguments, invalid, json_line, json_lines_response, parse_duration, parse_flag, payload_view,
+        until_stopped, write_json_line,
     },
 };
 
@@ -128,9 +128,9 @@ fn parse_filter(text: &str) -> Result<Filter, ApiError> {
 /// One line `synced`, with the writers for which a listener of the last `time` still waits.
 async fn lost_writers(shared: &Shared, filters: &[Filter], time: Duration) -> Response {
     let lost = shared.node.hub().with(|topics, now| topics.lost_writers(now, filters, time));
-    let mut line = Vec::new();
+
     let unreached = Labels::default().names(&shared.node, &lost).await;
-    write_json_line(Heard::Synced { unreached, missing: Vec::new() }, &mut line);
+    let line = json_line(Heard::Synced { unreached, missing: Vec::new() });
     json_lines_response(shared, &HeaderMap::new(), stream::iter([line]))
 }
 

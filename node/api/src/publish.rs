@@ -51,7 +51,7 @@ use super::{
     store::{self, STORE_HEADER},
     streaming::{self, Heartbeat},
     subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
-    topics::{JSON_LINES, write_json_line},
+    topics::{JSON_LINES, json_line},
     uploads::UPLOAD_HEADER,
 };
 
@@ -136,23 +136,17 @@ async fn publish_parts(
         let name = track.to_string();
         let Begun { epoch, rest } = match accept(&node, track, &arguments, &headers, body).await {
             Ok(begun) => begun,
-            Err(error) => return stream::iter([line(error.view)]).boxed(),
+            Err(error) => return stream::iter([json_line(error.view)]).boxed(),
         };
         let last = async move {
             let delivered = rest.await;
             drop(registration);
-            delivered.map_or_else(|error| line(error.view), line)
+            delivered.map_or_else(|error| json_line(error.view), json_line)
         };
-        stream::iter([line(Accepted { track: name, epoch })]).chain(last.into_stream()).boxed()
+        stream::iter([json_line(Accepted { track: name, epoch })]).chain(last.into_stream()).boxed()
     };
     let body = streaming::body(lines.flatten_stream());
     Ok((id, streaming::response(JSON_LINES, Some(Heartbeat::EMPTY_LINE), body)).into_response())
-}
-
-fn line(view: impl View) -> Vec<u8> {
-    let mut line = Vec::new();
-    write_json_line(view, &mut line);
-    line
 }
 
 /// Reads the replay at the start of `body`, if there is one, and begins or resumes the publication.

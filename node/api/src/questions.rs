@@ -27,9 +27,7 @@ use super::{
     body,
     error::ApiError,
     json_view, not_allowed, query,
-    topics::{
-        arguments, invalid, json_lines_response, name_in, parse_duration, parse_flag, payload_view, write_json_line,
-    },
+    topics::{arguments, invalid, json_line, json_lines_response, name_in, parse_duration, parse_flag, payload_view},
 };
 
 pub(super) fn routes() -> Router<Shared> {
@@ -72,9 +70,7 @@ async fn ask(
             elapsed_ms: ms(asked.elapsed()),
             remaining: answers.remaining(),
         };
-        let mut bytes = Vec::new();
-        write_json_line(view, &mut bytes);
-        Some((bytes, answers))
+        Some((json_line(view), answers))
     });
     Ok(json_lines_response(&shared, &headers, views))
 }
@@ -97,9 +93,7 @@ async fn stream_questions(
             content: payload_view(&question.payload),
             timeout_ms: u64::try_from(question.timeout.as_millis()).unwrap_or(u64::MAX),
         };
-        let mut bytes = Vec::new();
-        write_json_line(view, &mut bytes);
-        Some((bytes, responder))
+        Some((json_line(view), responder))
     });
     Ok(json_lines_response(&shared, &headers, views))
 }

@@ -109,13 +109,18 @@ impl Route {
         Self { right, ..self }
     }
 
-    /// Shows the route on the HTTP port. Whoever may read sees it too, unless [`Route::needs`] follows.
+    /// Shows the route on the HTTP port. Whoever may read sees it too.
     const fn on_http_port(self) -> Self {
         Self { http_port: HttpPort::Open, right: Right::Read, ..self }
     }
 
     const fn on_guarded_http_port(self) -> Self {
         Self { http_port: HttpPort::Guarded, ..self }
+    }
+
+    /// A view of the library: the HTTP port and the library's page show it, but the socket's group and tokens have no right to it.
+    const fn library_view(self) -> Self {
+        Self { http_port: HttpPort::Open, is_for_library_page: true, ..self }
     }
 
     const fn for_library_page(self) -> Self {
@@ -377,25 +382,15 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/v1/status/clients", "The MQTT clients of this node", Other("application/json")).on_guarded_http_port(),
     delete("/v1/clients/{id}", "Ends the session of an MQTT client", Other("application/json")),
     get("/v1/library", "The packages in the mesh", View("banyan.library/v1"))
-        .on_http_port()
-        .needs(Right::Administer)
-        .for_library_page(),
+        .library_view(),
     get("/v1/library/packages/{*package}", "One package", View("banyan.package/v1"))
-        .on_http_port()
-        .needs(Right::Administer)
-        .for_library_page(),
+        .library_view(),
     get("/v1/library/jobs", "The library's jobs", View("banyan.jobs/v1"))
-        .on_http_port()
-        .needs(Right::Administer)
-        .for_library_page(),
+        .library_view(),
     get("/v1/library/jobs/{id}", "One job", View("banyan.job/v1"))
-        .on_http_port()
-        .needs(Right::Administer)
-        .for_library_page(),
+        .library_view(),
     get("/v1/library/jobs/{id}/explain", "Explains what limits the speed of a job", View("banyan.explanation/v1"))
-        .on_http_port()
-        .needs(Right::Administer)
-        .for_library_page(),
+        .library_view(),
     post("/v1/library/jobs/{id}/cancel", "Stops a job", View("banyan.job/v1")).for_library_page(),
     post("/v1/library/get", "Fetches a package", View("banyan.job/v1")).body(START_JOB_BODY).for_library_page(),
     post("/v1/library/install", "Unpacks a package", View("banyan.job/v1")).body(START_JOB_BODY).for_library_page(),
@@ -412,10 +407,8 @@ pub(crate) const ROUTES: &[Route] = &[
         .body(START_JOB_BODY)
         .for_library_page(),
     post("/v1/library/push", "Pushes a package to other nodes", View("banyan.job/v1")).body(START_JOB_BODY),
-    get("/v1/library/transfers", "The standing transfers, and who lacks each", View("banyan.transfers/v1"))
-        .needs(Right::Administer),
-    get("/v1/library/transfers/{*name}", "One standing transfer, with all its nodes", View("banyan.transfers/v1"))
-        .needs(Right::Administer),
+    get("/v1/library/transfers", "The standing transfers, and who lacks each", View("banyan.transfers/v1")),
+    get("/v1/library/transfers/{*name}", "One standing transfer, with all its nodes", View("banyan.transfers/v1")),
     post("/v1/library/withdraw", "Ends a standing transfer", View("banyan.transfers/v1"))
         .body(Json(schema_of::<WithdrawRequest>)),
     post("/v1/library/send", "Sends a file or folder that the node can read to other nodes", View("banyan.job/v1"))

@@ -138,6 +138,12 @@ pub(super) fn write_json_line(view: impl View, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
+pub(super) fn json_line(view: impl View) -> Vec<u8> {
+    let mut line = Vec::new();
+    write_json_line(view, &mut line);
+    line
+}
+
 /// A streaming response of JSON lines. When the server stops, the response ends after the batches that are ready.
 pub(super) fn json_lines_response(
     shared: &Shared,

@@ -85,9 +85,7 @@ impl Drop for Registration {
 impl Uploads {
     /// Opens an upload, and returns the body that its parts make up.
     pub(super) fn open(&self, track: &TrackName) -> Result<(Registration, Body), ApiError> {
-        let secret = random().map_err(|error| {
-            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string(), "try again")
-        })?;
+        let secret = random().map_err(|error| ApiError::internal(error.to_string(), "try again"))?;
         let key = (track.clone(), HEXLOWER.encode(&secret[..16]));
         let (queue, parts) = mpsc::channel(1);
         lock(&self.0).insert(key.clone(), Upload { state: Uploaded::default(), queue });
@@ -138,7 +136,7 @@ fn too_large() -> ApiError {
 
 fn gone() -> ApiError {
     let hint = "the response to the request with parts=true says why; keep reading that while you send parts";
-    ApiError::new(StatusCode::NOT_FOUND, "not_found", "the publication of this upload is over", hint)
+    ApiError::not_found("the publication of this upload is over", hint)
 }
 
 #[cfg(test)]

@@ -206,7 +206,7 @@ impl From<PlayError> for ApiError {
             }
             PlayError::SegmentGone(track) => {
                 let message = format!("this segment of track {track} has expired");
-                Self::new(StatusCode::NOT_FOUND, "not_found", message, "ask for the playlist again")
+                Self::not_found(message, "ask for the playlist again")
             }
         }
     }

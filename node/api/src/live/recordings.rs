@@ -12,11 +12,7 @@
 
 use std::fmt::Display;
 
-use axum::{
-    extract::State,
-    http::{StatusCode, Uri},
-    response::Response,
-};
+use axum::{extract::State, http::Uri, response::Response};
 use banyan_gossip::TrackName;
 use banyan_proto::views::View;
 use banyan_runtime::{Node, video::Recording};
@@ -107,5 +103,5 @@ async fn list(mut recordings: Vec<Recording>) -> Result<Response, ApiError> {
 
 fn unplayable(why: impl Display) -> ApiError {
     let message = format!("this recording cannot be played: {why}");
-    ApiError::new(StatusCode::NOT_FOUND, "not_found", message, "it may have been deleted; choose another")
+    ApiError::not_found(message, "it may have been deleted; choose another")
 }

@@ -76,23 +76,15 @@ fn register_mesh(registry: &mut Registry, figures: &Figures, problems: &[Problem
         states.get_or_create(&[("state", state)]).set(integer(*count));
     }
     registry.register("peers", "Other peers known, by state", states);
-    registry.register("links", "Peers linked directly", ConstGauge::new(integer(status.links)));
+    register_gauge(registry, "links", "Peers linked directly", status.links);
     let (offered, used) = (status.capacity, status.capacity.saturating_sub(status.slots_free));
-    registry.register(
-        "slots_offered",
-        "Slots for children offered over all tracks",
-        ConstGauge::new(i64::from(offered)),
-    );
-    registry.register("slots_used", "Slots used by children, or reserved for one", ConstGauge::new(i64::from(used)));
+    register_gauge(registry, "slots_offered", "Slots for children offered over all tracks", offered);
+    register_gauge(registry, "slots_used", "Slots used by children, or reserved for one", used);
     if let Some(carries) = status.uplink_bytes_per_s {
         let help = "Uplink bandwidth in bytes per second; absent until it is measured";
-        registry.register("uplink_bytes_per_second", help, ConstGauge::new(i64::try_from(carries).unwrap_or(i64::MAX)));
+        register_gauge(registry, "uplink_bytes_per_second", help, carries);
     }
-    registry.register(
-        "tracks",
-        "Tracks that this node publishes or subscribes to",
-        ConstGauge::new(integer(tracks.len())),
-    );
+    register_gauge(registry, "tracks", "Tracks that this node publishes or subscribes to", tracks.len());
 
     let mut gauges = Tracks { registry, tracks };
     gauges.gauges(
@@ -205,11 +197,7 @@ async fn register_library(registry: &mut Registry, node: &Node) {
     let Some(library) = node.library() else { return };
     let (Ok(view), Ok(jobs)) = (library.view().await, library.jobs().await) else { return };
     let packages = view.roots.iter().map(|root| root.packages).sum();
-    registry.register(
-        "library_packages",
-        "Complete packages in the shared folders",
-        ConstGauge::new(integer(packages)),
-    );
+    register_gauge(registry, "library_packages", "Complete packages in the shared folders", packages);
     let (states, rate) = (Family::<Label, Gauge>::default(), jobs.jobs.iter().map(|job| job.rate).sum::<f64>());
     for job in &jobs.jobs {
         let known = ["running", "waiting", "done", "failed", "cancelled"];
@@ -252,7 +240,7 @@ fn register_topics(registry: &mut Registry, node: &Node) {
         ("question_responders", "Programs that reply to requests", view.responders),
         ("mqtt_clients", "Connected MQTT clients", view.mqtt_clients),
     ] {
-        registry.register(name, help, ConstGauge::new(integer(value)));
+        register_gauge(registry, name, help, value);
     }
 }
 
@@ -270,16 +258,19 @@ fn register_process(registry: &mut Registry, started: SystemTime) {
         registry.register("resident_memory_bytes", "Memory in use", ConstGauge::new(bytes));
     }
     if let Some(open) = platform::process::open_files() {
-        registry.register("open_fds", "Open files", ConstGauge::new(integer(open)));
+        register_gauge(registry, "open_fds", "Open files", open);
     }
     if let Some(limit) = platform::process::open_files_max() {
-        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        registry.register("max_fds", "Maximum number of open files", ConstGauge::new(limit));
+        register_gauge(registry, "max_fds", "Maximum number of open files", limit);
     }
 }
 
-fn integer(count: usize) -> i64 {
-    i64::try_from(count).unwrap_or(i64::MAX)
+fn register_gauge(registry: &mut Registry, name: &str, help: &str, count: impl TryInto<i64>) {
+    registry.register(name, help, ConstGauge::new(integer(count)));
+}
+
+fn integer(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

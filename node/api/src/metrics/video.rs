@@ -24,7 +24,7 @@ pub(super) fn register(registry: &mut Registry, video: &VideoStatus) {
         let label = [("track", recorder.track.clone())];
         active.get_or_create(&label).set(recorder.is_recording().into());
         failing.get_or_create(&label).set(recorder.trouble.is_some().into());
-        buffered.get_or_create(&label).set(i64::try_from(recorder.buffered_bytes).unwrap_or(i64::MAX));
+        buffered.get_or_create(&label).set(integer(recorder.buffered_bytes));
         left_out.get_or_create(&label).set(integer(recorder.left_out.len()));
         written.get_or_create(&label).inc_by(recorder.written_bytes);
         gaps.get_or_create(&label).inc_by(recorder.gaps);

@@ -26,15 +26,7 @@ use std::{
     time::Instant,
 };
 
-use axum::{
-    Router,
-    body::Body,
-    extract::State,
-    http::StatusCode,
-    middleware,
-    response::Response,
-    routing::{get, post},
-};
+use axum::{Router, body::Body, extract::State, middleware, response::Response, routing::post};
 use banyan_proto::views::{
     View,
     open::{OpenRequest, Opened},
@@ -53,7 +45,7 @@ use super::{
     json_view,
     listener::Listener,
     not_allowed,
-    page::{SCRIPT, file},
+    page::{SCRIPT, file_routes},
     query::NoQuery,
     server::accept_all,
 };
@@ -258,9 +250,8 @@ impl Listener for Port {
             }
         }
         let routes = if cfg!(feature = "video") { recordings::routes(self.node.clone()) } else { Router::new() };
-        FILES
-            .into_iter()
-            .fold(routes, |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
+        routes
+            .merge(file_routes(&FILES))
             .route("/session", session)
             .method_not_allowed_fallback(async || not_allowed("GET"))
             .fallback_service(api)
@@ -312,10 +303,5 @@ fn new_secret() -> io::Result<String> {
 
 fn open_failed(error: &io::Error) -> ApiError {
     let message = format!("the page cannot be opened: {error}");
-    ApiError::new(
-        StatusCode::INTERNAL_SERVER_ERROR,
-        "internal",
-        message,
-        "are there too many open files or connections?",
-    )
+    ApiError::internal(message, "are there too many open files or connections?")
 }

@@ -11,7 +11,7 @@ use std::{fmt::Display, io::Read, path::PathBuf};
 use axum::{
     Router,
     extract::{self, State},
-    http::{StatusCode, Uri},
+    http::Uri,
     response::Response,
     routing::get,
 };
@@ -85,5 +85,5 @@ async fn file_of(node: &Node, package: &str) -> Result<PathBuf, ApiError> {
 
 fn unplayable(why: impl Display) -> ApiError {
     let message = format!("this package has no recording that can be played: {why}");
-    ApiError::new(StatusCode::NOT_FOUND, "not_found", message, "get the package again")
+    ApiError::not_found(message, "get the package again")
 }

@@ -40,9 +40,18 @@ pub(super) const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The routes of the page.
 pub(super) fn routes() -> Router<Shared> {
-    FILES
-        .into_iter()
-        .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
+    file_routes(&FILES)
+}
+
+/// The routes of static `files`, each given as path, content type and content.
+pub(super) fn file_routes<S: Clone + Send + Sync + 'static>(
+    files: &[(&'static str, &'static str, &'static str)],
+) -> Router<S> {
+    let mut router = Router::new();
+    for &(path, kind, text) in files {
+        router = router.route(path, get(async move || file(kind, text)));
+    }
+    router
 }
 
 /// The response for a static file with the content type `kind`, including the security headers.

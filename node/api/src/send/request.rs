@@ -2,12 +2,7 @@
 
 use std::time::Duration;
 
-use axum::{
-    body::Body,
-    extract::State,
-    http::{HeaderMap, StatusCode},
-    response::Response,
-};
+use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use banyan_files::library::{Library, LibraryError, Links, Listing, Order};
 use banyan_library::{Excludes, NameRules, Removal, TransferOptions};
 use banyan_proto::views::{
@@ -69,9 +64,7 @@ async fn begin(library: &Library, request: SendRequest) -> Result<JobView, ApiEr
 }
 
 async fn blocking(work: impl FnOnce() -> Result<Order, ApiError> + Send + 'static) -> Result<Order, ApiError> {
-    spawn_blocking(work).await.map_err(|error| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string(), "see the node's log")
-    })?
+    spawn_blocking(work).await.map_err(|error| ApiError::internal(error.to_string(), "see the node's log"))?
 }
 
 /// Lists the source, and makes the order for it. Blocks.
@@ -133,7 +126,7 @@ impl From<Unlisted> for ApiError {
     fn from(Unlisted { is_missing, message, hint }: Unlisted) -> Self {
         if is_missing {
             let hint = "the node reads the path itself, and a service may see other files than you; `banyan send` reads for it";
-            return Self::new(StatusCode::NOT_FOUND, "not_found", message, hint);
+            return Self::not_found(message, hint);
         }
         Self::bad_argument(message, hint)
     }

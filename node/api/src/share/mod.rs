@@ -52,7 +52,7 @@ use super::{
     json_view,
     live::{Audience, query_value},
     not_allowed,
-    page::{SCRIPT, file},
+    page::{SCRIPT, file_routes},
     track_path::parse_track,
 };
 
@@ -116,9 +116,7 @@ impl View for Sharing {
 
 /// The routes of a port for sharing. Of `api` only the files below `/page/` remain.
 pub(super) fn routes(api: Router, node: Node, audience: Audience, allows: Allows) -> Router {
-    FILES
-        .into_iter()
-        .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
+    file_routes(&FILES)
         .route("/sharing", get(describe))
         .route(
             "/sharing/{*track}",
@@ -212,7 +210,7 @@ fn lesson_of(uri: &Uri) -> Result<Lesson, ApiError> {
         })?,
         None => Code::draw().map_err(|error| {
             let message = format!("no invitation can be made: {error}");
-            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message, "check the node's log")
+            ApiError::internal(message, "check the node's log")
         })?,
     };
     Ok(Lesson { title: query_value(uri, "title").unwrap_or_default(), code })
@@ -227,9 +225,7 @@ impl From<ShareError> for ApiError {
                 let hint = "end one, or share at another node";
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
             }
-            ShareError::Over => {
-                Self::new(StatusCode::NOT_FOUND, "not_found", "this session is over", "begin another with number=0")
-            }
+            ShareError::Over => Self::not_found("this session is over", "begin another with number=0"),
             ShareError::Tags(why) => Self::bad_argument(why, "send whole tags of FLV with H.264 and Opus"),
         }
     }
