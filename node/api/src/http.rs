@@ -163,26 +163,22 @@ impl Listener for Http {
         Ok(stream)
     }
 
-    fn client(stream: &TcpStream) -> Option<IpAddr> {
-        stream.peer_addr().ok().map(|client| client.ip().to_canonical())
-    }
-
     fn describe(&self, stream: &TcpStream) -> Extensions {
         let mut known = Extensions::new();
+        if let Ok(client) = stream.peer_addr() {
+            known.insert(client.ip().to_canonical());
+        }
         if ports::is_owner(stream) {
             known.insert(OwnConnection);
         }
         known
     }
 
-    fn on_start(&self, shared: &Shared) {
+    fn start(&mut self, routes: Router, shared: &Shared) -> Router {
         if let Some(tokens) = self.tokens.clone() {
             let following = tokens.keep_current(shared.node.problems().clone());
             banyan_system::spawn(shared.stopping.clone().run_until_cancelled_owned(following));
         }
-    }
-
-    fn routes(&mut self, routes: Router) -> Router {
         let (address, clients) = (self.address, self.clients());
         clients.log_restriction("http", address, "http-password");
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
@@ -232,19 +228,11 @@ impl Guard {
     }
 }
 
-/// The handler of a request once its password is checked.
-enum Onward {
-    Route(Next),
-    /// The path is closed, and is answered as if it had no route.
-    Hidden,
-}
-
-impl Onward {
-    async fn run(self, request: Request<Body>) -> Response {
-        match self {
-            Self::Route(next) => next.run(request).await,
-            Self::Hidden => ApiError::unknown_route(request.uri().path()).into_response(),
-        }
+/// Answers a request whose password is checked. Without a `route` the path is closed, and is answered as if it had none.
+async fn forward(route: Option<Next>, request: Request<Body>) -> Response {
+    match route {
+        Some(next) => next.run(request).await,
+        None => ApiError::unknown_route(request.uri().path()).into_response(),
     }
 }
 
@@ -275,12 +263,12 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
         Shown::Nothing if guard.needs_token() => tokens::refusal("this node requires a token"),
         Shown::Nothing => match check_request(&guard, site.is_some(), &request) {
             Ok(is_open) => {
-                let next = if is_open { Onward::Route(next) } else { Onward::Hidden };
+                let route = is_open.then_some(next);
                 match &guard.password {
-                    _ if needs_no_secret || has_pass => next.run(request).await,
-                    Some(password) => require_password(password, request, next).await,
-                    None if MONITORING_PATHS.contains(&request.uri().path()) => next.run(request).await,
-                    None => require_invitation(request, next, false, owner_only().into_response()).await,
+                    _ if needs_no_secret || has_pass => forward(route, request).await,
+                    Some(password) => require_password(password, request, route).await,
+                    None if MONITORING_PATHS.contains(&request.uri().path()) => forward(route, request).await,
+                    None => require_invitation(request, route, false, owner_only().into_response()).await,
                 }
             }
             Err(error) => error.into_response(),
@@ -315,20 +303,20 @@ fn preflight() -> Response {
 }
 
 /// Middleware that passes on only requests with the password.
-async fn require_password(password: &Password, mut request: Request<Body>, next: Onward) -> Response {
+async fn require_password(password: &Password, mut request: Request<Body>, route: Option<Next>) -> Response {
     match password.find_credentials(request.headers(), request.uri()) {
-        Credentials::Header => next.run(request).await,
+        Credentials::Header => forward(route, request).await,
         Credentials::Url(key) => {
             *request.uri_mut() = without_parameter(request.uri(), "key=");
             request.extensions_mut().insert(key);
-            let mut response = next.run(request).await;
+            let mut response = forward(route, request).await;
             response.headers_mut().append(header::SET_COOKIE, password.set_cookie());
             response
         }
         refused => {
             let wanted = HeaderValue::from_static("Basic realm=\"Banyan\", charset=\"UTF-8\"");
             let challenge = ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response();
-            require_invitation(request, next, refused == Credentials::Wrong, challenge).await
+            require_invitation(request, route, refused == Credentials::Wrong, challenge).await
         }
     }
 }
@@ -337,7 +325,7 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
 /// `refusal`.
 async fn require_invitation(
     mut request: Request<Body>,
-    next: Onward,
+    route: Option<Next>,
     has_wrong_password: bool,
     refusal: Response,
 ) -> Response {
@@ -347,8 +335,8 @@ async fn require_invitation(
         tokio::time::sleep(WRONG_SECRET_DELAY).await;
     }
     match invited {
-        Invited::Url(cookie) => ([(header::SET_COOKIE, cookie)], next.run(request).await).into_response(),
-        Invited::Cookie => next.run(request).await,
+        Invited::Url(cookie) => ([(header::SET_COOKIE, cookie)], forward(route, request).await).into_response(),
+        Invited::Cookie => forward(route, request).await,
         Invited::InVain => guests::refusal(request.headers()),
         Invited::No => refusal,
     }

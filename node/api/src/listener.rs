@@ -1,14 +1,15 @@
 //! The trait for the API's listeners: the local socket, or a TCP port.
 
-use std::{io, net::IpAddr};
+use std::io;
 
-use axum::{Router, http::Extensions, middleware};
+use axum::{Extension, Router, http::Extensions, middleware};
 use banyan_system::platform::{self, local};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
-    Shared,
+    LocalApi, Shared,
     access::{self, Right},
+    open::{Sharing, resume_sharing},
     pace::Watched,
     socket::Socket,
 };
@@ -24,21 +25,13 @@ pub(super) trait Listener {
     /// The next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
-    /// The address that a connection comes from, where that matters to the routes.
-    fn client(_: &Self::Stream) -> Option<IpAddr> {
-        None
-    }
-
     /// Further data about a connection, which is attached to each of its requests.
     fn describe(&self, _: &Self::Stream) -> Extensions {
         Extensions::new()
     }
 
-    /// Starts the listener's background tasks.
-    fn on_start(&self, _: &Shared) {}
-
-    /// Wraps `routes` in this listener's middleware.
-    fn routes(&mut self, routes: Router) -> Router;
+    /// Wraps `routes` in this listener's middleware, and starts its background tasks.
+    fn start(&mut self, routes: Router, shared: &Shared) -> Router;
 }
 
 impl Listener for Socket {
@@ -57,19 +50,12 @@ impl Listener for Socket {
         known
     }
 
-    fn routes(&mut self, routes: Router) -> Router {
+    fn start(&mut self, routes: Router, _: &Shared) -> Router {
         routes.layer(middleware::from_fn(access::guard_socket))
     }
 }
 
-/// The socket of `banyan run`, with what its routes need from that program.
-pub(super) struct Beside {
-    pub(super) socket: Socket,
-    pub(super) sharing: super::open::Sharing,
-    pub(super) leaving: super::control::Leaving,
-}
-
-impl Listener for Beside {
+impl Listener for LocalApi {
     type Stream = Watched;
     const CONNECTIONS_MAX: usize = Socket::CONNECTIONS_MAX;
 
@@ -81,17 +67,12 @@ impl Listener for Beside {
         self.socket.describe(connection)
     }
 
-    fn on_start(&self, shared: &Shared) {
+    fn start(&mut self, routes: Router, shared: &Shared) -> Router {
+        let sharing = Sharing { audience: self.audience.clone(), file: Some(self.data_dir.join("sharing.json")) };
         if cfg!(feature = "video") {
-            banyan_system::spawn(super::open::resume_sharing(shared.clone(), self.sharing.clone()));
+            banyan_system::spawn(resume_sharing(shared.clone(), sharing.clone()));
         }
-    }
-
-    fn routes(&mut self, routes: Router) -> Router {
-        self.socket
-            .routes(routes)
-            .layer(axum::Extension(self.sharing.audience.clone()))
-            .layer(axum::Extension(self.sharing.clone()))
-            .layer(axum::Extension(self.leaving.clone()))
+        let routes = self.socket.start(routes, shared);
+        routes.layer(Extension(self.audience.clone())).layer(Extension(sharing)).layer(Extension(self.leaving.clone()))
     }
 }

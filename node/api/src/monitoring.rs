@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    Shared,
     control::Controls,
     error::ApiError,
     http::{Http, HttpError, foreign_host, is_own_host, single_header},
@@ -62,7 +63,7 @@ impl Listener for Monitoring {
         self.port.accept().await
     }
 
-    fn routes(&mut self, routes: Router) -> Router {
+    fn start(&mut self, routes: Router, _: &Shared) -> Router {
         let bound = self.address().ip();
         let hosts = Arc::clone(&self.hosts);
         routes.layer(middleware::from_fn(move |request: Request, next: Next| {

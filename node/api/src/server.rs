@@ -78,9 +78,8 @@ pub struct LocalApi {
 
 impl Service for LocalApi {
     fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        let sharing = super::open::Sharing { audience: self.audience, file: Some(self.data_dir.join("sharing.json")) };
-        let listener = super::listener::Beside { socket: self.socket, sharing, leaving: self.leaving };
-        Box::pin(accept_all(node, listener, self.controls, stop.cancelled_owned()))
+        let controls = self.controls.clone();
+        Box::pin(accept_all(node, self, controls, stop.cancelled_owned()))
     }
 }
 
@@ -108,9 +107,9 @@ pub(super) async fn accept_all<L: Listener>(
         uploads: Default::default(),
         playlists: super::live::Playlists::new(node.clone(), stopping.clone()),
     };
-    listener.on_start(&shared);
+
     // The listener's own checks need the node too.
-    let router = listener.routes(router(shared)).layer(axum::Extension(node));
+    let router = listener.start(router(shared.clone()), &shared).layer(axum::Extension(node));
     let tasks = TaskTracker::new();
     let mut failures = Repeats::default();
     let mut stop = std::pin::pin!(stop);
@@ -122,10 +121,7 @@ pub(super) async fn accept_all<L: Listener>(
         match accepted {
             Ok(stream) => match Arc::clone(&connections).try_acquire_owned() {
                 Ok(permit) => {
-                    let mut client = listener.describe(&stream);
-                    if let Some(address) = L::client(&stream) {
-                        client.insert(address);
-                    }
+                    let client = listener.describe(&stream);
                     let keeps_alive = L::CONNECTIONS_MAX - connections.available_permits() <= L::KEEP_ALIVE_MAX;
                     let connection =
                         serve_connection(stream, client, keeps_alive, router.clone(), permit, stopping.clone());

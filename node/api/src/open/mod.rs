@@ -186,7 +186,7 @@ async fn start(shared: &Shared, purpose: Purpose, port: u16, gate: Gate) -> io::
     let page = Arc::new(Page { address: listener.local_addr()?, gate: Mutex::new(gate), file: purpose.file() });
     let (node, stopping) = (shared.node.clone(), shared.stopping.clone());
     let name = purpose.name();
-    let port = Port { listener, page: Arc::clone(&page), node: node.clone(), purpose };
+    let port = Port { listener, page: Arc::clone(&page), purpose };
     let idle = Arc::clone(&page);
     logging::info!(address = %page.address, "the page {name} is open for this machine's user");
     banyan_system::spawn(async move {
@@ -215,7 +215,7 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
 struct Port {
     listener: TcpListener,
     page: Arc<Page>,
-    node: banyan_runtime::Node,
+
     purpose: Purpose,
 }
 
@@ -238,18 +238,14 @@ impl Listener for Port {
         }
     }
 
-    fn routes(&mut self, api: Router) -> Router {
+    fn start(&mut self, api: Router, shared: &Shared) -> Router {
         let (page, guarded) = (Arc::clone(&self.page), Arc::clone(&self.page));
         let session = post(move |body: Body| create_session(page, body));
-        match &self.purpose {
-            Purpose::Library => {}
-            Purpose::Sharing(Sharing { audience, .. }) => {
-                let allows = Arc::new(move |token: &str| lock(&guarded.gate).allows(token, Instant::now()));
-                return super::share::routes(api, self.node.clone(), audience.clone(), allows)
-                    .route("/session", session);
-            }
+        if let Purpose::Sharing(Sharing { audience, .. }) = &self.purpose {
+            let allows = Arc::new(move |token: &str| lock(&guarded.gate).allows(token, Instant::now()));
+            return super::share::routes(api, shared.node.clone(), audience.clone(), allows).route("/session", session);
         }
-        let routes = if cfg!(feature = "video") { recordings::routes(self.node.clone()) } else { Router::new() };
+        let routes = if cfg!(feature = "video") { recordings::routes(shared.node.clone()) } else { Router::new() };
         routes
             .merge(file_routes(&FILES))
             .route("/session", session)

@@ -12,6 +12,7 @@ use axum::Router;
 use banyan_runtime::{Node, service::Service, settings_file::note_certificate};
 use banyan_system::{
     platform::{files::write_private, network::host_name},
+    problems::Problems,
     spawn_blocking,
 };
 use banyan_transport::tls::Certificate;
@@ -28,7 +29,7 @@ use tokio_util::{
     sync::CancellationToken,
 };
 
-use super::super::{control::Controls, listener::Listener, live::Audience, server::accept_all};
+use super::super::{Shared, control::Controls, listener::Listener, live::Audience, server::accept_all};
 
 /// Maximum number of handshakes in progress, and the time for each. Further connections are closed.
 const HANDSHAKES_MAX: usize = 64;
@@ -53,8 +54,6 @@ pub struct Https {
 struct Port {
     https: Https,
     handshakes: Mutex<JoinSet<Option<Stream>>>,
-    node: Node,
-    audience: Audience,
 }
 
 /// The file in `data_dir` with a self-signed certificate and its key. It is made once, so that a browser warns only once.
@@ -75,28 +74,21 @@ impl fmt::Debug for Https {
     }
 }
 
-impl Https {
-    /// Serves the page until `stop` is cancelled.
-    async fn serve(self, node: Node, stop: CancellationToken) {
-        let (certificate, problems) = (Arc::clone(&self.certificate), node.problems().clone());
-        banyan_system::spawn(stop.clone().run_until_cancelled_owned(async move {
-            loop {
-                sleep(RELOAD_INTERVAL).await;
-                let certificate = Arc::clone(&certificate);
-                let Ok(reloaded) = spawn_blocking(move || certificate.reload()).await else { return };
-                let error = reloaded.err().map(|error| error.to_string());
-                note_certificate(&problems, "share-certificate", error.as_deref());
-            }
-        }));
-        let audience = self.audience.clone();
-        let port = Port { https: self, handshakes: Mutex::default(), node: node.clone(), audience };
-        accept_all(node, port, Controls::default(), stop.cancelled_owned()).await;
+impl Service for Https {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let port = Port { https: self, handshakes: Mutex::default() };
+        Box::pin(accept_all(node, port, Controls::default(), stop.cancelled_owned()))
     }
 }
 
-impl Service for Https {
-    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(self.serve(node, stop))
+/// Reads the files of `certificate` again and again, and lists their error among `problems`.
+async fn keep_reloading(certificate: Arc<Certificate>, problems: Problems) {
+    loop {
+        sleep(RELOAD_INTERVAL).await;
+        let certificate = Arc::clone(&certificate);
+        let Ok(reloaded) = spawn_blocking(move || certificate.reload()).await else { return };
+        let error = reloaded.err().map(|error| error.to_string());
+        note_certificate(&problems, "share-certificate", error.as_deref());
     }
 }
 
@@ -124,14 +116,12 @@ impl Listener for Port {
         }
     }
 
-    fn routes(&mut self, api: Router) -> Router {
+    fn start(&mut self, api: Router, shared: &Shared) -> Router {
+        let reloading = keep_reloading(Arc::clone(&self.https.certificate), shared.node.problems().clone());
+        banyan_system::spawn(shared.stopping.clone().run_until_cancelled_owned(reloading));
         // Hashes are compared in constant time.
         let key = self.https.key;
-        super::routes(
-            api,
-            self.node.clone(),
-            self.audience.clone(),
-            Arc::new(move |given| blake3::hash(given.as_bytes()) == key),
-        )
+        let allows = Arc::new(move |given: &str| blake3::hash(given.as_bytes()) == key);
+        super::routes(api, shared.node.clone(), self.https.audience.clone(), allows)
     }
 }
