@@ -286,43 +286,5 @@ pub fn marked_length(length: usize, mark: Mark) -> u32 {
     }
 }
 
-/// Reads a subscription with `length` framing. Holds at most one incomplete object and one chunk.
-#[derive(Debug, Default)]
-pub struct ObjectReader {
-    buffer: BytesMut,
-}
-
-impl ObjectReader {
-    /// Adds the next chunk of the stream.
-    pub fn push(&mut self, chunk: &[u8]) {
-        self.buffer.extend_from_slice(chunk);
-    }
-
-    /// The next object that is complete, with its id.
-    ///
-    /// # Errors
-    /// [`FramingError::TooLarge`]: nothing that follows can be read.
-    pub fn next_object(&mut self) -> Result<Option<(u64, Bytes)>, FramingError> {
-        let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-        let (id, length) = head.split_at(8);
-        let id = u64::from_be_bytes(id.try_into().expect("eight bytes were split off"));
-        let length = u32::from_be_bytes(length.try_into().expect("four bytes are left")) as usize;
-        if length > OBJECT_BYTES_MAX {
-            return Err(FramingError::TooLarge);
-        }
-        if self.buffer.len() < HEAD_BYTES + length {
-            return Ok(None);
-        }
-        self.buffer.advance(HEAD_BYTES);
-        Ok(Some((id, self.buffer.split_to(length).freeze())))
-    }
-
-    /// Whether the bytes received so far end at an object boundary.
-    #[must_use]
-    pub fn is_at_boundary(&self) -> bool {
-        self.buffer.is_empty()
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
+use crate::records::{Record, RecordReader};
 
 /// Cuts a stream given in chunks of these sizes (the last chunk takes the rest).
 fn cut(framing: Framing, object_bytes: usize, stream: &[u8], sizes: &[usize]) -> Result<Vec<Bytes>, FramingError> {
@@ -97,25 +98,27 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(stream in vec(any::<u8>(), 0..100), sizes in vec(0usize..9, 0..20)) {
         let _ = cut(Framing::Length, 1, &stream, &sizes);
-        let mut reader = ObjectReader::default();
-        reader.push(&stream);
-        while let Ok(Some(_)) = reader.next_object() {}
+        let mut reader = RecordReader::default();
+        reader.push(stream.into());
+        while let Ok(Some(_)) = reader.next_record() {}
     }
 
     #[test]
-    fn reader_reads_what_heads_say(objects in vec((any::<u64>(), vec(any::<u8>(), 0..20)), 0..12), size in 1usize..30) {
+    fn reader_reads_what_heads_say(objects in vec((0..u64::MAX, vec(any::<u8>(), 0..20)), 0..12), size in 1usize..30) {
         let stream: Vec<u8> =
             objects.iter().flat_map(|(id, payload)| [&head(*id, payload.len())[..], payload].concat()).collect();
-        let mut reader = ObjectReader::default();
+        let mut reader = RecordReader::default();
         let mut read = Vec::new();
         for chunk in stream.chunks(size) {
-            reader.push(chunk);
-            while let Some((id, payload)) = reader.next_object().expect("lengths are small") {
+            reader.push(Bytes::copy_from_slice(chunk));
+            while let Some(Record::Object { id, payload }) = reader.next_record().expect("lengths are small") {
                 read.push((id, payload.to_vec()));
             }
         }
         prop_assert_eq!(read, objects);
-        prop_assert!(reader.is_at_boundary());
+        // Nothing is left over, so one more object is read whole.
+        reader.push(head(7, 0).to_vec().into());
+        prop_assert_eq!(reader.next_record(), Ok(Some(Record::Object { id: 7, payload: Bytes::new() })));
     }
 }
 

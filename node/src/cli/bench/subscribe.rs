@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_api::framing::ObjectReader;
+use banyan_api::records::{Record, RecordReader};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{args, check_delivery, generator::Clock, report::delivery_of, show, tally::Tally};
@@ -32,7 +32,7 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
     let mut stream = client.stream(&path).await?;
     let clock = Clock::new();
     let mut tally = Tally::default();
-    let mut objects = ObjectReader::default();
+    let mut objects = RecordReader::default();
     let mut deadline = None;
     let ended = loop {
         let chunk = tokio::select! {
@@ -52,11 +52,11 @@ pub(super) async fn subscribe(args: args::Subscribe) -> Outcome {
             stream = client.stream(&path).await?;
             continue;
         };
-        objects.push(&chunk);
-        while let Some((_, object)) =
-            objects.next_object().map_err(|error| Failure::incompatible(format!("the node sends {error}")))?
+        objects.push(chunk);
+        while let Some(Record::Object { payload, .. }) =
+            objects.next_record().map_err(|error| Failure::incompatible(format!("the node sends {error}")))?
         {
-            if !tally.record(clock.now_ns(), &object) {
+            if !tally.record(clock.now_ns(), &payload) {
                 let message = format!("track {track} carries other objects than those of `banyan bench publish`");
                 return Err(Failure::usage(message, "choose a separate track, or use `banyan subscribe`"));
             }

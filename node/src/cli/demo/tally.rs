@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_api::framing::ObjectReader;
+use banyan_api::records::{Record, RecordReader};
 use banyan_system::lock;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
@@ -79,12 +79,12 @@ impl Receiver {
 }
 
 async fn receive(mut stream: Streamed, tally: Arc<Mutex<Tally>>) {
-    let mut reader = ObjectReader::default();
+    let mut reader = RecordReader::default();
     // An error ends the stream too. That is expected for a killed node; for other nodes the digest reveals any loss.
     while let Ok(Some(chunk)) = stream.chunk().await {
-        reader.push(&chunk);
+        reader.push(chunk);
         let mut tally = lock(&tally);
-        while let Ok(Some((id, payload))) = reader.next_object() {
+        while let Ok(Some(Record::Object { id, payload })) = reader.next_record() {
             tally.record(Instant::now(), id, &payload);
         }
     }
