@@ -5,6 +5,7 @@
 
 #![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
+mod accept;
 pub mod ingest;
 mod legacy;
 pub mod live;

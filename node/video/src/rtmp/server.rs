@@ -3,7 +3,6 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
     time::Duration,
 };
 
@@ -17,19 +16,20 @@ use banyan_system::{
     guessing::WRONG_SECRET_DELAY,
     logging,
     ports::{self, Clients},
-    repeats::Repeats,
 };
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use super::claims::{Claim, Claims};
-use crate::ingest::{cutting::Parting, flv::Publication};
+use crate::{
+    accept::accept_all,
+    ingest::{cutting::Parting, flv::Publication},
+};
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
@@ -40,8 +40,6 @@ const BYTES_PER_S: f64 = 25e6;
 const BURST_BYTES: f64 = 25e6;
 /// Idle timeout: a silent encoder is disconnected, which frees its track. Also the time limit for the `publish` command.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a connection could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time allowed for the encoder to read a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -119,39 +117,25 @@ impl Rtmp {
 
     /// Accepts encoders and publishes their streams, until `stop` completes.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
-        let (sessions, tasks, cut) =
-            (Arc::new(Semaphore::new(SESSIONS_MAX)), TaskTracker::new(), CancellationToken::new());
-        let mut stop = std::pin::pin!(stop);
-        let mut failures = Repeats::default();
         let claims = Claims::default();
         let clients = Clients::of(self.key.is_some(), self.is_anonymous);
         clients.log_restriction("rtmp", self.address, "BANYAN_RTMP_KEY");
-        loop {
-            let accepted = tokio::select! {
-                () = &mut stop => break,
-                accepted = self.listener.accept() => accepted,
+        let serve = |stream: TcpStream, from: SocketAddr| {
+            let encoder = Encoder {
+                node: node.clone(),
+                needs_key: !clients.need_no_secret(ports::is_owner(&stream)),
+                stream,
+                from: from.ip().to_canonical(),
+                key: self.key,
+                session: Session::default(),
+                publication: None,
+                claims: claims.clone(),
+                claim: None,
+                has_ended_stream: false,
             };
-            match accepted {
-                Ok((stream, from)) => {
-                    // At the session limit, a new connection is closed at once.
-                    let Ok(permit) = Arc::clone(&sessions).try_acquire_owned() else { continue };
-                    let needs_key = !clients.need_no_secret(ports::is_owner(&stream));
-                    let encoder = Encoder::new(node.clone(), stream, from.ip(), self.key, needs_key, claims.clone());
-                    let serving = async move {
-                        encoder.serve().await;
-                        drop(permit);
-                    };
-                    tasks.spawn(cut.clone().run_until_cancelled_owned(serving));
-                }
-                Err(error) => {
-                    failures.warn_of_accept("an encoder", &error);
-                    sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-        cut.cancel();
-        tasks.close();
-        tasks.wait().await;
+            encoder.serve()
+        };
+        accept_all(&self.listener, "an encoder", SESSIONS_MAX, stop, serve).await;
     }
 }
 
@@ -180,28 +164,6 @@ struct Encoder {
 }
 
 impl Encoder {
-    fn new(
-        node: Node,
-        stream: TcpStream,
-        from: IpAddr,
-        key: Option<blake3::Hash>,
-        needs_key: bool,
-        claims: Claims,
-    ) -> Self {
-        Self {
-            node,
-            stream,
-            from: from.to_canonical(),
-            key,
-            needs_key,
-            session: Session::default(),
-            publication: None,
-            claims,
-            claim: None,
-            has_ended_stream: false,
-        }
-    }
-
     async fn serve(mut self) {
         let result = self.run().await;
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
@@ -218,7 +180,7 @@ impl Encoder {
                 sleep(WRONG_SECRET_DELAY).await;
             }
             self.session.refuse(refusal, &why);
-            let drain_subscribers = async {
+            let refusing = async {
                 self.stream.write_all(&self.session.output()).await?;
                 self.stream.shutdown().await?;
                 // Drain the input: closing with unread bytes resets the connection, and the response would be lost.
@@ -226,7 +188,7 @@ impl Encoder {
                 while self.stream.read(&mut rest).await? > 0 {}
                 io::Result::Ok(())
             };
-            let _ = timeout(REFUSAL_TIMEOUT, drain_subscribers).await;
+            let _ = timeout(REFUSAL_TIMEOUT, refusing).await;
         }
     }
 

@@ -20,7 +20,6 @@ use banyan_system::{
     logging,
     ports::{self, Clients},
     random,
-    repeats::Repeats,
     text::percent_decode,
 };
 use futures::future::BoxFuture;
@@ -28,14 +27,16 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use super::digest::Challenge;
-use crate::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
+use crate::{
+    accept::accept_all,
+    source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent},
+};
 
 /// Maximum number of concurrent clients. Each holds what a viewer of `.ts` does.
 const CLIENTS_MAX: usize = 64;
@@ -43,8 +44,6 @@ const CLIENTS_MAX: usize = 64;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval of RTCP for a stream without data.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// Pause after a connection could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, SET_PARAMETER, TEARDOWN\r\n";
 
 /// A TCP port from which players fetch tracks.
@@ -69,24 +68,16 @@ impl Server {
 
     /// Serves clients until `stop` is cancelled.
     async fn serve(self, node: Node, stop: CancellationToken) {
-        let clients = Arc::new(Semaphore::new(CLIENTS_MAX));
-        let mut failures = Repeats::default();
-        while let Some(accepted) = stop.run_until_cancelled(self.listener.accept()).await {
-            let Ok((stream, from)) = accepted.inspect_err(|error| failures.warn_of_accept("a player", error)) else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            // At the limit, a new connection is closed at once.
-            let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else { continue };
-            let (node, password) = (node.clone(), self.password.clone());
+        let serve = |stream: TcpStream, from: SocketAddr| {
             let needs_login = !self.clients.need_no_secret(ports::is_owner(&stream));
-            banyan_system::spawn(stop.clone().run_until_cancelled_owned(async move {
-                if let Err(error) = serve_client(stream, node, password, needs_login).await {
+            let serving = serve_client(stream, node.clone(), self.password.clone(), needs_login);
+            async move {
+                if let Err(error) = serving.await {
                     logging::debug!(%from, "an RTSP session ended: {error}");
                 }
-                drop(permit);
-            }));
-        }
+            }
+        };
+        accept_all(&self.listener, "a player", CLIENTS_MAX, stop.cancelled(), serve).await;
     }
 }
 
