@@ -29,6 +29,27 @@ const DATAGRAM_BYTES: usize = 64 * 1024;
 /// An open source: a queue of its chunks, and a channel for a read error. The queue closes when the source ends or fails.
 pub type Input = (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>);
 
+/// Runs `read` as a task that fills a queue of `capacity` chunks. The task ends as soon as the returned input is dropped.
+fn spawn_input<F>(capacity: usize, read: impl FnOnce(mpsc::Sender<Bytes>) -> F) -> Input
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let (chunks, queue) = mpsc::channel(capacity);
+    let (failed, failure) = oneshot::channel();
+    let reading = read(chunks.clone());
+    banyan_system::spawn(async move {
+        let result = tokio::select! {
+            result = reading => result,
+            () = chunks.closed() => Ok(()),
+        };
+        // `chunks` is still alive, so the error is there before the queue closes.
+        if let Err(error) = result {
+            let _ = failed.send(error);
+        }
+    });
+    (queue, failure)
+}
+
 /// Receives the datagrams that are sent to `address`, which may be a multicast group.
 pub async fn udp(address: SocketAddr) -> io::Result<Input> {
     let bound = match address.ip() {
@@ -44,62 +65,44 @@ pub async fn udp(address: SocketAddr) -> io::Result<Input> {
         }
         _ => UdpSocket::bind(address).await?,
     };
-    let (chunks, queue) = mpsc::channel(CHUNKS);
-    let (failed, failure) = oneshot::channel();
-    banyan_system::spawn(async move {
+    Ok(spawn_input(CHUNKS, |chunks| async move {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(DATAGRAM_BYTES);
-            match bound.recv_buf(&mut buffer).await {
-                Ok(_) => {
-                    let datagram = buffer.split().freeze();
-                    if chunks.send(datagram.slice_ref(without_rtp(&datagram))).await.is_err() {
-                        return;
-                    }
-                }
-                Err(error) => {
-                    let _ = failed.send(error);
-                    return;
-                }
+            bound.recv_buf(&mut buffer).await?;
+            let datagram = buffer.split().freeze();
+            if chunks.send(datagram.slice_ref(without_rtp(&datagram))).await.is_err() {
+                return Ok(());
             }
         }
-    });
-    Ok((queue, failure))
+    }))
 }
 
 /// Plays the camera at `address`. Notices for the user are passed to `say`.
 pub fn camera(address: RtspAddress, say: fn(&str)) -> Input {
-    let (chunks, queue) = mpsc::channel(CHUNKS);
-    let (failed, failure) = oneshot::channel();
-    banyan_system::spawn(async move {
-        let reading = async {
-            let mut camera = Camera::open(&address).await?;
-            let mut said = 0;
-            loop {
-                if let Some(names @ [_, ..]) = camera.left_out().get(said..) {
-                    say(&format!("{address} also has {}, which is left out", names.join(" and ")));
-                    said += names.len();
-                }
-                if chunks.send(camera.next().await?).await.is_err() {
-                    return Ok::<(), RtspError>(());
-                }
+    spawn_input(CHUNKS, move |chunks| async move {
+        let mut camera = Camera::open(&address).await.map_err(camera_error)?;
+        let mut said = 0;
+        loop {
+            if let Some(names @ [_, ..]) = camera.left_out().get(said..) {
+                say(&format!("{address} also has {}, which is left out", names.join(" and ")));
+                said += names.len();
             }
-        };
-        let result = tokio::select! {
-            result = reading => result,
-            () = chunks.closed() => Ok(()),
-        };
-        if let Err(error) = result {
-            let kind = match error {
-                RtspError::Denied(_) => io::ErrorKind::PermissionDenied,
-                RtspError::NotFound(_) => io::ErrorKind::NotFound,
-                RtspError::Codecs(..) => io::ErrorKind::Unsupported,
-                _ => io::ErrorKind::Other,
-            };
-            let _ = failed.send(io::Error::new(kind, error));
+            if chunks.send(camera.next().await.map_err(camera_error)?).await.is_err() {
+                return Ok(());
+            }
         }
-    });
-    (queue, failure)
+    })
+}
+
+fn camera_error(error: RtspError) -> io::Error {
+    let kind = match error {
+        RtspError::Denied(_) => io::ErrorKind::PermissionDenied,
+        RtspError::NotFound(_) => io::ErrorKind::NotFound,
+        RtspError::Codecs(..) => io::ErrorKind::Unsupported,
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error)
 }
 
 /// Starts a program, and reads its output.
@@ -108,31 +111,19 @@ pub fn program(name: &OsStr, arguments: &[OsString]) -> io::Result<Input> {
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
     let mut output = child.stdout.take().expect("it is piped");
-    let (chunks, queue) = mpsc::channel(CHUNKS);
-    let (failed, failure) = oneshot::channel();
-    banyan_system::spawn(async move {
-        let reading = async {
-            let mut buffer = BytesMut::new();
-            loop {
-                buffer.reserve(READ_BYTES);
-                if output.read_buf(&mut buffer).await? == 0 {
-                    return child.wait().await.and_then(check_exit_status);
-                }
-                if chunks.send(buffer.split().freeze()).await.is_err() {
-                    return Ok(());
-                }
+    // Dropping the input drops `child`, which kills the program.
+    Ok(spawn_input(CHUNKS, |chunks| async move {
+        let mut buffer = BytesMut::new();
+        loop {
+            buffer.reserve(READ_BYTES);
+            if output.read_buf(&mut buffer).await? == 0 {
+                return child.wait().await.and_then(check_exit_status);
             }
-        };
-        // If the receiver is dropped, stop reading, which kills the program.
-        let result = tokio::select! {
-            result = reading => result,
-            () = chunks.closed() => Ok(()),
-        };
-        if let Err(error) = result {
-            let _ = failed.send(error);
+            if chunks.send(buffer.split().freeze()).await.is_err() {
+                return Ok(());
+            }
         }
-    });
-    Ok((queue, failure))
+    }))
 }
 
 fn check_exit_status(status: ExitStatus) -> io::Result<()> {
@@ -162,24 +153,13 @@ pub fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
 
 /// Applies `map` to each chunk of an input. Dropping the returned input closes the original one.
 fn map_chunks((mut input, failure): Input, mut map: impl FnMut(Bytes) -> io::Result<Bytes> + Send + 'static) -> Input {
-    let ((chunks, queue), (failed, mapped_failure)) = (mpsc::channel(1), oneshot::channel());
-    banyan_system::spawn(async move {
-        let mapping = async {
-            while let Some(chunk) = input.recv().await {
-                let chunk = map(chunk)?;
-                if !chunk.is_empty() && chunks.send(chunk).await.is_err() {
-                    return Ok(());
-                }
+    spawn_input(1, |chunks| async move {
+        while let Some(chunk) = input.recv().await {
+            let chunk = map(chunk)?;
+            if !chunk.is_empty() && chunks.send(chunk).await.is_err() {
+                return Ok(());
             }
-            failure.await.map_or(Ok(()), Err)
-        };
-        let result = tokio::select! {
-            result = mapping => result,
-            () = chunks.closed() => Ok(()),
-        };
-        if let Err(error) = result {
-            let _ = failed.send(error);
         }
-    });
-    (queue, mapped_failure)
+        failure.await.map_or(Ok(()), Err)
+    })
 }
