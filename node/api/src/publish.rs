@@ -37,7 +37,7 @@ use banyan_runtime::{
     video::Show,
 };
 use banyan_system::logging;
-use banyan_video::ingest::cutting::{Cut, Inlet};
+use banyan_video::ingest::cutting::Inlet;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http_body_util::BodyExt;
@@ -385,13 +385,10 @@ impl Source {
 
     /// Publishes the rest of the body.
     async fn publish(&mut self, inlet: &mut Inlet) -> Result<(), ApiError> {
-        loop {
-            inlet.publish(self).await?;
-            if self.has_ended {
-                return Ok(());
-            }
-            self.read().await?;
+        while let Some(piece) = self.next_object().await? {
+            inlet.send(piece).await?;
         }
+        Ok(())
     }
 
     /// The next object; `None` after the last one.
@@ -439,10 +436,8 @@ impl Source {
         }
         Ok(Bytes::new())
     }
-}
 
-impl Cut for Source {
-    type Error = ApiError;
+    /// The next whole object of what has arrived. Once the body has ended, the next object of its rest.
 
     fn next_piece(&mut self) -> Result<Option<Piece>, ApiError> {
         let object = match self.cutter.next_object()? {

@@ -51,12 +51,6 @@ pub enum FlvError {
 }
 
 impl FlvReader {
-    /// A reader of RTMP messages, which have no file header.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
         loop {

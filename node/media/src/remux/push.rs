@@ -17,11 +17,7 @@ pub struct Pushed {
 impl Pushed {
     /// Marks the output for [`is_share`](crate::is_share), and gives it as much of `title` as fits.
     pub fn mark_as_share(&mut self, title: &str) {
-        let mut title = title.to_owned();
-        while title.len() > TITLE_BYTES_MAX {
-            title.pop();
-        }
-        self.muxer.share = Some(title);
+        self.muxer.share = Some(title[..title.floor_char_boundary(TITLE_BYTES_MAX)].to_owned());
     }
 
     /// Adds an RTMP message with its time in milliseconds. Unsupported audio and malformed messages are dropped.

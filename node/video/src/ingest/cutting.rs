@@ -14,15 +14,6 @@ pub(super) fn live() -> PublishOptions {
     PublishOptions { mode: Mode::Live, ..PublishOptions::default() }
 }
 
-/// A byte stream that is being cut into objects.
-pub trait Cut {
-    /// Why the stream cannot be cut or published.
-    type Error: From<NodeError>;
-
-    /// The next whole object of what has arrived. Once the stream has ended, the next object of its rest.
-    fn next_piece(&mut self) -> Result<Option<Piece>, Self::Error>;
-}
-
 /// Why live media pauses. Players wait for its return in both cases, but only a lost source leaves a gap in a recording.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Parting {
@@ -49,14 +40,12 @@ impl Inlet {
         Self { publisher, objects: 0, bytes: 0 }
     }
 
-    /// Publishes all objects that `stream` has ready.
-    pub async fn publish<C: Cut>(&mut self, stream: &mut C) -> Result<(), C::Error> {
-        while let Some(Piece { payload, mark }) = stream.next_piece()? {
-            let length = payload.len() as u64;
-            self.publisher.send_marked(payload, mark).await?;
-            self.objects += 1;
-            self.bytes += length;
-        }
+    /// Publishes one object.
+    pub async fn send(&mut self, Piece { payload, mark }: Piece) -> Result<(), NodeError> {
+        let length = payload.len() as u64;
+        self.publisher.send_marked(payload, mark).await?;
+        self.objects += 1;
+        self.bytes += length;
         Ok(())
     }
 
@@ -74,33 +63,22 @@ impl Inlet {
 #[derive(Debug)]
 pub(super) struct LiveTrack {
     inlet: Inlet,
-    media: Media,
-}
-
-#[derive(Debug)]
-struct Media {
     cutter: Cutter,
-    has_ended: bool,
-}
-
-impl Cut for Media {
-    type Error = NodeError;
-
-    fn next_piece(&mut self) -> Result<Option<Piece>, NodeError> {
-        Ok(if self.has_ended { self.cutter.finish() } else { self.cutter.next_piece() })
-    }
 }
 
 impl LiveTrack {
     pub(super) async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
         let publisher = node.publish(track, live()).await?.interrupt_on_drop();
-        Ok(Self { inlet: Inlet::new(publisher), media: Media { cutter: Cutter::new(OBJECT_BYTES), has_ended: false } })
+        Ok(Self { inlet: Inlet::new(publisher), cutter: Cutter::new(OBJECT_BYTES) })
     }
 
     /// Adds the next bytes of the stream, and publishes the objects that are whole.
     pub(super) async fn push(&mut self, chunk: Bytes) -> Result<(), NodeError> {
-        self.media.cutter.push(chunk);
-        self.inlet.publish(&mut self.media).await
+        self.cutter.push(chunk);
+        while let Some(piece) = self.cutter.next_piece() {
+            self.inlet.send(piece).await?;
+        }
+        Ok(())
     }
 
     /// The publication's epoch.
@@ -110,8 +88,9 @@ impl LiveTrack {
 
     /// Publishes the rest, and returns the publisher for its end.
     pub(super) async fn close(mut self, parting: Parting) -> Result<Publisher, NodeError> {
-        self.media.has_ended = true;
-        self.inlet.publish(&mut self.media).await?;
+        while let Some(piece) = self.cutter.finish() {
+            self.inlet.send(piece).await?;
+        }
         if parting == Parting::Lost {
             self.inlet.mark_source_lost().await?;
         }

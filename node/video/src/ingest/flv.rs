@@ -1,6 +1,6 @@
 //! The track of a stream that is pushed as FLV tags, by an encoder or a browser. It is published as MPEG-TS.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use banyan_gossip::TrackName;
 use banyan_media::{
@@ -18,18 +18,13 @@ use super::cutting::{LiveTrack, Parting};
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A pushed stream and its track.
+#[derive(Debug)]
 pub struct Publication {
     pub(crate) track: TrackName,
     live: LiveTrack,
     pushed: Pushed,
     /// How many entries of `pushed.left_out()` have already been logged.
     left_out_logged: usize,
-}
-
-impl fmt::Debug for Publication {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Publication").field("track", &self.track).finish_non_exhaustive()
-    }
 }
 
 impl Publication {

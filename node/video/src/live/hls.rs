@@ -2,13 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use banyan_gossip::TrackName;
 use banyan_media::{Follower, Segments, Unplayable};
 use banyan_runtime::{Node, Start};
+use banyan_system::lock;
 use bytes::Bytes;
 use tokio::{
     sync::watch,
@@ -86,13 +87,9 @@ impl Playlists {
         Self { node, stopping, inner: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn remove(&self, track: &TrackName, playlist: &Arc<Playlist>) {
-        let mut inner = self.lock();
-        inner.next_segment = inner.next_segment.max(playlist.lock().segments.next_number());
+        let mut inner = lock(&self.inner);
+        inner.next_segment = inner.next_segment.max(lock(&playlist.state).segments.next_number());
         if inner.playlists.get(track).is_some_and(|known| Arc::ptr_eq(known, playlist)) {
             inner.playlists.remove(track);
         }
@@ -100,26 +97,22 @@ impl Playlists {
 }
 
 impl Playlist {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Segments a track until it ends or the requests stop.
     async fn run(&self, mut source: Source) {
         let mut follower = Follower::default();
         loop {
-            let idle = self.lock().last_request + IDLE_TIMEOUT;
+            let idle = lock(&self.state).last_request + IDLE_TIMEOUT;
             let event = tokio::select! {
                 event = source.next() => event,
                 () = sleep_until(idle) => {
-                    if self.lock().last_request.elapsed() >= IDLE_TIMEOUT {
+                    if lock(&self.state).last_request.elapsed() >= IDLE_TIMEOUT {
                         return;
                     }
                     continue;
                 }
             };
             let taken = event.feed(&mut follower);
-            let mut state = self.lock();
+            let mut state = lock(&self.state);
             if let Err(error) = taken {
                 state.failed = Some(error);
                 self.ready.send_replace(true);
@@ -166,7 +159,7 @@ pub async fn playlist(
         let _ = timeout(FIRST_SEGMENT_TIMEOUT, ready.wait_for(|ready| *ready)).await;
         sleep(CATCH_UP_DELAY).await;
     }
-    let mut state = playlist.lock();
+    let mut state = lock(&playlist.state);
     state.last_request = Instant::now();
     if let Some(error) = &state.failed {
         return Err(PlayError::Unplayable(track, error.clone()));
@@ -194,9 +187,9 @@ pub fn segment(
     only_epoch: Option<u64>,
     name: &str,
 ) -> Result<(&'static str, Bytes), PlayError> {
-    let playlist = playlists.lock().playlists.get(track).cloned();
+    let playlist = lock(&playlists.inner).playlists.get(track).cloned();
     let file = playlist.and_then(|playlist| {
-        let mut state = playlist.lock();
+        let mut state = lock(&playlist.state);
         state.last_request = Instant::now();
         if state.is_for(only_epoch) { state.segments.file(name) } else { None }
     });
@@ -206,12 +199,12 @@ pub fn segment(
 /// The playlist of a track. Starts its segmenter if none is running.
 async fn open(playlists: &Playlists, track: &TrackName) -> Result<Arc<Playlist>, PlayError> {
     let known = |inner: &Inner| inner.playlists.get(track).cloned();
-    if let Some(playlist) = known(&playlists.lock()) {
-        playlist.lock().last_request = Instant::now();
+    if let Some(playlist) = known(&lock(&playlists.inner)) {
+        lock(&playlist.state).last_request = Instant::now();
         return Ok(playlist);
     }
     let source = Source::open_for_viewer(&playlists.node, track.clone(), Start::Oldest).await?;
-    let mut inner = playlists.lock();
+    let mut inner = lock(&playlists.inner);
     if let Some(playlist) = known(&inner) {
         return Ok(playlist);
     }
@@ -228,9 +221,9 @@ async fn open(playlists: &Playlists, track: &TrackName) -> Result<Arc<Playlist>,
     let playlist = Arc::new(Playlist { state: Mutex::new(state), ready: watch::Sender::new(false) });
     inner.playlists.insert(track.clone(), Arc::clone(&playlist));
     let (playlists, task, track) = (playlists.clone(), Arc::clone(&playlist), track.clone());
-    let stopping: CancellationToken = playlists.stopping.clone();
+
     banyan_system::spawn(async move {
-        stopping.run_until_cancelled(task.run(source)).await;
+        playlists.stopping.run_until_cancelled(task.run(source)).await;
         playlists.remove(&track, &task);
     });
     Ok(playlist)

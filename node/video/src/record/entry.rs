@@ -187,9 +187,7 @@ impl Entry {
 /// A title from the track as one line that can stand between the quotes of a version file.
 fn plain_title(title: &str) -> String {
     let mut title = title.replace(char::is_control, " ").replace('"', "”");
-    while title.len() > TITLE_BYTES_MAX {
-        title.pop();
-    }
+    title.truncate(title.floor_char_boundary(TITLE_BYTES_MAX));
     title.trim().to_owned()
 }
 

@@ -39,7 +39,6 @@ const LOSS: &str = "a frame with lost packets";
 
 /// Why a camera's stream could not be opened, or has ended.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RtspError {
     /// The connection could not be established.
     #[error("{0} cannot be reached: {1}")]
