@@ -9,6 +9,7 @@ use super::{
     amf::{self, Value},
     chunks::{self, Chunks, Message},
 };
+use crate::remux::Kind;
 
 const HANDSHAKE_BYTES: usize = 1536;
 const VERSION: u8 = 3;
@@ -28,15 +29,10 @@ pub enum Ask {
     /// A request to publish, with the URL's path and the stream key joined by a slash. Answer with [`Session::accept`]
     /// or [`Session::refuse`].
     Publish(String),
-    /// The body of an FLV audio tag.
-    Sound {
-        /// The timestamp, in milliseconds.
-        time_ms: u32,
-        /// The body of a tag.
-        body: Bytes,
-    },
-    /// The body of an FLV video tag.
-    Video {
+    /// The body of an FLV audio or video tag.
+    Media {
+        /// Whether it is audio or video.
+        kind: Kind,
         /// The decoding time, in milliseconds.
         time_ms: u32,
         /// The body of a tag.
@@ -153,8 +149,8 @@ impl Session {
         match (kind, number) {
             (1, Some(size)) => self.chunks.set_chunk_size(size),
             (2, Some(id)) => self.chunks.abort(id),
-            (8, _) => self.requests.push_back(Ask::Sound { time_ms, body }),
-            (9, _) => self.requests.push_back(Ask::Video { time_ms, body }),
+            (8, _) => self.requests.push_back(Ask::Media { kind: Kind::Sound, time_ms, body }),
+            (9, _) => self.requests.push_back(Ask::Media { kind: Kind::Video, time_ms, body }),
             (22, _) => self.handle_aggregate(time_ms, body),
             (20, _) => self.handle_command(&body)?,
             // An AMF3 command: an AMF0 command after one format byte.
@@ -173,8 +169,8 @@ impl Session {
             let time_ms = begun_ms.wrapping_add(own_ms.wrapping_sub(*first_ms.get_or_insert(own_ms)));
             match head[0] {
                 _ if end > rest.len() => return,
-                8 => self.requests.push_back(Ask::Sound { time_ms, body: rest.slice(11..end) }),
-                9 => self.requests.push_back(Ask::Video { time_ms, body: rest.slice(11..end) }),
+                8 => self.requests.push_back(Ask::Media { kind: Kind::Sound, time_ms, body: rest.slice(11..end) }),
+                9 => self.requests.push_back(Ask::Media { kind: Kind::Video, time_ms, body: rest.slice(11..end) }),
                 _ => {}
             }
             rest = rest.slice(rest.len().min(end + 4)..);

@@ -5,6 +5,7 @@ use super::{
     amf::{self, Value},
     *,
 };
+use crate::remux::Kind;
 
 /// A message in chunks of 128 bytes.
 fn message(chunk_stream: u8, kind: u8, time_ms: u32, body: &[u8]) -> Vec<Vec<u8>> {
@@ -50,8 +51,8 @@ fn asked(sent: &[u8], sizes: &[usize]) -> Result<Vec<Ask>, RtmpError> {
 fn encoder_says_what_it_publishes_and_interleaved_messages_stay_apart() {
     let expected = [
         Ask::Publish("live/cam/1".to_owned()),
-        Ask::Sound { time_ms: 42, body: Bytes::from(vec![2; 200]) },
-        Ask::Video { time_ms: 40, body: Bytes::from(vec![1; 300]) },
+        Ask::Media { kind: Kind::Sound, time_ms: 42, body: Bytes::from(vec![2; 200]) },
+        Ask::Media { kind: Kind::Video, time_ms: 40, body: Bytes::from(vec![1; 300]) },
         Ask::End,
     ];
     assert_eq!(asked(&pushed(), &[]), Ok(expected.to_vec()));
@@ -68,7 +69,10 @@ fn extended_time_may_be_repeated_in_each_chunk_or_not() {
             sent.extend([head, if at == 0 { &extended } else { repeated }, data].concat());
         }
         for sizes in [&[][..], &[1; 4000]] {
-            assert_eq!(asked(&sent, sizes), Ok(vec![Ask::Video { time_ms, body: vec![5; 300].into() }]));
+            assert_eq!(
+                asked(&sent, sizes),
+                Ok(vec![Ask::Media { kind: Kind::Video, time_ms, body: vec![5; 300].into() }])
+            );
         }
     }
 }
@@ -77,8 +81,10 @@ fn extended_time_may_be_repeated_in_each_chunk_or_not() {
 fn aggregate_message_is_taken_apart() {
     let tag = |kind: u8, time_ms: u8| [kind, 0, 0, 1, 0, 0, time_ms, 0, 0, 0, 0, kind, 0, 0, 0, 12];
     let sent = [vec![3; 1 + 2 * 1536], message(4, 22, 1000, &[tag(9, 10), tag(8, 30)].concat()).concat()].concat();
-    let expected =
-        [Ask::Video { time_ms: 1000, body: vec![9].into() }, Ask::Sound { time_ms: 1020, body: vec![8].into() }];
+    let expected = [
+        Ask::Media { kind: Kind::Video, time_ms: 1000, body: vec![9].into() },
+        Ask::Media { kind: Kind::Sound, time_ms: 1020, body: vec![8].into() },
+    ];
     assert_eq!(asked(&sent, &[]), Ok(expected.to_vec()));
 }
 

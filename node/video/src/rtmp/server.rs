@@ -8,7 +8,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::{
-    remux::{FlvError, Kind},
+    remux::FlvError,
     rtmp::{Ask, Refusal, RtmpError, Session},
 };
 use banyan_runtime::{Node, NodeError, service::Service};
@@ -229,15 +229,9 @@ impl Encoder {
             while let Some(ask) = self.session.next() {
                 match ask {
                     Ask::Publish(path) => self.publish(&path).await?,
-                    Ask::Sound { time_ms, body } => {
+                    Ask::Media { kind, time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
-                            publication.take(Kind::Sound, time_ms, &body)?;
-                            self.claim.get_or_insert_with(|| self.claims.add(publication.track.clone()));
-                        }
-                    }
-                    Ask::Video { time_ms, body } => {
-                        if let Some(publication) = &mut self.publication {
-                            publication.take(Kind::Video, time_ms, &body)?;
+                            publication.take(kind, time_ms, &body)?;
                             self.claim.get_or_insert_with(|| self.claims.add(publication.track.clone()));
                         }
                     }
