@@ -60,12 +60,12 @@ pub use container::{Container, is_media};
 pub use cutter::Cutter;
 pub use remux::{
     convert::Converter,
-    follower::{Follower, Unplayable},
     inspector::{Inspector, Shortfall},
     muxer::{is_share, share_title},
     playback::{Playback, PlaybackError},
     push::Pushed,
     segmenter::{Cut, FileSegmenter},
+    track_demuxer::{TrackDemuxer, Unplayable},
 };
 pub use segments::Segments;
 pub use service::{Service, ServiceError};

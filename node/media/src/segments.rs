@@ -9,7 +9,8 @@ use std::{collections::VecDeque, fmt::Write};
 use bytes::Bytes;
 
 use crate::remux::{
-    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, follower::Follower, geometry::Geometry,
+    Codec, Event, Kind, Mp4Writer, Sample, Streams, TICKS_PER_S, TsWriter, geometry::Geometry,
+    track_demuxer::TrackDemuxer,
 };
 
 /// Minimum duration of a segment that ends at a key frame, in ticks.
@@ -115,8 +116,8 @@ impl Segments {
     }
 
     /// Drains the events of `follower`.
-    pub fn take_from(&mut self, follower: &mut Follower) {
-        while let Some((event, geometry)) = follower.next() {
+    pub fn take_from(&mut self, demuxer: &mut TrackDemuxer) {
+        while let Some((event, geometry)) = demuxer.next() {
             self.handle_event(event, geometry);
         }
     }

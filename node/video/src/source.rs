@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_media::{Follower, Unplayable, is_share};
+use banyan_media::{TrackDemuxer, Unplayable, is_share};
 use banyan_runtime::{
     End, Item, Node, NodeError, Start, SubscribeOptions, Subscriber,
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
@@ -81,13 +81,13 @@ pub enum SourceEvent {
 
 impl SourceEvent {
     /// Passes the event on to a demuxer.
-    pub fn feed(&self, follower: &mut Follower) -> Result<(), Unplayable> {
+    pub fn feed(&self, demuxer: &mut TrackDemuxer) -> Result<(), Unplayable> {
         match self {
-            Self::Object(payload) => return follower.push(payload),
-            Self::Pause | Self::End => return follower.flush(),
-            Self::Gap => follower.lose(),
-            Self::Restart => follower.restart(),
-            Self::Clear => follower.black_out(),
+            Self::Object(payload) => return demuxer.push(payload),
+            Self::Pause | Self::End => return demuxer.flush(),
+            Self::Gap => demuxer.lose(),
+            Self::Restart => demuxer.restart(),
+            Self::Clear => demuxer.black_out(),
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::{io::Cursor, time::Duration};
 
 use banyan_media::{
-    Converter, Follower, Inspector, Playback, Segments, Service,
+    Converter, Inspector, Playback, Segments, Service, TrackDemuxer,
     remux::{Event, Mp4Writer, Reader, Sample, Timeline, TsWriter},
     rtmp::Session,
     rtsp::{Description, Message, Messages, Receiver, without_rtp},
@@ -47,7 +47,7 @@ fn write(mp4: &mut Mp4Writer, ts: &mut TsWriter, sample: &Sample) {
 pub fn viewers(data: &[u8]) {
     let Some((step, data)) = data.split_first() else { return };
     let (mut converters, mut out) = ([Converter::to_mp4(), Converter::to_ts()], [Vec::new(), Vec::new()]);
-    let (mut follower, mut segments) = (Follower::default(), Segments::new(0));
+    let (mut demuxer, mut segments) = (TrackDemuxer::default(), Segments::new(0));
     let (mut service, mut inspector) = (Service::new(1), Inspector::default());
     for read in data.chunks(16 * (usize::from(*step) + 1)) {
         for (converter, out) in converters.iter_mut().zip(&mut out) {
@@ -59,8 +59,8 @@ pub fn viewers(data: &[u8]) {
                 _ => {}
             }
         }
-        let _ = (follower.push(read), service.push(read), inspector.push(read));
-        segments.take_from(&mut follower);
+        let _ = (demuxer.push(read), service.push(read), inspector.push(read));
+        segments.take_from(&mut demuxer);
         assert!(segments.playlist("", "").starts_with("#EXTM3U"));
     }
     assert_eq!(out[1].len() % 188, 0);

@@ -3,8 +3,8 @@
 use super::{
     super::{HEADER_BYTES_MAX, packets::Packets},
     Event, Kind, Mp4Writer, RemuxError, Sample, Streams, TsWriter,
-    follower::{Follower, Unplayable},
     geometry::Geometry,
+    track_demuxer::{TrackDemuxer, Unplayable},
 };
 
 /// Duration of a fragment, in ticks: 80 ms. Shorter fragments cost more bytes, longer ones more delay.
@@ -12,10 +12,10 @@ const FRAGMENT_TICKS: i64 = 7_200;
 /// Maximum size of a fragment, in bytes. Needed if the source's clock stands still: each picture then lasts only one tick.
 const FRAGMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Converts a track's objects. The methods match those of [`Follower`], and append their output to `out`.
+/// Converts a track's objects. The methods match those of [`TrackDemuxer`], and append their output to `out`.
 #[derive(Debug)]
 pub struct Converter {
-    follower: Follower,
+    demuxer: TrackDemuxer,
     writer: Writer,
 }
 
@@ -52,14 +52,14 @@ impl Converter {
     /// A converter to fragmented MP4.
     #[must_use]
     pub fn to_mp4() -> Self {
-        Self { follower: Follower::default(), writer: Writer::Mp4(Fragmenter::default()) }
+        Self { demuxer: TrackDemuxer::default(), writer: Writer::Mp4(Fragmenter::default()) }
     }
 
     /// A converter to fragmented MP4 that drops the audio, for a player that does not support the audio codec.
     #[must_use]
     pub fn to_mute_mp4() -> Self {
         Self {
-            follower: Follower::default(),
+            demuxer: TrackDemuxer::default(),
             writer: Writer::Mp4(Fragmenter { drops_audio: true, ..Fragmenter::default() }),
         }
     }
@@ -68,7 +68,7 @@ impl Converter {
     #[must_use]
     pub fn to_ts() -> Self {
         let writer = Writer::Ts { writer: None, route: TsRoute::Undecided(Vec::new()), left_out: Vec::new() };
-        Self { follower: Follower::default(), writer }
+        Self { demuxer: TrackDemuxer::default(), writer }
     }
 
     /// Adds the next bytes of the track, and appends the converted output to `out`.
@@ -85,14 +85,14 @@ impl Converter {
             Writer::Ts { route: TsRoute::Undecided(begun), .. } => begun.extend_from_slice(bytes),
             _ => {}
         }
-        let pushed = self.follower.push(bytes);
+        let pushed = self.demuxer.push(bytes);
         self.write(out)?;
         if matches!(self.writer, Writer::Ts { route: TsRoute::PassThrough(_), .. }) { Ok(()) } else { pushed }
     }
 
     /// Reports a gap before the next bytes.
     pub fn lose(&mut self) {
-        self.follower.lose();
+        self.demuxer.lose();
         if let Writer::Ts { route: TsRoute::PassThrough(packets), .. } = &mut self.writer {
             packets.lose();
         }
@@ -103,7 +103,7 @@ impl Converter {
     /// # Errors
     /// [`Unplayable`].
     pub fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), Unplayable> {
-        self.follower.flush()?;
+        self.demuxer.flush()?;
         self.write(out)?;
         if let Writer::Mp4(fragmenter) = &mut self.writer {
             fragmenter.flush(out);
@@ -125,16 +125,16 @@ impl Converter {
     pub fn restart(&mut self, out: &mut Vec<u8>) {
         // An error of the old source does not apply to the new one.
         let _ = self.flush(out);
-        self.follower.restart();
+        self.demuxer.restart();
         if let Writer::Ts { route, .. } = &mut self.writer {
             *route = TsRoute::Undecided(Vec::new());
         }
     }
 
-    /// Restarts, and writes black video to `out`; see [`Follower::black_out`].
+    /// Restarts, and writes black video to `out`; see [`TrackDemuxer::black_out`].
     pub fn black_out(&mut self, out: &mut Vec<u8>) {
         self.restart(out);
-        self.follower.black_out();
+        self.demuxer.black_out();
         // The restart has left the route undecided, and events are remuxed meanwhile. H.264 fits both containers.
         let _ = self.flush(out);
     }
@@ -144,8 +144,8 @@ impl Converter {
     pub fn left_out(&self) -> Vec<String> {
         match &self.writer {
             Writer::Ts { route: TsRoute::PassThrough(_), .. } => Vec::new(),
-            Writer::Ts { left_out, .. } => [self.follower.left_out(), left_out].concat(),
-            Writer::Mp4(_) => self.follower.left_out().to_vec(),
+            Writer::Ts { left_out, .. } => [self.demuxer.left_out(), left_out].concat(),
+            Writer::Mp4(_) => self.demuxer.left_out().to_vec(),
         }
     }
 
@@ -153,7 +153,7 @@ impl Converter {
         if let Writer::Ts { route, .. } = &mut self.writer
             && let TsRoute::Undecided(begun) = route
         {
-            match (self.follower.reader.leaves_out(), self.follower.reader.stride()) {
+            match (self.demuxer.reader.leaves_out(), self.demuxer.reader.stride()) {
                 (Some(true), Some(stride)) => {
                     let begun = std::mem::take(begun);
                     *route = TsRoute::PassThrough(Packets::new(stride));
@@ -163,11 +163,11 @@ impl Converter {
                 _ => *route = TsRoute::Remux,
             }
         }
-        while let Some((event, geometry)) = self.follower.next() {
+        while let Some((event, geometry)) = self.demuxer.next() {
             match (&mut self.writer, event) {
                 (Writer::Mp4(fragmenter), event) => fragmenter.write(out, event, geometry),
                 (Writer::Ts { writer, route: TsRoute::PassThrough(_), .. }, Event::Streams(streams)) => {
-                    // Create the writer now: the follower does not announce identical streams again for a later source.
+                    // Create the writer now: the demuxer does not announce identical streams again for a later source.
                     *writer = Some(TsWriter::new(streams));
                 }
                 (Writer::Ts { route: TsRoute::PassThrough(_), .. }, Event::Sample(_)) => {}

@@ -15,7 +15,6 @@ mod access;
 mod bits;
 pub(crate) mod convert;
 mod flv;
-pub(crate) mod follower;
 mod frames;
 mod gather;
 pub(crate) mod geometry;
@@ -44,6 +43,7 @@ pub(crate) mod rtp_sound;
 pub(crate) mod segmenter;
 mod sets;
 mod timeline;
+pub(crate) mod track_demuxer;
 mod ts_in;
 mod ts_out;
 

@@ -18,10 +18,10 @@ use super::{
     },
     Event, FlvReader, PICTURE_TICKS, SAMPLE_BYTES_MAX,
     convert::Fragmenter,
-    follower::Retimer,
     geometry::Geometry,
     mp4_in::Mp4Reader,
     pace::Pacer,
+    track_demuxer::Retimer,
 };
 
 /// Size of one read, in bytes.

@@ -3,7 +3,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::{
-    Codec, Event, Kind, Sample, Streams, TICKS_PER_S, convert::Fragmenter, follower::Follower, geometry::Geometry,
+    Codec, Event, Kind, Sample, Streams, TICKS_PER_S, convert::Fragmenter, geometry::Geometry,
+    track_demuxer::TrackDemuxer,
 };
 
 /// A file's time line begins at most this many ticks before its key frame, to take sound that the source sends late.
@@ -24,7 +25,7 @@ pub enum Cut {
     End,
 }
 
-/// Cuts the samples of a [`Follower`] into files. A file begins with a key frame, and has its own times from 0.
+/// Cuts the samples of a [`TrackDemuxer`] into files. A file begins with a key frame, and has its own times from 0.
 #[derive(Debug)]
 pub struct FileSegmenter {
     length_ticks: i64,
@@ -106,8 +107,8 @@ impl FileSegmenter {
     }
 
     /// Takes all samples that `follower` has ready, and appends to `cuts` what is to be done.
-    pub fn take_from(&mut self, follower: &mut Follower, cuts: &mut Vec<Cut>) {
-        while let Some((event, geometry)) = follower.next() {
+    pub fn take_from(&mut self, demuxer: &mut TrackDemuxer, cuts: &mut Vec<Cut>) {
+        while let Some((event, geometry)) = demuxer.next() {
             match event {
                 Event::Streams(streams) => self.change(streams, geometry, cuts),
                 Event::Sample(sample) => self.add(sample, geometry, cuts),
@@ -115,7 +116,7 @@ impl FileSegmenter {
         }
     }
 
-    /// Notes that the follower has lost input.
+    /// Notes that the demuxer has lost input.
     pub const fn lose(&mut self) {
         if let Some(file) = &mut self.file {
             file.has_gap = true;
@@ -259,9 +260,9 @@ mod tests {
     }
 
     fn files(mut segmenter: FileSegmenter) -> Vec<Vec<Sample>> {
-        let (mut follower, mut cuts) = (Follower::default(), Vec::new());
-        follower.push(RECORDED).and_then(|()| follower.flush()).expect("it is known");
-        segmenter.take_from(&mut follower, &mut cuts);
+        let (mut demuxer, mut cuts) = (TrackDemuxer::default(), Vec::new());
+        demuxer.push(RECORDED).and_then(|()| demuxer.flush()).expect("it is known");
+        segmenter.take_from(&mut demuxer, &mut cuts);
         segmenter.end(&mut cuts);
         let file = |cuts: &[Cut]| match cuts {
             [Cut::Begin, Cut::Write(bytes), Cut::End] => samples(bytes),
@@ -272,14 +273,14 @@ mod tests {
 
     #[test]
     fn another_size_stays_in_the_file_and_every_key_frame_names_its_size() {
-        let (mut follower, mut cuts) = (Follower::default(), Vec::new());
+        let (mut demuxer, mut cuts) = (TrackDemuxer::default(), Vec::new());
         let small = include_bytes!("black.flv");
         let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
         let mut pictures = 0;
         for part in [&small[..], include_bytes!("../../samples/silent.flv"), small] {
-            follower.push(part).expect("it is known");
-            follower.restart();
-            segmenter.take_from(&mut follower, &mut cuts);
+            demuxer.push(part).expect("it is known");
+            demuxer.restart();
+            segmenter.take_from(&mut demuxer, &mut cuts);
             pictures += samples(part).len();
         }
         segmenter.end(&mut cuts);

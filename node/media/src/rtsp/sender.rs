@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::BufMut;
 
-use crate::remux::{Event, Kind, RemuxError, Sample, Streams, TICKS_PER_S, follower::Follower, rtp_out::Packer};
+use crate::remux::{
+    Event, Kind, RemuxError, Sample, Streams, TICKS_PER_S, rtp_out::Packer, track_demuxer::TrackDemuxer,
+};
 
 /// The interval between the sender reports of a stream, in ticks.
 const REPORT_TICKS: i64 = 2 * TICKS_PER_S;
@@ -16,7 +18,7 @@ const NTP_OFFSET: Duration = Duration::from_secs(2_208_988_800);
 #[error("the codecs of the track have changed")]
 pub struct Changed;
 
-/// Writes the samples of a [`Follower`] as packets. Stream 0 is the video, stream 1 the sound.
+/// Writes the samples of a [`TrackDemuxer`] as packets. Stream 0 is the video, stream 1 the sound.
 #[derive(Debug)]
 pub struct Sender {
     lanes: [Option<Lane>; 2],
@@ -40,8 +42,8 @@ impl Sender {
     ///
     /// # Errors
     /// [`RemuxError::Codecs`]: RTP carries none of the streams.
-    pub fn begin(follower: &mut Follower, source: u32) -> Result<Option<Self>, RemuxError> {
-        let Some((Event::Streams(streams), _)) = follower.next() else { return Ok(None) };
+    pub fn begin(demuxer: &mut TrackDemuxer, source: u32) -> Result<Option<Self>, RemuxError> {
+        let Some((Event::Streams(streams), _)) = demuxer.next() else { return Ok(None) };
         let lanes = [Kind::Video, Kind::Sound].map(|kind| {
             let (packer, source) = (Packer::new(streams.of(kind)?)?, source ^ kind as u32);
             Some(Lane { packer, channel: None, source, packets: 0, bytes: 0, reported_at: None, has_reported: false })
@@ -73,8 +75,8 @@ impl Sender {
     ///
     /// # Errors
     /// [`Changed`].
-    pub fn write(&mut self, follower: &mut Follower, began: Duration, out: &mut Vec<u8>) -> Result<(), Changed> {
-        while let Some((event, _)) = follower.next() {
+    pub fn write(&mut self, demuxer: &mut TrackDemuxer, began: Duration, out: &mut Vec<u8>) -> Result<(), Changed> {
+        while let Some((event, _)) = demuxer.next() {
             match event {
                 Event::Streams(streams) => self.change(&streams)?,
                 Event::Sample(sample) => {

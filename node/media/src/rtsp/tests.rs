@@ -3,7 +3,7 @@ use std::time::Duration;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::remux::{Event, Kind, Reader, Sample, follower::Follower};
+use crate::remux::{Event, Kind, Reader, Sample, track_demuxer::TrackDemuxer};
 
 /// A description with a truncated origin line, an unsupported codec, and lines without a carriage return.
 const SDP: &str = "v=0\no=- 1 1 IN\na=control:*\nm=video 0 RTP/AVP 96\na=rtpmap:96 h264/90000\na=control:v\n\
@@ -56,13 +56,13 @@ fn sound_is_in_step_by_whatever_the_camera_says_right() {
 }
 
 fn samples(stream: &[u8], kind: Kind) -> Vec<Sample> {
-    let mut follower = Follower::default();
-    follower.push(stream).and_then(|()| follower.flush()).expect("it is known");
+    let mut demuxer = TrackDemuxer::default();
+    demuxer.push(stream).and_then(|()| demuxer.flush()).expect("it is known");
     let wanted = |(event, _)| match event {
         Event::Sample(sample) if sample.kind == kind => Some(sample),
         _ => None,
     };
-    std::iter::from_fn(|| follower.next()).filter_map(wanted).collect()
+    std::iter::from_fn(|| demuxer.next()).filter_map(wanted).collect()
 }
 
 #[test]
@@ -130,12 +130,12 @@ fn what_the_sender_describes_and_writes_is_received_as_it_was() {
         include_bytes!("../../samples/latm.ts"),
     ];
     for (case, stream) in recorded.into_iter().enumerate() {
-        let (mut follower, mut out, mut messages) = (Follower::default(), Vec::new(), Messages::default());
-        follower.push(stream).and_then(|()| follower.flush()).expect("it is known");
-        let mut sender = Sender::begin(&mut follower, 7).expect("RTP carries it").expect("the streams are known");
+        let (mut demuxer, mut out, mut messages) = (TrackDemuxer::default(), Vec::new(), Messages::default());
+        demuxer.push(stream).and_then(|()| demuxer.flush()).expect("it is known");
+        let mut sender = Sender::begin(&mut demuxer, 7).expect("RTP carries it").expect("the streams are known");
         let first = usize::from(!sender.set_up(0, 0));
         sender.set_up(1, 2);
-        sender.write(&mut follower, Duration::from_secs(1), &mut out).expect("nothing changes");
+        sender.write(&mut demuxer, Duration::from_secs(1), &mut out).expect("nothing changes");
         let mut receiver = Receiver::new(&Description::read(&sender.describe()).expect("it is known"));
         receiver.announce("url=stream=0;rtptime=0,url=stream=1;rtptime=0");
         messages.push(&out);

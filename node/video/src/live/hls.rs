@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::{Follower, Segments, Unplayable};
+use banyan_media::{Segments, TrackDemuxer, Unplayable};
 use banyan_runtime::{Node, Start};
 use banyan_system::lock;
 use bytes::Bytes;
@@ -99,7 +99,7 @@ impl Playlists {
 impl Playlist {
     /// Segments a track until it ends or the requests stop.
     async fn run(&self, mut source: Source) {
-        let mut follower = Follower::default();
+        let mut demuxer = TrackDemuxer::default();
         loop {
             let idle = lock(&self.state).last_request + IDLE_TIMEOUT;
             let event = tokio::select! {
@@ -111,7 +111,7 @@ impl Playlist {
                     continue;
                 }
             };
-            let taken = event.feed(&mut follower);
+            let taken = event.feed(&mut demuxer);
             let mut state = lock(&self.state);
             if let Err(error) = taken {
                 state.failed = Some(error);
@@ -123,9 +123,9 @@ impl Playlist {
             if begins_share || matches!(event, SourceEvent::Clear) {
                 state.segments.clear();
             }
-            state.segments.take_from(&mut follower);
-            if state.left_out != follower.left_out() {
-                state.left_out = follower.left_out().to_vec();
+            state.segments.take_from(&mut demuxer);
+            if state.left_out != demuxer.left_out() {
+                state.left_out = demuxer.left_out().to_vec();
             }
             if matches!(event, SourceEvent::Pause | SourceEvent::Clear) {
                 state.segments.flush();

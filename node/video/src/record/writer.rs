@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::{Cut, FileSegmenter, Follower, is_share, share_title};
+use banyan_media::{Cut, FileSegmenter, TrackDemuxer, is_share, share_title};
 use banyan_runtime::video::{RecorderStatus, SHORT_OUTAGE};
 use banyan_system::{lock, logging, spawn_blocking};
 use tokio::{sync::mpsc, time::sleep};
@@ -54,7 +54,7 @@ struct Gap {
 pub(super) struct Writer {
     track: TrackName,
     archive: Arc<Mutex<Archive>>,
-    follower: Follower,
+    demuxer: TrackDemuxer,
     segmenter: FileSegmenter,
     status: RecorderStatus,
     stop: CancellationToken,
@@ -88,11 +88,11 @@ impl Writer {
         status: RecorderStatus,
         stop: CancellationToken,
     ) -> Self {
-        let follower = Follower::default();
+        let demuxer = TrackDemuxer::default();
         Self {
             track,
             archive,
-            follower,
+            demuxer,
             segmenter,
             status,
             stop,
@@ -145,7 +145,7 @@ impl Writer {
                 Item::Notice(Notice::Pause) => self.on_pause(at_ms).await,
                 Item::Notice(Notice::Restart) => {
                     self.on_pause(at_ms).await;
-                    self.follower.restart();
+                    self.demuxer.restart();
                 }
             }
         }
@@ -170,10 +170,10 @@ impl Writer {
         let recorded_ms = *self.recorded_ms.get_or_insert(at_ms);
         // A key frame that a pause has released belongs to no object.
         self.segmenter.take_key();
-        let pushed = self.follower.push(payload);
+        let pushed = self.demuxer.push(payload);
         self.cut(at_ms).await;
         // This object completes the key frame with which the file was to begin, unless the rest of that frame has not come again.
-        if resumes && self.begins_ms.is_some() && !self.follower.holds_picture() {
+        if resumes && self.begins_ms.is_some() && !self.demuxer.holds_picture() {
             self.status.warn(LATE_KEY.to_owned());
         }
         if self.segmenter.take_key() && self.has_file {
@@ -193,8 +193,8 @@ impl Writer {
     fn pass_over(&mut self, payload: &[u8]) {
         // What did not arrive before this object is recorded too.
         self.gap = None;
-        let _ = self.follower.push(payload);
-        self.segmenter.take_from(&mut self.follower, &mut Vec::new());
+        let _ = self.demuxer.push(payload);
+        self.segmenter.take_from(&mut self.demuxer, &mut Vec::new());
     }
 
     /// Resumes recording with the newest object. If that is not where recording has `left_off`, there may be a gap.
@@ -202,7 +202,7 @@ impl Writer {
         self.left_off = None;
         let is_first = self.segmenter.played().is_zero();
         // What was skipped goes into no file.
-        self.segmenter.take_from(&mut self.follower, &mut Vec::new());
+        self.segmenter.take_from(&mut self.demuxer, &mut Vec::new());
         self.segmenter.end(&mut Vec::new());
         self.segmenter.take_dropped();
         let is_same = left_off.epoch == self.newest.epoch;
@@ -221,7 +221,7 @@ impl Writer {
     }
 
     async fn on_gap(&mut self, reason: &str, at_ms: u64) {
-        self.follower.lose();
+        self.demuxer.lose();
         self.cut(at_ms).await;
         self.segmenter.lose();
         self.begin_gap(reason.to_owned());
@@ -275,7 +275,7 @@ impl Writer {
         if self.recorded_ms.is_none() && self.gap.is_none() {
             return;
         }
-        if let Err(error) = self.follower.flush() {
+        if let Err(error) = self.demuxer.flush() {
             self.fail(error.to_string());
         }
         self.cut(at_ms).await;
@@ -307,13 +307,13 @@ impl Writer {
         self.recorded_ms = None;
     }
 
-    /// Stores the samples that the demuxer (`follower`) has ready.
+    /// Stores the samples that the demuxer has ready.
     async fn cut(&mut self, at_ms: u64) {
-        if !self.follower.left_out().is_empty() {
-            self.status.leave_out(self.follower.left_out());
+        if !self.demuxer.left_out().is_empty() {
+            self.status.leave_out(self.demuxer.left_out());
         }
         let mut cuts = Vec::new();
-        self.segmenter.take_from(&mut self.follower, &mut cuts);
+        self.segmenter.take_from(&mut self.demuxer, &mut cuts);
         if self.segmenter.take_dropped() {
             self.begin_gap("its codecs changed between two key frames".to_owned());
         }
@@ -356,7 +356,7 @@ impl Writer {
                     self.segmenter.set_bytes_max(bytes_max);
                     self.has_file = true;
                     self.status.change(|recorder| recorder.file = Some(name));
-                    self.status.leave_out(self.follower.left_out());
+                    self.status.leave_out(self.demuxer.left_out());
                     return Ok(());
                 }
                 Err(error) if self.stop.is_cancelled() => return Err(error),

@@ -11,7 +11,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::{
-    Follower,
+    TrackDemuxer,
     rtsp::{Message, Messages, Request, Sender, parameter},
 };
 use banyan_runtime::{Node, NodeError, Start, service::Service, video::Watching};
@@ -106,7 +106,7 @@ struct Client {
 struct Track {
     name: TrackName,
     source: Source,
-    follower: Follower,
+    demuxer: TrackDemuxer,
     sender: Sender,
 }
 
@@ -148,7 +148,7 @@ async fn serve_client(
             }
         }
         if let (Some(track), Some(began)) = (&mut client.track, client.began) {
-            is_over |= track.sender.write(&mut track.follower, began, &mut out).is_err();
+            is_over |= track.sender.write(&mut track.demuxer, began, &mut out).is_err();
             if is_report_due {
                 track.sender.keep_alive(&mut out);
             }
@@ -164,7 +164,7 @@ impl Track {
     /// Takes the next object. Returns `false` at the end of the track. Cancel-safe.
     async fn read(&mut self) -> io::Result<bool> {
         let event = self.source.next().await;
-        event.feed(&mut self.follower).map_err(io::Error::other)?;
+        event.feed(&mut self.demuxer).map_err(io::Error::other)?;
         Ok(!matches!(event, SourceEvent::End) || self.source.await_return())
     }
 
@@ -174,12 +174,12 @@ impl Track {
             if matches!(error, NodeError::Forbidden { .. }) { "403 Forbidden" } else { "503 Service Unavailable" }
         };
         let mut source = Source::open_for_viewer(node, name.clone(), Start::Latest).await.map_err(refused)?;
-        let mut follower = Follower::default();
+        let mut demuxer = TrackDemuxer::default();
         loop {
             let event = source.next().await;
-            event.feed(&mut follower).map_err(|_| "415 Unsupported Media Type")?;
-            match Sender::begin(&mut follower, fastrand::u32(..)).map_err(|_| "415 Unsupported Media Type")? {
-                Some(sender) => return Ok(Self { name, source, follower, sender }),
+            event.feed(&mut demuxer).map_err(|_| "415 Unsupported Media Type")?;
+            match Sender::begin(&mut demuxer, fastrand::u32(..)).map_err(|_| "415 Unsupported Media Type")? {
+                Some(sender) => return Ok(Self { name, source, demuxer, sender }),
                 None if matches!(event, SourceEvent::End) => return Err("404 Not Found"),
                 None => {}
             }

@@ -3,7 +3,7 @@
 //! The pictures are made up: nothing here decodes them. A model of a decoder notes which parameter set each one gets.
 
 use super::{
-    super::{super::psi, convert::Converter, follower::Follower, h264, nals},
+    super::{super::psi, convert::Converter, h264, nals, track_demuxer::TrackDemuxer},
     *,
 };
 
@@ -203,10 +203,10 @@ fn as_mp4(video: &[Picture], choices: &mut Choices) -> Vec<u8> {
 
 /// The pictures that a viewer gets when starting at key frame `from`, or at the beginning.
 fn decoded(stream: &[u8], choices: &mut Choices, from: usize) -> Vec<Picture> {
-    let mut follower = Follower::default();
-    choices.parts(stream, 3000).into_iter().for_each(|part| follower.push(part).expect("it is known"));
-    follower.flush().expect("it is known");
-    let (streams, samples) = parted(std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect());
+    let mut demuxer = TrackDemuxer::default();
+    choices.parts(stream, 3000).into_iter().for_each(|part| demuxer.push(part).expect("it is known"));
+    demuxer.flush().expect("it is known");
+    let (streams, samples) = parted(std::iter::from_fn(|| demuxer.next()).map(|(event, _)| event).collect());
     let mut set = h264::parameter_sets(&streams.video.expect("it has video").config).expect("it has some")[1].to_vec();
     let picture = |sample: &Sample| {
         let units = nals::length_prefixed(&sample.data, 4).0.into_iter().map(<[u8]>::to_vec);

@@ -7,10 +7,10 @@ use super::{
         super::{Container, Cutter, Mark, psi, service::*},
         aac,
         convert::Converter,
-        follower::{Follower, Unplayable},
         geometry::Geometry,
         inspector::{Inspector, Shortfall},
         playback::{Playback, PlaybackError},
+        track_demuxer::{TrackDemuxer, Unplayable},
     },
     *,
 };
@@ -24,9 +24,9 @@ const FILM: &[u8] = include_bytes!("../../../samples/film.mp4");
 
 /// All samples of a finished stream, and the number of its `Streams` events.
 pub(super) fn followed(stream: &[u8]) -> (Vec<Sample>, usize) {
-    let mut follower = Follower::default();
-    follower.push(stream).and_then(|()| follower.flush()).expect("it is known");
-    let events: Vec<Event> = std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect();
+    let mut demuxer = TrackDemuxer::default();
+    demuxer.push(stream).and_then(|()| demuxer.flush()).expect("it is known");
+    let events: Vec<Event> = std::iter::from_fn(|| demuxer.next()).map(|(event, _)| event).collect();
     let told = events.iter().filter(|event| matches!(event, Event::Streams(_))).count();
     (parted(events).1, told)
 }
@@ -162,7 +162,7 @@ fn changed_streams_get_another_version_of_the_map() {
 
 #[test]
 fn ordinary_file_is_told_from_a_stream() {
-    assert_eq!(Follower::default().push(FILM), Err(Unplayable::IndexLast));
+    assert_eq!(TrackDemuxer::default().push(FILM), Err(Unplayable::IndexLast));
     let verdicts = [FILM, WHOLE, FRAGMENTS, TS].map(|stream| Inspector::default().push(stream));
     assert_eq!(verdicts, [Some(Shortfall::WholeMp4), Some(Shortfall::WholeMp4), None, None]);
 }
@@ -170,9 +170,9 @@ fn ordinary_file_is_told_from_a_stream() {
 #[test]
 fn film_keeps_its_channels_aspect_and_rotation_through_both_containers() {
     let mp4 = played(FILM, 1).expect("it plays").0;
-    let mut follower = Follower::default();
-    follower.push(&mp4).expect("it is known");
-    let Some((Event::Streams(streams), geometry)) = follower.next() else { panic!("streams come first") };
+    let mut demuxer = TrackDemuxer::default();
+    demuxer.push(&mp4).expect("it is known");
+    let Some((Event::Streams(streams), geometry)) = demuxer.next() else { panic!("streams come first") };
     assert_eq!(geometry, Geometry { turns: 3, aspect: Some((4, 3)) });
     let ts = converted(Converter::to_ts(), &mp4).0;
     assert!(contains(&ts, &[0, 0, 1, 6, 47, 3, 8]), "a quarter turn anticlockwise");
@@ -224,12 +224,12 @@ proptest! {
 #[test]
 fn black_follows_h264_on_its_time_line_and_keeps_the_sound_announced() {
     for (source, count) in [(TS, 25), (SAMPLES[1].1, 0), (SAMPLES[2].1, 0), (&[][..], 0)] {
-        let mut follower = Follower::default();
-        follower.push(source).expect("it is known");
-        follower.restart();
-        let (streams, shown) = parted(std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect());
-        follower.black_out();
-        let (changed, black) = parted(std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect());
+        let mut demuxer = TrackDemuxer::default();
+        demuxer.push(source).expect("it is known");
+        demuxer.restart();
+        let (streams, shown) = parted(std::iter::from_fn(|| demuxer.next()).map(|(event, _)| event).collect());
+        demuxer.black_out();
+        let (changed, black) = parted(std::iter::from_fn(|| demuxer.next()).map(|(event, _)| event).collect());
         assert_eq!(black.len(), count);
         if let Some(first) = black.first() {
             assert!(first.key && shown.iter().all(|sample| sample.kind == Kind::Sound || sample.time < first.time));

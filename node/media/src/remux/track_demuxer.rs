@@ -21,7 +21,7 @@ pub enum Unplayable {
 
 /// Demuxes a track's objects into samples on one continuous time line.
 #[derive(Debug, Default)]
-pub struct Follower {
+pub struct TrackDemuxer {
     pub(super) reader: Reader,
     retimer: Retimer,
     events: VecDeque<(Event, Geometry)>,
@@ -36,7 +36,7 @@ pub(super) struct Retimer {
     streams: Option<Streams>,
 }
 
-impl Follower {
+impl TrackDemuxer {
     /// Adds the next bytes of the track.
     ///
     /// # Errors
@@ -158,11 +158,11 @@ mod tests {
     #[test]
     fn black_beside_opus_has_as_much_silence() {
         let video = Stream { codec: Codec::H264, config: bytes::Bytes::new(), size: (64, 36), rate: 0, channels: 0 };
-        let mut follower = Follower::default();
-        follower.retimer.place(Event::Streams(Streams { video: Some(video), sound: Some(opus::stream(2)) }));
-        follower.black_out();
+        let mut demuxer = TrackDemuxer::default();
+        demuxer.retimer.place(Event::Streams(Streams { video: Some(video), sound: Some(opus::stream(2)) }));
+        demuxer.black_out();
         let mut black = Vec::new();
-        while let Some((event, _)) = follower.next() {
+        while let Some((event, _)) = demuxer.next() {
             if let Event::Sample(sample) = event {
                 black.push(sample);
             }
