@@ -23,6 +23,6 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 /// The first offset after 0 at which one of `magics` begins, or the length of `bytes` if there is none.
 /// A partial match at the end of `bytes` counts.
 pub(super) fn next_magic_offset<const N: usize>(bytes: &[u8], magics: &[[u8; N]]) -> usize {
-    let stands = |at: &usize| magics.iter().any(|magic| magic.starts_with(&bytes[*at..bytes.len().min(at + N)]));
-    (1..bytes.len()).find(stands).unwrap_or(bytes.len())
+    let is_magic = |at: &usize| magics.iter().any(|magic| magic.starts_with(&bytes[*at..bytes.len().min(at + N)]));
+    (1..bytes.len()).find(is_magic).unwrap_or(bytes.len())
 }

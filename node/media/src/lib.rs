@@ -60,11 +60,11 @@ pub use container::{Container, is_media};
 pub use cutter::Cutter;
 pub use remux::{
     convert::Converter,
-    inspector::{Inspector, Shortfall},
+    flv_to_ts::FlvToTs,
+    inspector::{Inspector, PlaybackWarning},
     muxer::{is_share, share_title},
     playback::{Playback, PlaybackError},
-    push::Pushed,
-    segmenter::{Cut, FileSegmenter},
+    segmenter::{FileAction, FileSegmenter},
     track_demuxer::{TrackDemuxer, Unplayable},
 };
 pub use segments::Segments;

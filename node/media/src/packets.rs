@@ -41,7 +41,7 @@ impl Packets {
     }
 
     /// Drops the incomplete packet.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn handle_loss(&mut self) {
         *self = Self::new(self.stride);
     }
 

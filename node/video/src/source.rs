@@ -85,7 +85,7 @@ impl SourceEvent {
         match self {
             Self::Object(payload) => return demuxer.push(payload),
             Self::Pause | Self::End => return demuxer.flush(),
-            Self::Gap => demuxer.lose(),
+            Self::Gap => demuxer.handle_loss(),
             Self::Restart => demuxer.restart(),
             Self::Clear => demuxer.black_out(),
         }

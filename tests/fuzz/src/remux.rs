@@ -53,7 +53,7 @@ pub fn viewers(data: &[u8]) {
         for (converter, out) in converters.iter_mut().zip(&mut out) {
             let _ = converter.push(out, read);
             match read[0] {
-                0xF0 => converter.lose(),
+                0xF0 => converter.handle_loss(),
                 0xF1 => converter.restart(out),
                 0xF2 => drop(converter.flush(out)),
                 _ => {}

@@ -3,8 +3,8 @@
 
 use super::{
     bits::{Bits, Writer},
+    event_queue::EventQueue,
     frames::{Frame, HEAD_BYTES},
-    gather::EventQueue,
     mp4_out::{put_box, sound_stream},
 };
 

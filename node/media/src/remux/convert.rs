@@ -91,10 +91,10 @@ impl Converter {
     }
 
     /// Reports a gap before the next bytes.
-    pub fn lose(&mut self) {
-        self.demuxer.lose();
+    pub fn handle_loss(&mut self) {
+        self.demuxer.handle_loss();
         if let Writer::Ts { route: TsRoute::PassThrough(packets), .. } = &mut self.writer {
-            packets.lose();
+            packets.handle_loss();
         }
     }
 

@@ -7,8 +7,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::{
     super::{fields::u32_at, nal},
     Event, Kind, SAMPLE_BYTES_MAX, Sample, aac,
+    event_queue::EventQueue,
     frames::{Frames, Framing},
-    gather::EventQueue,
     opus,
     pictures::{self, Pictures},
     rescale, sound_sample,
@@ -88,11 +88,11 @@ impl FlvReader {
     }
 
     /// Handles a gap in the input: drops the incomplete tag, and the pictures up to the next key frame.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn handle_loss(&mut self) {
         self.flush();
         (self.buffer, self.is_out_of_sync) = (BytesMut::new(), true);
-        self.frames.iter_mut().for_each(|(_, frames)| frames.lose());
-        self.pictures.iter_mut().for_each(Pictures::lose);
+        self.frames.iter_mut().for_each(|(_, frames)| frames.handle_loss());
+        self.pictures.iter_mut().for_each(Pictures::handle_loss);
     }
 
     /// Emits the buffered last picture.

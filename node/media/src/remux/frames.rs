@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use super::{Kind, Stream, aac, ac3, gather::EventQueue, latm, mpeg_audio, rescale, sound_sample};
+use super::{Kind, Stream, aac, ac3, event_queue::EventQueue, latm, mpeg_audio, rescale, sound_sample};
 
 /// The number of header bytes needed to read a frame's length, in any of the formats.
 pub(super) const HEAD_BYTES: usize = 7;
@@ -60,7 +60,7 @@ impl Frames {
     }
 
     /// Drops all input up to the next timestamp.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn handle_loss(&mut self) {
         (self.buffer, self.stamps, self.clock, self.in_sync) = (Vec::new(), Vec::new(), None, false);
     }
 

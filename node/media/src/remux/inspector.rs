@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 256 * 1024;
 
 /// A reason why viewers cannot play all of a published stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Shortfall {
+pub enum PlaybackWarning {
     /// An unfragmented MP4 file. Late viewers cannot join it, and most such files cannot be streamed at all.
     WholeMp4,
     /// The names of streams that browsers and HLS do not get.
@@ -29,8 +29,8 @@ pub struct Inspector {
 }
 
 impl Inspector {
-    /// Adds the next bytes. Reports at most one shortfall for each stream.
-    pub fn push(&mut self, bytes: &[u8]) -> Option<Shortfall> {
+    /// Adds the next bytes. Reports at most one warning for each stream.
+    pub fn push(&mut self, bytes: &[u8]) -> Option<PlaybackWarning> {
         if self.is_done {
             return None;
         }
@@ -39,15 +39,15 @@ impl Inspector {
         let is_read = self.reader.push(bytes).is_ok();
         // Streams that were dropped before this MPEG-TS was written have been reported already.
         let names = self.reader.left_out().iter().filter(|name| !name.ends_with(psi::SOURCE_SUFFIX));
-        let shortfall = match &names.cloned().collect::<Vec<_>>()[..] {
-            _ if is_whole_mp4(&self.first_bytes) => Some(Shortfall::WholeMp4),
+        let warning = match &names.cloned().collect::<Vec<_>>()[..] {
+            _ if is_whole_mp4(&self.first_bytes) => Some(PlaybackWarning::WholeMp4),
             [] => None,
-            names => Some(Shortfall::LeftOut(names.to_vec())),
+            names => Some(PlaybackWarning::LeftOut(names.to_vec())),
         };
-        if shortfall.is_some() || !is_read || self.first_bytes.len() == BYTES_MAX {
+        if warning.is_some() || !is_read || self.first_bytes.len() == BYTES_MAX {
             *self = Self { is_done: true, ..Self::default() };
         }
-        shortfall
+        warning
     }
 }
 

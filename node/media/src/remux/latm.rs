@@ -3,8 +3,8 @@
 use super::{
     Stream, aac,
     bits::{Bits, Writer},
+    event_queue::EventQueue,
     frames::{Frame, HEAD_BYTES},
-    gather::EventQueue,
 };
 
 /// Maximum size of an `AudioSpecificConfig`, in bytes.

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::{
     super::mp4::{Head, boxes, child, is_resync_point},
     Kind, SAMPLE_BYTES_MAX, Sample,
-    gather::EventQueue,
+    event_queue::EventQueue,
     geometry::Geometry,
     mp4_samples::{self, SampleLocation},
     mp4_tracks::Track,
@@ -49,11 +49,11 @@ impl Mp4Reader {
     }
 
     /// Handles a gap in the input: emits the samples received, and drops the rest of the fragment or index.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn handle_loss(&mut self) {
         self.flush_fragment();
         (self.buffer, self.skip_to, self.data_end) = (BytesMut::new(), 0, None);
         self.pending.clear();
-        self.tracks.iter_mut().for_each(Track::lose);
+        self.tracks.iter_mut().for_each(Track::handle_loss);
     }
 
     /// The rotation and pixel aspect ratio of the video track.

@@ -9,7 +9,7 @@ use super::{
         nal,
     },
     Codec, Kind, Sample, Stream, aac,
-    gather::EventQueue,
+    event_queue::EventQueue,
     geometry::Geometry,
     mp4_samples::{Index, SampleLocation, Timing},
     mpeg_audio::is_mpeg_audio,
@@ -130,10 +130,10 @@ impl Track {
     }
 
     /// Reports a gap before the next sample.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn handle_loss(&mut self) {
         self.drop_index();
         if let Coding::Nal(pictures, _) = &mut self.coding {
-            pictures.lose();
+            pictures.handle_loss();
         }
     }
 

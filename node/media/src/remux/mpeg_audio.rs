@@ -7,8 +7,8 @@ use bytes::BufMut;
 use super::{
     super::mp4::{boxes, child},
     Codec, Kind, Stream,
+    event_queue::EventQueue,
     frames::{Frame, HEAD_BYTES},
-    gather::EventQueue,
     mp4_out::{put_box, sound_stream},
     mp4_tracks::descriptor,
 };

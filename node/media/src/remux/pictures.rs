@@ -8,12 +8,12 @@ use bytes::{BufMut, Bytes};
 use super::{
     super::nal::{self, Unit},
     Kind, PAUSE_MAX, PICTURE_TICKS, Sample, Stream,
-    access::{AccessUnit, Splitter, Stamp},
-    gather::EventQueue,
+    access_units::{AccessUnit, Splitter, Stamp},
+    dts::DtsGenerator,
+    event_queue::EventQueue,
     h264::{self, Field},
     h265, nals,
-    order::DtsGenerator,
-    sets::Sets,
+    parameter_sets::ParameterSets,
 };
 
 /// The largest plausible composition offset, in ticks: 20 s.
@@ -24,7 +24,7 @@ const DELAY_MAX: i64 = 1_800_000;
 pub(super) struct Pictures {
     codec: nal::Codec,
     splitter: Splitter,
-    sets: Sets,
+    sets: ParameterSets,
     /// The size of each NAL unit's length prefix in MP4 and FLV samples, in bytes.
     length_bytes: usize,
     is_announced: bool,
@@ -71,7 +71,7 @@ impl Pictures {
         Self {
             codec,
             splitter: Splitter::new(codec),
-            sets: Sets::new(codec),
+            sets: ParameterSets::new(codec),
             length_bytes: 4,
             is_announced: false,
             stage: Stage::Waiting,
@@ -152,12 +152,12 @@ impl Pictures {
     /// Drops the incomplete picture but keeps later ones. This causes artefacts until the next key frame, which is better
     /// than a frozen picture.
     pub(super) fn drop_picture(&mut self) {
-        self.splitter.lose();
+        self.splitter.handle_loss();
     }
 
     /// Drops everything up to the next key frame.
-    pub(super) fn lose(&mut self) {
-        self.splitter.lose();
+    pub(super) fn handle_loss(&mut self) {
+        self.splitter.handle_loss();
         (self.stage, self.field) = (Stage::Waiting, None);
     }
 

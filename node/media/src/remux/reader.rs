@@ -7,7 +7,7 @@ use super::{
         ts::PACKET_BYTES,
     },
     Event, FlvReader, RemuxError,
-    gather::EventQueue,
+    event_queue::EventQueue,
     geometry::Geometry,
     mp4_in::Mp4Reader,
     ts_in::TsReader,
@@ -75,11 +75,11 @@ impl Reader {
     }
 
     /// Reports a gap after the bytes given so far. Incomplete samples are dropped.
-    pub fn lose(&mut self) {
+    pub fn handle_loss(&mut self) {
         match &mut self.container {
-            Some(Demuxer::Ts(reader, _)) => reader.lose(),
-            Some(Demuxer::Mp4(reader)) => reader.lose(),
-            Some(Demuxer::Flv(reader)) => reader.lose(),
+            Some(Demuxer::Ts(reader, _)) => reader.handle_loss(),
+            Some(Demuxer::Mp4(reader)) => reader.handle_loss(),
+            Some(Demuxer::Flv(reader)) => reader.handle_loss(),
             None => {}
         }
     }

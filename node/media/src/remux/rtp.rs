@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{
     super::nal::{self, Unit},
     Event, Kind,
-    access::Stamp,
-    gather::EventQueue,
+    access_units::Stamp,
+    event_queue::EventQueue,
     pictures::Pictures,
     rtp_sound::{Sound, SoundFormat},
 };
@@ -113,10 +113,10 @@ impl Video {
             _ => {}
         }
         if packet.lost {
-            self.lose();
+            self.handle_loss();
         }
         if self.unpack(queue, packet).is_none() {
-            self.lose();
+            self.handle_loss();
         }
         // Without a reliable marker bit, a picture ends only when the next one begins, which adds one picture of delay.
         if packet.ends && self.marker_ends_picture == Some(true) {
@@ -125,7 +125,7 @@ impl Video {
     }
 
     /// Handles packet loss: drops the incomplete picture.
-    fn lose(&mut self) {
+    fn handle_loss(&mut self) {
         self.pictures.drop_picture();
         self.is_in_unit = false;
     }

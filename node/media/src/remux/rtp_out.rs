@@ -7,15 +7,15 @@ use super::{Codec, Kind, Sample, Stream, nals, rescale};
 /// Largest payload of a packet, in bytes. A receiver can pass such packets on by UDP without fragmentation.
 const PAYLOAD_BYTES_MAX: usize = 1400;
 
-/// A stream in a codec that RTP carries.
+/// The RTP packetizer of one stream.
 #[derive(Debug, Clone)]
-pub(crate) struct Packer {
+pub(crate) struct Packetizer {
     stream: Stream,
     /// The codec's name in SDP.
     name: &'static str,
 }
 
-impl Packer {
+impl Packetizer {
     /// `None` if there is no payload format for the stream here.
     pub(crate) fn new(stream: &Stream) -> Option<Self> {
         let name = match stream.ts_type()? {

@@ -6,8 +6,8 @@ use super::{
     Kind, RtpPacket,
     aac::{self, Adts},
     bits::Bits,
+    event_queue::EventQueue,
     frames::{Frames, Framing},
-    gather::EventQueue,
     latm::{self, Latm},
     opus, rescale, sound_sample,
 };
@@ -122,7 +122,7 @@ impl Sound {
             }
             Packing::Frames(head_bytes, frames) => {
                 if packet.lost {
-                    frames.lose();
+                    frames.handle_loss();
                 }
                 if is_new {
                     frames.stamp(time);

@@ -16,7 +16,7 @@ const EARLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// What to do with the files of a recording.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cut {
+pub enum FileAction {
     /// Begin a file.
     Begin,
     /// Append these bytes. The file is complete after each such write.
@@ -107,17 +107,17 @@ impl FileSegmenter {
     }
 
     /// Takes all samples that `follower` has ready, and appends to `cuts` what is to be done.
-    pub fn take_from(&mut self, demuxer: &mut TrackDemuxer, cuts: &mut Vec<Cut>) {
+    pub fn take_from(&mut self, demuxer: &mut TrackDemuxer, actions: &mut Vec<FileAction>) {
         while let Some((event, geometry)) = demuxer.next() {
             match event {
-                Event::Streams(streams) => self.change(streams, geometry, cuts),
-                Event::Sample(sample) => self.add(sample, geometry, cuts),
+                Event::Streams(streams) => self.change(streams, geometry, actions),
+                Event::Sample(sample) => self.add(sample, geometry, actions),
             }
         }
     }
 
     /// Notes that the demuxer has lost input.
-    pub const fn lose(&mut self) {
+    pub const fn handle_loss(&mut self) {
         if let Some(file) = &mut self.file {
             file.has_gap = true;
         }
@@ -146,30 +146,30 @@ impl FileSegmenter {
     }
 
     /// Ends the current file, if there is one. The next key frame begins another.
-    pub fn end(&mut self, cuts: &mut Vec<Cut>) {
+    pub fn end(&mut self, actions: &mut Vec<FileAction>) {
         let Some(mut file) = self.file.take() else { return };
         self.is_changing = false;
         let mut out = Vec::new();
         file.fragmenter.flush(&mut out);
-        write(cuts, out);
-        cuts.push(Cut::End);
+        write(actions, out);
+        actions.push(FileAction::End);
     }
 
     /// Most players stop at a second header, so other streams need another file. But they follow H.264 to another size by the
     /// parameter sets in its key frames, as long as the pixels keep their shape.
-    fn change(&mut self, streams: Streams, geometry: Geometry, cuts: &mut Vec<Cut>) {
+    fn change(&mut self, streams: Streams, geometry: Geometry, actions: &mut Vec<FileAction>) {
         let keeps_codecs = is_h264(&streams) && is_h264(&self.streams) && streams.sound == self.streams.sound;
         match &mut self.file {
             Some(file) if keeps_codecs && file.shape == shape(&streams, geometry) => {
                 let mut out = Vec::new();
                 file.fragmenter.carry_sets(&mut out, &streams);
                 file.bytes += out.len() as u64;
-                write(cuts, out);
+                write(actions, out);
             }
             // The pictures stay in their file up to the next key frame.
             Some(_) if streams.video.is_some() && streams.video == self.streams.video => self.is_changing = true,
             Some(_) => {
-                self.end(cuts);
+                self.end(actions);
                 self.is_changing = true;
             }
             None if streams.sound != self.streams.sound => self.early_sound = EarlySound::default(),
@@ -178,7 +178,7 @@ impl FileSegmenter {
         self.streams = streams;
     }
 
-    fn add(&mut self, sample: Sample, geometry: Geometry, cuts: &mut Vec<Cut>) {
+    fn add(&mut self, sample: Sample, geometry: Geometry, actions: &mut Vec<FileAction>) {
         let is_full =
             |file: &File| sample.time.saturating_sub(file.begun) >= self.length_ticks || file.bytes >= self.bytes_max;
         let mut out = Vec::new();
@@ -186,9 +186,9 @@ impl FileSegmenter {
         self.has_key |= can_begin;
         self.newest = self.newest.max(sample.time);
         if can_begin && (self.is_changing || self.file.as_ref().is_none_or(is_full)) {
-            self.end(cuts);
+            self.end(actions);
             self.is_changing = false;
-            cuts.push(Cut::Begin);
+            actions.push(FileAction::Begin);
             let lagging = self.sound_end.filter(|end| (0..SOUND_LAG_MAX).contains(&sample.time.saturating_sub(*end)));
             // A millisecond allows for rounded times.
             let mut zero = lagging.map_or(sample.time, |end| end.saturating_sub(90));
@@ -210,7 +210,7 @@ impl FileSegmenter {
         }
         if self.is_changing && (self.file.is_none() || sample.kind == Kind::Sound) {
             self.has_dropped = true;
-            self.lose();
+            self.handle_loss();
             return;
         }
         let Some(file) = &mut self.file else {
@@ -225,7 +225,7 @@ impl FileSegmenter {
             file.fragmenter.write(&mut out, Event::Sample(sample), geometry);
         }
         file.bytes += out.len() as u64;
-        write(cuts, out);
+        write(actions, out);
     }
 }
 
@@ -238,10 +238,10 @@ fn is_h264(streams: &Streams) -> bool {
     streams.video.as_ref().is_some_and(|video| video.codec == Codec::H264)
 }
 
-fn write(cuts: &mut Vec<Cut>, bytes: Vec<u8>) {
-    match cuts.last_mut() {
-        Some(Cut::Write(earlier)) => earlier.extend(bytes),
-        _ => cuts.extend((!bytes.is_empty()).then_some(Cut::Write(bytes))),
+fn write(actions: &mut Vec<FileAction>, bytes: Vec<u8>) {
+    match actions.last_mut() {
+        Some(FileAction::Write(earlier)) => earlier.extend(bytes),
+        _ => actions.extend((!bytes.is_empty()).then_some(FileAction::Write(bytes))),
     }
 }
 
@@ -260,31 +260,33 @@ mod tests {
     }
 
     fn files(mut segmenter: FileSegmenter) -> Vec<Vec<Sample>> {
-        let (mut demuxer, mut cuts) = (TrackDemuxer::default(), Vec::new());
+        let (mut demuxer, mut actions) = (TrackDemuxer::default(), Vec::new());
         demuxer.push(RECORDED).and_then(|()| demuxer.flush()).expect("it is known");
-        segmenter.take_from(&mut demuxer, &mut cuts);
-        segmenter.end(&mut cuts);
-        let file = |cuts: &[Cut]| match cuts {
-            [Cut::Begin, Cut::Write(bytes), Cut::End] => samples(bytes),
+        segmenter.take_from(&mut demuxer, &mut actions);
+        segmenter.end(&mut actions);
+        let file = |actions: &[FileAction]| match actions {
+            [FileAction::Begin, FileAction::Write(bytes), FileAction::End] => samples(bytes),
             other => panic!("{} cuts", other.len()),
         };
-        cuts.chunks(3).map(file).collect()
+        actions.chunks(3).map(file).collect()
     }
 
     #[test]
     fn another_size_stays_in_the_file_and_every_key_frame_names_its_size() {
-        let (mut demuxer, mut cuts) = (TrackDemuxer::default(), Vec::new());
+        let (mut demuxer, mut actions) = (TrackDemuxer::default(), Vec::new());
         let small = include_bytes!("black.flv");
         let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
         let mut pictures = 0;
         for part in [&small[..], include_bytes!("../../samples/silent.flv"), small] {
             demuxer.push(part).expect("it is known");
             demuxer.restart();
-            segmenter.take_from(&mut demuxer, &mut cuts);
+            segmenter.take_from(&mut demuxer, &mut actions);
             pictures += samples(part).len();
         }
-        segmenter.end(&mut cuts);
-        let [Cut::Begin, Cut::Write(file), Cut::End] = &cuts[..] else { panic!("{} cuts", cuts.len()) };
+        segmenter.end(&mut actions);
+        let [FileAction::Begin, FileAction::Write(file), FileAction::End] = &actions[..] else {
+            panic!("{} cuts", actions.len())
+        };
         assert_eq!(file.windows(4).filter(|name| name == b"moov").count(), 1);
         let mut reader = Reader::default();
         reader.push(file).expect("it is known");
@@ -302,14 +304,14 @@ mod tests {
         for (second, files) in
             [(plain, 1), (Geometry { turns: 1, ..plain }, 2), (Geometry { aspect: Some((8, 3)), ..plain }, 2)]
         {
-            let (mut segmenter, mut cuts) = (FileSegmenter::new(Duration::MAX, u64::MAX), Vec::new());
+            let (mut segmenter, mut actions) = (FileSegmenter::new(Duration::MAX, u64::MAX), Vec::new());
             for geometry in [plain, second] {
-                segmenter.change(streams.clone(), geometry, &mut cuts);
+                segmenter.change(streams.clone(), geometry, &mut actions);
                 for sample in samples(RECORDED) {
-                    segmenter.add(sample, geometry, &mut cuts);
+                    segmenter.add(sample, geometry, &mut actions);
                 }
             }
-            assert_eq!(cuts.iter().filter(|cut| **cut == Cut::Begin).count(), files, "{second:?}");
+            assert_eq!(actions.iter().filter(|cut| **cut == FileAction::Begin).count(), files, "{second:?}");
         }
     }
 
@@ -319,23 +321,31 @@ mod tests {
         reader.push(RECORDED).expect("it is known");
         let Some(Event::Streams(streams)) = reader.next() else { panic!("it begins with its streams") };
         let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
-        let mut cuts = Vec::new();
-        segmenter.change(Streams { sound: None, ..streams.clone() }, Geometry::default(), &mut cuts);
+        let mut actions = Vec::new();
+        segmenter.change(Streams { sound: None, ..streams.clone() }, Geometry::default(), &mut actions);
         let mut pictures = 0;
         for sample in samples(RECORDED) {
             if sample.kind == Kind::Video {
                 pictures += 1;
                 if pictures == 3 {
-                    segmenter.change(streams.clone(), Geometry::default(), &mut cuts);
+                    segmenter.change(streams.clone(), Geometry::default(), &mut actions);
                 }
             }
             if sample.kind == Kind::Video || pictures >= 3 {
-                segmenter.add(sample, Geometry::default(), &mut cuts);
+                segmenter.add(sample, Geometry::default(), &mut actions);
             }
         }
-        segmenter.end(&mut cuts);
-        let [Cut::Begin, Cut::Write(first), Cut::End, Cut::Begin, Cut::Write(second), Cut::End] = &cuts[..] else {
-            panic!("{} cuts", cuts.len())
+        segmenter.end(&mut actions);
+        let [
+            FileAction::Begin,
+            FileAction::Write(first),
+            FileAction::End,
+            FileAction::Begin,
+            FileAction::Write(second),
+            FileAction::End,
+        ] = &actions[..]
+        else {
+            panic!("{} cuts", actions.len())
         };
         let kept = [samples(first), samples(second)].concat();
         assert_eq!(kept.iter().filter(|sample| sample.kind == Kind::Video).count(), pictures);
@@ -350,13 +360,15 @@ mod tests {
         let mut sent = samples(RECORDED);
         sent.sort_by_key(|sample| sample.kind == Kind::Video);
         let mut segmenter = FileSegmenter::new(Duration::MAX, u64::MAX);
-        let mut cuts = Vec::new();
-        segmenter.change(streams, Geometry::default(), &mut cuts);
+        let mut actions = Vec::new();
+        segmenter.change(streams, Geometry::default(), &mut actions);
         for sample in &sent {
-            segmenter.add(sample.clone(), Geometry::default(), &mut cuts);
+            segmenter.add(sample.clone(), Geometry::default(), &mut actions);
         }
-        segmenter.end(&mut cuts);
-        let [Cut::Begin, Cut::Write(file), Cut::End] = &cuts[..] else { panic!("{} cuts", cuts.len()) };
+        segmenter.end(&mut actions);
+        let [FileAction::Begin, FileAction::Write(file), FileAction::End] = &actions[..] else {
+            panic!("{} cuts", actions.len())
+        };
         assert_eq!(samples(file).len(), sent.len());
     }
 

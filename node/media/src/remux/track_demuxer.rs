@@ -49,8 +49,8 @@ impl TrackDemuxer {
     }
 
     /// Reports a gap before the next bytes.
-    pub fn lose(&mut self) {
-        self.reader.lose();
+    pub fn handle_loss(&mut self) {
+        self.reader.handle_loss();
     }
 
     /// Emits the buffered last picture. Call it when the source has paused or ended.

@@ -10,9 +10,9 @@ use super::{
     },
     Kind, Stream,
     aac::Adts,
-    access::Stamp,
+    access_units::Stamp,
+    event_queue::EventQueue,
     frames::{Frames, Framing},
-    gather::EventQueue,
     latm::Latm,
     opus,
     pictures::Pictures,
@@ -97,12 +97,12 @@ impl TsReader {
     }
 
     /// Handles a gap in the input: drops the incomplete packets and frames, and the pictures up to the next key frame.
-    pub(super) fn lose(&mut self) {
-        self.packets.lose();
+    pub(super) fn handle_loss(&mut self) {
+        self.packets.handle_loss();
         for stream in &mut self.streams {
             (stream.last_packet, stream.header, stream.missing_bytes) = (None, None, None);
             match &mut stream.coding {
-                Coding::Video(pictures) => pictures.lose(),
+                Coding::Video(pictures) => pictures.handle_loss(),
                 sound => sound.drop_frame(),
             }
         }
@@ -315,7 +315,7 @@ impl Coding {
     fn drop_frame(&mut self) {
         match self {
             Self::Video(pictures) => pictures.drop_picture(),
-            Self::Frames(frames) => frames.lose(),
+            Self::Frames(frames) => frames.handle_loss(),
             Self::Opus { next, .. } => *next = None,
         }
     }

@@ -20,7 +20,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use session::{Ask, Refusal, Session};
+pub use session::{EncoderEvent, Refusal, Session};
 
 /// A protocol error by the encoder, which ends the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

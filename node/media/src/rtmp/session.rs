@@ -25,7 +25,7 @@ const STREAM_ID: u32 = 1;
 
 /// A request or a media message from the encoder.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum EncoderEvent {
     /// A request to publish, with the URL's path and the stream key joined by a slash. Answer with [`Session::accept`]
     /// or [`Session::refuse`].
     Publish(String),
@@ -63,7 +63,7 @@ pub struct Session {
     path: String,
     received: u32,
     acknowledged: u32,
-    requests: VecDeque<Ask>,
+    requests: VecDeque<EncoderEvent>,
     out: Vec<u8>,
 }
 
@@ -118,7 +118,7 @@ impl Session {
 
     /// The encoder's next request or media message.
     #[expect(clippy::should_implement_trait, reason = "there may be more later")]
-    pub fn next(&mut self) -> Option<Ask> {
+    pub fn next(&mut self) -> Option<EncoderEvent> {
         self.requests.pop_front()
     }
 
@@ -149,8 +149,8 @@ impl Session {
         match (kind, number) {
             (1, Some(size)) => self.chunks.set_chunk_size(size),
             (2, Some(id)) => self.chunks.abort(id),
-            (8, _) => self.requests.push_back(Ask::Media { kind: Kind::Sound, time_ms, body }),
-            (9, _) => self.requests.push_back(Ask::Media { kind: Kind::Video, time_ms, body }),
+            (8, _) => self.requests.push_back(EncoderEvent::Media { kind: Kind::Sound, time_ms, body }),
+            (9, _) => self.requests.push_back(EncoderEvent::Media { kind: Kind::Video, time_ms, body }),
             (22, _) => self.handle_aggregate(time_ms, body),
             (20, _) => self.handle_command(&body)?,
             // An AMF3 command: an AMF0 command after one format byte.
@@ -169,8 +169,16 @@ impl Session {
             let time_ms = begun_ms.wrapping_add(own_ms.wrapping_sub(*first_ms.get_or_insert(own_ms)));
             match head[0] {
                 _ if end > rest.len() => return,
-                8 => self.requests.push_back(Ask::Media { kind: Kind::Sound, time_ms, body: rest.slice(11..end) }),
-                9 => self.requests.push_back(Ask::Media { kind: Kind::Video, time_ms, body: rest.slice(11..end) }),
+                8 => self.requests.push_back(EncoderEvent::Media {
+                    kind: Kind::Sound,
+                    time_ms,
+                    body: rest.slice(11..end),
+                }),
+                9 => self.requests.push_back(EncoderEvent::Media {
+                    kind: Kind::Video,
+                    time_ms,
+                    body: rest.slice(11..end),
+                }),
                 _ => {}
             }
             rest = rest.slice(rest.len().min(end + 4)..);
@@ -204,9 +212,9 @@ impl Session {
             "createStream" => self.respond("_result", call, &[Value::Null, Value::Number(STREAM_ID.into())]),
             "publish" => {
                 let key = values.get(3).and_then(Value::text).ok_or(RtmpError::Command)?;
-                self.requests.push_back(Ask::Publish(format!("{}/{key}", self.path)));
+                self.requests.push_back(EncoderEvent::Publish(format!("{}/{key}", self.path)));
             }
-            "deleteStream" | "closeStream" | "FCUnpublish" => self.requests.push_back(Ask::End),
+            "deleteStream" | "closeStream" | "FCUnpublish" => self.requests.push_back(EncoderEvent::End),
             // This server does not support playback.
             "play" => {
                 self.send_status("error", "NetStream.Play.StreamNotFound", "this node only accepts published streams")

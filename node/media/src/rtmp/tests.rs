@@ -36,7 +36,7 @@ fn pushed() -> Vec<u8> {
     sent
 }
 
-fn asked(sent: &[u8], sizes: &[usize]) -> Result<Vec<Ask>, RtmpError> {
+fn asked(sent: &[u8], sizes: &[usize]) -> Result<Vec<EncoderEvent>, RtmpError> {
     let (mut session, mut asks, mut rest) = (Session::default(), Vec::new(), sent);
     for size in sizes.iter().copied().chain([usize::MAX]) {
         let (read, behind) = rest.split_at(size.min(rest.len()));
@@ -50,10 +50,10 @@ fn asked(sent: &[u8], sizes: &[usize]) -> Result<Vec<Ask>, RtmpError> {
 #[test]
 fn encoder_says_what_it_publishes_and_interleaved_messages_stay_apart() {
     let expected = [
-        Ask::Publish("live/cam/1".to_owned()),
-        Ask::Media { kind: Kind::Sound, time_ms: 42, body: Bytes::from(vec![2; 200]) },
-        Ask::Media { kind: Kind::Video, time_ms: 40, body: Bytes::from(vec![1; 300]) },
-        Ask::End,
+        EncoderEvent::Publish("live/cam/1".to_owned()),
+        EncoderEvent::Media { kind: Kind::Sound, time_ms: 42, body: Bytes::from(vec![2; 200]) },
+        EncoderEvent::Media { kind: Kind::Video, time_ms: 40, body: Bytes::from(vec![1; 300]) },
+        EncoderEvent::End,
     ];
     assert_eq!(asked(&pushed(), &[]), Ok(expected.to_vec()));
 }
@@ -71,7 +71,7 @@ fn extended_time_may_be_repeated_in_each_chunk_or_not() {
         for sizes in [&[][..], &[1; 4000]] {
             assert_eq!(
                 asked(&sent, sizes),
-                Ok(vec![Ask::Media { kind: Kind::Video, time_ms, body: vec![5; 300].into() }])
+                Ok(vec![EncoderEvent::Media { kind: Kind::Video, time_ms, body: vec![5; 300].into() }])
             );
         }
     }
@@ -82,8 +82,8 @@ fn aggregate_message_is_taken_apart() {
     let tag = |kind: u8, time_ms: u8| [kind, 0, 0, 1, 0, 0, time_ms, 0, 0, 0, 0, kind, 0, 0, 0, 12];
     let sent = [vec![3; 1 + 2 * 1536], message(4, 22, 1000, &[tag(9, 10), tag(8, 30)].concat()).concat()].concat();
     let expected = [
-        Ask::Media { kind: Kind::Video, time_ms: 1000, body: vec![9].into() },
-        Ask::Media { kind: Kind::Sound, time_ms: 1020, body: vec![8].into() },
+        EncoderEvent::Media { kind: Kind::Video, time_ms: 1000, body: vec![9].into() },
+        EncoderEvent::Media { kind: Kind::Sound, time_ms: 1020, body: vec![8].into() },
     ];
     assert_eq!(asked(&sent, &[]), Ok(expected.to_vec()));
 }

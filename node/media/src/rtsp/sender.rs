@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::BufMut;
 
 use crate::remux::{
-    Event, Kind, RemuxError, Sample, Streams, TICKS_PER_S, rtp_out::Packer, track_demuxer::TrackDemuxer,
+    Event, Kind, RemuxError, Sample, Streams, TICKS_PER_S, rtp_out::Packetizer, track_demuxer::TrackDemuxer,
 };
 
 /// The interval between the sender reports of a stream, in ticks.
@@ -21,12 +21,12 @@ pub struct Changed;
 /// Writes the samples of a [`TrackDemuxer`] as packets. Stream 0 is the video, stream 1 the sound.
 #[derive(Debug)]
 pub struct Sender {
-    lanes: [Option<Lane>; 2],
+    streams: [Option<RtpStream>; 2],
 }
 
 #[derive(Debug)]
-struct Lane {
-    packer: Packer,
+struct RtpStream {
+    packetizer: Packetizer,
     /// The channel of the RTP packets, once the client has set the stream up. RTCP takes the next one.
     channel: Option<u8>,
     source: u32,
@@ -44,31 +44,39 @@ impl Sender {
     /// [`RemuxError::Codecs`]: RTP carries none of the streams.
     pub fn begin(demuxer: &mut TrackDemuxer, source: u32) -> Result<Option<Self>, RemuxError> {
         let Some((Event::Streams(streams), _)) = demuxer.next() else { return Ok(None) };
-        let lanes = [Kind::Video, Kind::Sound].map(|kind| {
-            let (packer, source) = (Packer::new(streams.of(kind)?)?, source ^ kind as u32);
-            Some(Lane { packer, channel: None, source, packets: 0, bytes: 0, reported_at: None, has_reported: false })
+        let streams = [Kind::Video, Kind::Sound].map(|kind| {
+            let (packetizer, source) = (Packetizer::new(streams.of(kind)?)?, source ^ kind as u32);
+            Some(RtpStream {
+                packetizer,
+                channel: None,
+                source,
+                packets: 0,
+                bytes: 0,
+                reported_at: None,
+                has_reported: false,
+            })
         });
-        if lanes.iter().all(Option::is_none) { Err(RemuxError::Codecs) } else { Ok(Some(Self { lanes })) }
+        if streams.iter().all(Option::is_none) { Err(RemuxError::Codecs) } else { Ok(Some(Self { streams })) }
     }
 
     /// The session description. A stream's control URL is `stream=N`.
     #[must_use]
     pub fn describe(&self) -> String {
         let session = "v=0\r\no=- 0 0 IN IP4 0.0.0.0\r\ns=Banyan\r\nc=IN IP4 0.0.0.0\r\nt=0 0\r\na=control:*\r\na=range:npt=now-\r\n";
-        let media = self.lanes.iter().enumerate().filter_map(|(index, lane)| {
-            Some(format!("{}a=control:stream={index}\r\n", lane.as_ref()?.packer.describe()))
+        let media = self.streams.iter().enumerate().filter_map(|(index, rtp)| {
+            Some(format!("{}a=control:stream={index}\r\n", rtp.as_ref()?.packetizer.describe()))
         });
         std::iter::once(session.to_owned()).chain(media).collect()
     }
 
     /// Sends stream `index` on `channel` from now on. Returns `false` if there is no such stream.
     pub fn set_up(&mut self, index: usize, channel: u8) -> bool {
-        self.lanes.get_mut(index).and_then(Option::as_mut).map(|lane| lane.channel = Some(channel)).is_some()
+        self.streams.get_mut(index).and_then(Option::as_mut).map(|rtp| rtp.channel = Some(channel)).is_some()
     }
 
     /// The indexes of the streams that are set up. Their sequence numbers and timestamps count from 0.
     pub fn streams(&self) -> impl Iterator<Item = usize> {
-        (0..2).filter(|index| self.lanes[*index].as_ref().is_some_and(|lane| lane.channel.is_some()))
+        (0..2).filter(|index| self.streams[*index].as_ref().is_some_and(|rtp| rtp.channel.is_some()))
     }
 
     /// Writes all samples that `follower` has ready. `began` is the wall time of the first sample, since 1970.
@@ -80,7 +88,7 @@ impl Sender {
             match event {
                 Event::Streams(streams) => self.change(&streams)?,
                 Event::Sample(sample) => {
-                    self.lanes[sample.kind as usize].iter_mut().for_each(|lane| lane.write(&sample, began, out));
+                    self.streams[sample.kind as usize].iter_mut().for_each(|rtp| rtp.write(&sample, began, out));
                 }
             }
         }
@@ -90,18 +98,18 @@ impl Sender {
     /// Writes a report for each stream that has had none since the last call. Without RTCP a client takes a pause for the
     /// sender's end (RFC 3550, 6.3.5). A source that sends no data sends receiver reports (6.4).
     pub fn keep_alive(&mut self, out: &mut Vec<u8>) {
-        for lane in self.lanes.iter_mut().flatten() {
-            if let (Some(channel), false) = (lane.channel, lane.has_reported) {
-                put_interleaved(out, channel.wrapping_add(1), &super::packet::receiver_report(lane.source));
+        for rtp in self.streams.iter_mut().flatten() {
+            if let (Some(channel), false) = (rtp.channel, rtp.has_reported) {
+                put_interleaved(out, channel.wrapping_add(1), &super::packet::receiver_report(rtp.source));
             }
-            lane.has_reported = false;
+            rtp.has_reported = false;
         }
     }
 
     fn change(&mut self, streams: &Streams) -> Result<(), Changed> {
-        for (lane, stream) in self.lanes.iter_mut().zip([&streams.video, &streams.sound]) {
-            match (lane, stream.as_ref().and_then(Packer::new)) {
-                (Some(lane), Some(packer)) if packer.can_follow(&lane.packer) => lane.packer = packer,
+        for (rtp, stream) in self.streams.iter_mut().zip([&streams.video, &streams.sound]) {
+            match (rtp, stream.as_ref().and_then(Packetizer::new)) {
+                (Some(rtp), Some(packetizer)) if packetizer.can_follow(&rtp.packetizer) => rtp.packetizer = packetizer,
                 (None, None) => {}
                 _ => return Err(Changed),
             }
@@ -110,7 +118,7 @@ impl Sender {
     }
 }
 
-impl Lane {
+impl RtpStream {
     fn write(&mut self, sample: &Sample, began: Duration, out: &mut Vec<u8>) {
         let Some(channel) = self.channel else { return };
         if self.reported_at.is_none_or(|last| sample.time.saturating_sub(last) >= REPORT_TICKS) {
@@ -118,10 +126,10 @@ impl Lane {
             self.has_reported = true;
             put_interleaved(out, channel.wrapping_add(1), &self.report(sample.time, began));
         }
-        let stamp = self.packer.stamp(sample.time.saturating_add(sample.delay.into()));
-        let payloads = self.packer.payloads(sample);
+        let stamp = self.packetizer.stamp(sample.time.saturating_add(sample.delay.into()));
+        let payloads = self.packetizer.payloads(sample);
         for (at, payload) in payloads.iter().enumerate() {
-            let mut packet = vec![0x80, u8::from(at + 1 == payloads.len()) << 7 | self.packer.payload_type()];
+            let mut packet = vec![0x80, u8::from(at + 1 == payloads.len()) << 7 | self.packetizer.payload_type()];
             packet.put_u16(self.packets as u16);
             packet.put_u32(stamp);
             packet.put_u32(self.source);
@@ -137,7 +145,7 @@ impl Lane {
         let mut report = vec![0x80, 200, 0, 6];
         report.put_u32(self.source);
         report.put_u64(((ticks << 32) / 90_000) as u64);
-        [self.packer.stamp(time), self.packets, self.bytes].into_iter().for_each(|field| report.put_u32(field));
+        [self.packetizer.stamp(time), self.packets, self.bytes].into_iter().for_each(|field| report.put_u32(field));
         super::packet::put_name(&mut report, self.source);
         report
     }

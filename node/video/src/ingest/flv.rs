@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_gossip::TrackName;
 use banyan_media::{
-    Pushed,
+    FlvToTs,
     remux::{FlvError, Kind},
 };
 use banyan_runtime::{Node, NodeError};
@@ -22,8 +22,8 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Publication {
     pub(crate) track: TrackName,
     live: LiveTrack,
-    pushed: Pushed,
-    /// How many entries of `pushed.left_out()` have already been logged.
+    remuxer: FlvToTs,
+    /// How many entries of `remuxer.left_out()` have already been logged.
     left_out_logged: usize,
 }
 
@@ -31,12 +31,12 @@ impl Publication {
     /// Publishes `track`. Dropping the result interrupts the publication.
     pub async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
         let live = LiveTrack::begin(node, track.clone()).await?;
-        Ok(Self { track, live, pushed: Pushed::default(), left_out_logged: 0 })
+        Ok(Self { track, live, remuxer: FlvToTs::default(), left_out_logged: 0 })
     }
 
     /// Marks the stream as a screen share, whose pictures no node shows once it has lost its publisher.
     pub fn into_share(mut self, title: &str) -> Self {
-        self.pushed.mark_as_share(title);
+        self.remuxer.mark_as_share(title);
         self
     }
 
@@ -47,21 +47,21 @@ impl Publication {
 
     /// Adds the body of a tag.
     pub fn take(&mut self, kind: Kind, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
-        self.pushed.take(kind, time_ms, body)
+        self.remuxer.take(kind, time_ms, body)
     }
 
     /// The decoder configuration and the newest key frame that were published.
     pub fn key_frame(&self) -> Option<(Bytes, Bytes)> {
-        self.pushed.key_frame()
+        self.remuxer.key_frame()
     }
 
     /// Publishes the pending output.
     pub async fn forward(&mut self) -> Result<(), NodeError> {
-        for name in &self.pushed.left_out()[self.left_out_logged..] {
+        for name in &self.remuxer.left_out()[self.left_out_logged..] {
             logging::warn!(track = %self.track, "left out of a pushed stream: {name}");
             self.left_out_logged += 1;
         }
-        let out = self.pushed.output();
+        let out = self.remuxer.output();
         if !out.is_empty() {
             self.live.push(out.into()).await?;
         }
@@ -95,7 +95,7 @@ impl Publication {
 
     /// Flushes the remuxer and forwards its output.
     async fn flush(&mut self) -> Result<(), NodeError> {
-        self.pushed.flush();
+        self.remuxer.flush();
         self.forward().await
     }
 }

@@ -7,7 +7,7 @@ use std::{
     process::{ExitStatus, Stdio},
 };
 
-use banyan_media::{Inspector, Service, Shortfall, rtsp::without_rtp};
+use banyan_media::{Inspector, PlaybackWarning, Service, rtsp::without_rtp};
 use banyan_system::platform::network::bound_for_group;
 use bytes::{Bytes, BytesMut};
 use tokio::{
@@ -141,10 +141,12 @@ pub fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
     let mut inspector = Inspector::default();
     map_chunks(input, move |chunk| {
         match inspector.push(&chunk) {
-            Some(Shortfall::WholeMp4) => say(
+            Some(PlaybackWarning::WholeMp4) => say(
                 "this MP4 is not in fragments and goes out as a file; to show it to viewers: banyan publish TRACK FILE --play",
             ),
-            Some(Shortfall::LeftOut(names)) => say(&format!("left out for browsers and HLS: {}", names.join(", "))),
+            Some(PlaybackWarning::LeftOut(names)) => {
+                say(&format!("left out for browsers and HLS: {}", names.join(", ")))
+            }
             None => {}
         }
         Ok(chunk)

@@ -155,7 +155,7 @@ impl Progressive {
                         self.has_share_mark = true;
                     }
                 }
-                (Writer::Converted(_, converter), SourceEvent::Gap) => converter.lose(),
+                (Writer::Converted(_, converter), SourceEvent::Gap) => converter.handle_loss(),
                 (Writer::Converted(_, converter), SourceEvent::Restart) => converter.restart(out),
                 (Writer::Converted(form, converter), SourceEvent::Clear) => {
                     converter.black_out(out);

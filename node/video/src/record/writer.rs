@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::{Cut, FileSegmenter, TrackDemuxer, is_share, share_title};
+use banyan_media::{FileAction, FileSegmenter, TrackDemuxer, is_share, share_title};
 use banyan_runtime::video::{RecorderStatus, SHORT_OUTAGE};
 use banyan_system::{lock, logging, spawn_blocking};
 use tokio::{sync::mpsc, time::sleep};
@@ -221,9 +221,9 @@ impl Writer {
     }
 
     async fn on_gap(&mut self, reason: &str, at_ms: u64) {
-        self.demuxer.lose();
+        self.demuxer.handle_loss();
         self.cut(at_ms).await;
-        self.segmenter.lose();
+        self.segmenter.handle_loss();
         self.begin_gap(reason.to_owned());
         // Soon after a pause, the gap reaches back to the last recorded object.
         if let (Some(gap), Some(left_off)) = (&mut self.gap, self.left_off)
@@ -301,9 +301,9 @@ impl Writer {
             logging::info!(track = %self.track, "the recording ends, because the node stops");
         }
         self.end_gap(at_ms).await;
-        let mut cuts = Vec::new();
-        self.segmenter.end(&mut cuts);
-        self.store(cuts, at_ms).await;
+        let mut actions = Vec::new();
+        self.segmenter.end(&mut actions);
+        self.store(actions, at_ms).await;
         self.recorded_ms = None;
     }
 
@@ -312,22 +312,22 @@ impl Writer {
         if !self.demuxer.left_out().is_empty() {
             self.status.leave_out(self.demuxer.left_out());
         }
-        let mut cuts = Vec::new();
-        self.segmenter.take_from(&mut self.demuxer, &mut cuts);
+        let mut actions = Vec::new();
+        self.segmenter.take_from(&mut self.demuxer, &mut actions);
         if self.segmenter.take_dropped() {
             self.begin_gap("its codecs changed between two key frames".to_owned());
         }
-        self.store(cuts, at_ms).await;
+        self.store(actions, at_ms).await;
     }
 
     /// Carries `cuts` out. After an error the file is closed, and the next key frame begins another.
-    async fn store(&mut self, cuts: Vec<Cut>, at_ms: u64) {
-        for cut in cuts {
+    async fn store(&mut self, actions: Vec<FileAction>, at_ms: u64) {
+        for cut in actions {
             let stored = match cut {
-                Cut::Begin => self.begin_file(at_ms).await,
-                Cut::Write(bytes) if self.has_file => self.write(bytes).await,
-                Cut::Write(_) => Ok(()),
-                Cut::End => {
+                FileAction::Begin => self.begin_file(at_ms).await,
+                FileAction::Write(bytes) if self.has_file => self.write(bytes).await,
+                FileAction::Write(_) => Ok(()),
+                FileAction::End => {
                     self.end_file().await;
                     Ok(())
                 }

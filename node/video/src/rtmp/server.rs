@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::TrackName;
 use banyan_media::{
     remux::FlvError,
-    rtmp::{Ask, Refusal, RtmpError, Session},
+    rtmp::{EncoderEvent, Refusal, RtmpError, Session},
 };
 use banyan_runtime::{Node, NodeError, service::Service};
 use banyan_system::{
@@ -226,20 +226,20 @@ impl Encoder {
                 sleep(Duration::from_secs_f64(ahead)).await;
             }
             self.session.push(&buffer[..length])?;
-            while let Some(ask) = self.session.next() {
-                match ask {
-                    Ask::Publish(path) => self.publish(&path).await?,
-                    Ask::Media { kind, time_ms, body } => {
+            while let Some(event) = self.session.next() {
+                match event {
+                    EncoderEvent::Publish(path) => self.publish(&path).await?,
+                    EncoderEvent::Media { kind, time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
                             publication.take(kind, time_ms, &body)?;
                             self.claim.get_or_insert_with(|| self.claims.add(publication.track.clone()));
                         }
                     }
-                    Ask::End if self.publication.is_some() => {
+                    EncoderEvent::End if self.publication.is_some() => {
                         self.unpublish(Parting::Meant).await;
                         (self.has_ended_stream, idle_since) = (true, Instant::now());
                     }
-                    Ask::End => {}
+                    EncoderEvent::End => {}
                 }
             }
             if let Some(publication) = &mut self.publication {

@@ -4,13 +4,13 @@ use super::{
     super::{
         bits::Writer,
         convert::Converter,
+        event_queue::EventQueue,
+        flv_to_ts::FlvToTs,
         frames::{Frames, Framing},
-        gather::EventQueue,
         geometry::Geometry,
         inspector::Inspector,
         latm::Latm,
         pictures::Pictures,
-        push::Pushed,
     },
     sources::{contains, converted, followed},
     *,
@@ -61,7 +61,7 @@ fn mp3_goes_through_every_container_and_can_be_dropped() {
 
 #[test]
 fn opus_by_rtmp_keeps_its_packets_and_channels() {
-    let mut pushed = Pushed::default();
+    let mut pushed = FlvToTs::default();
     let mut send = |time_ms, head: u8, data: &[u8]| {
         pushed.take(Kind::Sound, time_ms, &[&[head], &b"Opus"[..], data].concat().into()).expect("it is known");
     };
@@ -79,7 +79,7 @@ fn opus_by_rtmp_keeps_its_packets_and_channels() {
 #[test]
 fn sound_that_rtmp_drops_is_named_to_viewers() {
     let (streams, samples) = (parted(events(SAMPLES[5].1, &[])).0, followed(SAMPLES[5].1).0);
-    let mut pushed = Pushed::default();
+    let mut pushed = FlvToTs::default();
     let mut send =
         |kind, ms: i64, body: &[&[u8]]| pushed.take(kind, ms as u32, &body.concat().into()).expect("it goes on");
     send(Kind::Video, 0, &[&[0x17, 0, 0, 0, 0], &streams.video.expect("it has video").config]);
@@ -132,7 +132,7 @@ fn the_two_fields_of_a_frame_become_one_sample() {
     pictures.store_sets(&[unit(0x67, &sequence), unit(0x68, &[(0, 0), (0, 0)])].map(|set| set[3..].to_vec().into()));
     let mut shown = 0;
     for (frame, structure) in order {
-        pictures.stamp(super::super::access::Stamp { pts: shown, dts: None });
+        pictures.stamp(super::super::access_units::Stamp { pts: shown, dts: None });
         pictures.push(&mut queue, &slice(frame, structure));
         shown += if structure == whole { 3_600 } else { 1_800 };
     }

@@ -110,11 +110,11 @@ fn as_ts(video: &[Picture], choices: &mut Choices) -> Vec<u8> {
     }
     // A PES packet begins with its picture, or within the picture before. More may follow without a stamp.
     let lead = choices.below(2) * 4;
-    let cuts: Vec<usize> = begins.iter().map(|begin| begin.saturating_sub(lead)).chain([stream.len()]).collect();
+    let actions: Vec<usize> = begins.iter().map(|begin| begin.saturating_sub(lead)).chain([stream.len()]).collect();
     let origin = [0, 900_000, (1 << 33) - 3 * STEP][choices.below(3)];
     let (most, says_length, repeats) = ([60_000, 300][choices.below(2)], choices.flip(), choices.flip());
     let (mut packets, mut counter) = (Vec::new(), 0);
-    for (picture, range) in video.iter().zip(cuts.windows(2)) {
+    for (picture, range) in video.iter().zip(actions.windows(2)) {
         let stamp = |mark: u8, time: i64| super::super::ts_out::stamp(mark, origin + time);
         let stamps = match picture.times {
             (decoded, shown) if decoded == shown => [&[0x80, 5][..], &stamp(2, shown)].concat(),

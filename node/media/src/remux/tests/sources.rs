@@ -8,7 +8,7 @@ use super::{
         aac,
         convert::Converter,
         geometry::Geometry,
-        inspector::{Inspector, Shortfall},
+        inspector::{Inspector, PlaybackWarning},
         playback::{Playback, PlaybackError},
         track_demuxer::{TrackDemuxer, Unplayable},
     },
@@ -120,7 +120,7 @@ fn unknown_sound_passes_in_mpeg_ts_and_is_named_in_mp4() {
     assert!(converted(Converter::to_ts(), &stream) == (stream.clone(), Vec::new()));
     let (mp4, left_out) = converted(Converter::to_mp4(), &stream);
     assert_eq!((followed(&mp4).0.len(), &left_out[..]), (30, &["sound of another codec".to_owned()][..]));
-    assert_eq!(Inspector::default().push(&stream), Some(Shortfall::LeftOut(left_out)));
+    assert_eq!(Inspector::default().push(&stream), Some(PlaybackWarning::LeftOut(left_out)));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn changed_streams_get_another_version_of_the_map() {
 fn ordinary_file_is_told_from_a_stream() {
     assert_eq!(TrackDemuxer::default().push(FILM), Err(Unplayable::IndexLast));
     let verdicts = [FILM, WHOLE, FRAGMENTS, TS].map(|stream| Inspector::default().push(stream));
-    assert_eq!(verdicts, [Some(Shortfall::WholeMp4), Some(Shortfall::WholeMp4), None, None]);
+    assert_eq!(verdicts, [Some(PlaybackWarning::WholeMp4), Some(PlaybackWarning::WholeMp4), None, None]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ type Key = (u8, u32);
 
 /// The sets that a decoder of the stream holds.
 #[derive(Debug)]
-pub(super) struct Sets {
+pub(super) struct ParameterSets {
     codec: nal::Codec,
     sets: BTreeMap<Key, Bytes>,
     /// The sequence parameter set that changed last. It describes the stream.
@@ -33,7 +33,7 @@ pub(super) struct Sets {
     has_diverged: bool,
 }
 
-impl Sets {
+impl ParameterSets {
     pub(super) const fn new(codec: nal::Codec) -> Self {
         Self {
             codec,

@@ -77,13 +77,13 @@ impl Splitter {
         if fits {
             self.buffer.extend_from_slice(bytes);
         } else {
-            self.lose();
+            self.handle_loss();
         }
         fits
     }
 
     /// Drops the incomplete access unit.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn handle_loss(&mut self) {
         *self = Self { last_stamp: self.last_stamp, ..Self::new(self.codec) };
     }
 

@@ -6,7 +6,7 @@ use super::{Event, FlvError, FlvReader, Kind, TsMuxer, muxer::TITLE_BYTES_MAX};
 
 /// Converts the video and audio messages of an RTMP stream to MPEG-TS.
 #[derive(Debug, Default)]
-pub struct Pushed {
+pub struct FlvToTs {
     reader: FlvReader,
     muxer: TsMuxer,
     /// The decoder configuration of the video.
@@ -14,7 +14,7 @@ pub struct Pushed {
     key_frame: Option<Bytes>,
 }
 
-impl Pushed {
+impl FlvToTs {
     /// Marks the output for [`is_share`](crate::is_share), and gives it as much of `title` as fits.
     pub fn mark_as_share(&mut self, title: &str) {
         self.muxer.share = Some(title[..title.floor_char_boundary(TITLE_BYTES_MAX)].to_owned());
@@ -94,7 +94,7 @@ mod tests {
             h264::parameter_sets(&config).expect("it is whole").iter().map(|set| spoil(set)).collect();
         let record =
             [&config[..6], &[0, sets[0].len() as u8], &sets[0], &[1, 0, sets[1].len() as u8], &sets[1]].concat();
-        let mut pushed = Pushed::default();
+        let mut pushed = FlvToTs::default();
         for (packet, body) in [(0, &record[..]), (1, &picture.data)] {
             pushed.take(Kind::Video, 0, &[&[0x17, packet, 0, 0, 0], body].concat().into()).expect("it is H.264");
         }
@@ -107,7 +107,7 @@ mod tests {
     fn title_of_a_share_is_cut_between_letters_so_that_the_tables_fit() {
         let file = &include_bytes!("black.flv")[13..];
         for (title, expected) in [(String::new(), None), (format!("a{}", "ü".repeat(99)), Some(TITLE_BYTES_MAX - 1))] {
-            let (mut pushed, mut rest) = (Pushed::default(), file);
+            let (mut pushed, mut rest) = (FlvToTs::default(), file);
             pushed.mark_as_share(&title);
             while let Some(head) = rest.first_chunk::<11>() {
                 let end = 11 + usize::from(u16::from_be_bytes([head[2], head[3]]));
