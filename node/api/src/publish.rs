@@ -37,7 +37,7 @@ use banyan_runtime::{
     video::Show,
 };
 use banyan_system::logging;
-use banyan_video::ingest::cutting::Inlet;
+use banyan_video::ingest::live_track::CountingPublisher;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http_body_util::BodyExt;
@@ -256,34 +256,34 @@ async fn deliver(
     show: Option<Show>,
 ) -> Result<Published, ApiError> {
     let taken_over = publisher.taken_over();
-    let mut inlet = Inlet::new(publisher);
+    let mut output = CountingPublisher::new(publisher);
     let sent = match &show {
-        Some(show) => show.stopping.run_until_cancelled(source.publish(&mut inlet)).await,
+        Some(show) => show.stopping.run_until_cancelled(source.publish(&mut output)).await,
         // The store has objects for the next publication, so report a takeover without waiting for another object.
         None if source.is_stored => tokio::select! {
-            sent = source.publish(&mut inlet) => Some(sent),
+            sent = source.publish(&mut output) => Some(sent),
             error = taken_over => Some(Err(error.into())),
         },
-        None => Some(source.publish(&mut inlet).await),
+        None => Some(source.publish(&mut output).await),
     };
     let Some(mut sent) = sent else {
-        let objects = published.objects + inlet.objects;
-        inlet.publisher.pause().await?;
+        let objects = published.objects + output.objects;
+        output.publisher.pause().await?;
         return Err(ApiError::from(NodeError::Shutdown).with_objects(objects));
     };
     // The node's stop need not wait for the receivers' answers.
     drop(show);
     if sent.is_ok() && source.end == Some(BodyEnd::Failed) && source.may_come_back() {
-        sent = inlet.mark_source_lost().await.map_err(ApiError::from);
+        sent = output.mark_source_lost().await.map_err(ApiError::from);
     }
-    published.objects += inlet.objects;
-    published.bytes += inlet.bytes;
+    published.objects += output.objects;
+    published.bytes += output.bytes;
     let pauses = source.end == Some(BodyEnd::Paused) || source.may_come_back();
     let ended = match sent {
         // The store has what the receivers lack, so nothing is waited for.
-        Ok(()) if pauses && source.is_stored => end(inlet.publisher, report, true, true).await,
+        Ok(()) if pauses && source.is_stored => end(output.publisher, report, true, true).await,
         Ok(()) => {
-            end(inlet.publisher, report, matches!(source.end, Some(BodyEnd::Failed | BodyEnd::Stopped)), pauses).await
+            end(output.publisher, report, matches!(source.end, Some(BodyEnd::Failed | BodyEnd::Stopped)), pauses).await
         }
         Err(error) => Err(error),
     };
@@ -384,9 +384,9 @@ impl Source {
     }
 
     /// Publishes the rest of the body.
-    async fn publish(&mut self, inlet: &mut Inlet) -> Result<(), ApiError> {
+    async fn publish(&mut self, output: &mut CountingPublisher) -> Result<(), ApiError> {
         while let Some(piece) = self.next_object().await? {
-            inlet.send(piece).await?;
+            output.send(piece).await?;
         }
         Ok(())
     }

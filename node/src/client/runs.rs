@@ -136,8 +136,13 @@ impl Restart for Runs<'_> {
         ControlFlow::Continue(failed)
     }
 
-    async fn rest(&mut self, failed: FailedRun, news: restart::News, pause: Duration) -> ControlFlow<Self::Output> {
-        if failed.had_begun || news != restart::News::Repeated {
+    async fn rest(
+        &mut self,
+        failed: FailedRun,
+        news: restart::ErrorChange,
+        pause: Duration,
+    ) -> ControlFlow<Self::Output> {
+        if failed.had_begun || news != restart::ErrorChange::Repeated {
             (self.plan.tell)(News::Restarting(&failed.error, pause));
         }
         tokio::select! {

@@ -22,7 +22,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    ingest::{cutting::Parting, flv::Publication},
+    ingest::{flv::Publication, live_track::PauseReason},
     live::invitation::{self, Code},
 };
 
@@ -72,7 +72,7 @@ struct Session {
     inbox: mpsc::Sender<Delivery>,
     key_frame: watch::Receiver<Option<KeyFrame>>,
     code: Code,
-    stop: watch::Sender<Parting>,
+    stop: watch::Sender<PauseReason>,
     /// Cancelled when the task has ended, and its track is free.
     ended: CancellationToken,
 }
@@ -91,7 +91,7 @@ impl Sessions {
         }
         let (inbox, deliveries) = mpsc::channel(1);
         let (published, key_frame) = watch::channel(None);
-        let (stop, stopped) = watch::channel(Parting::Lost);
+        let (stop, stopped) = watch::channel(PauseReason::Lost);
         let session = Session { inbox, key_frame, code: lesson.code, stop, ended: CancellationToken::new() };
         let task = publish(node.clone(), key.0.clone(), lesson, deliveries, published, stopped);
         let ended = session.ended.clone().drop_guard();
@@ -129,9 +129,9 @@ impl Sessions {
     }
 
     /// Ends a session, and waits until its track is free. So if the page's next session is refused, somebody else has the track.
-    pub async fn end(&self, track: &TrackName, session: u64, parting: Parting) {
+    pub async fn end(&self, track: &TrackName, session: u64, reason: PauseReason) {
         let Some(session) = lock(&self.0).get(&(track.clone(), session)).cloned() else { return };
-        session.stop.send_replace(parting);
+        session.stop.send_replace(reason);
         session.ended.cancelled().await;
     }
 }
@@ -142,7 +142,7 @@ async fn publish(
     lesson: Lesson,
     mut deliveries: mpsc::Receiver<Delivery>,
     published: watch::Sender<Option<KeyFrame>>,
-    mut stopped: watch::Receiver<Parting>,
+    mut stopped: watch::Receiver<PauseReason>,
 ) {
     let show = node.video().add_show();
     let mut begun = match Publication::begin(&node, track.clone()).await {
@@ -184,9 +184,9 @@ async fn publish(
         }
     }
     drop((deliveries, vouching));
-    let parting = *stopped.borrow();
+    let reason = *stopped.borrow();
     if let Ok(publication) = begun
-        && let Err(error) = publication.end_and_clear(&node, parting).await
+        && let Err(error) = publication.end_and_clear(&node, reason).await
     {
         logging::info!(%track, %error, "a share has ended, and its viewers' screens are not cleared");
     }

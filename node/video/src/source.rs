@@ -33,7 +33,7 @@ pub struct Source {
     publisher_lost_at: Option<Instant>,
     /// Whether objects have come since the last pause.
     has_new_objects: bool,
-    showing: Showing,
+    visibility: Visibility,
     /// Whether no object has been passed on since the last [`SourceEvent::Clear`].
     is_cleared: bool,
     /// The reason why the subscription ended, as in the `banyan-end` trailer.
@@ -49,22 +49,22 @@ pub struct Source {
 
 /// What a subscription passes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Showing {
+enum Visibility {
     /// Everything, also of a share that has lost its publisher.
     Recording,
     /// A publication that is not known as a share.
     Stream,
     Share,
     /// A [`SourceEvent::Clear`] is due.
-    TakingBack,
+    Withdrawing,
     /// Nothing until the share has a publisher again.
-    TakenBack,
+    Withdrawn,
 }
 
 /// An object of a track, or a notice.
 #[derive(Debug)]
 pub enum SourceEvent {
-    /// The payload of the next object. An empty one says that the [source is lost](crate::ingest::cutting::Parting::Lost).
+    /// The payload of the next object. An empty one says that the [source is lost](crate::ingest::live_track::PauseReason::Lost).
     Object(Bytes),
     /// Objects were lost before the next object.
     Gap,
@@ -102,7 +102,7 @@ impl Source {
             subscriber,
             publisher_lost_at: None,
             has_new_objects: false,
-            showing: Showing::Stream,
+            visibility: Visibility::Stream,
             is_cleared: false,
             end: "shutdown",
             only_epoch: None,
@@ -128,13 +128,13 @@ impl Source {
 
     /// Makes the subscription pass on every object.
     pub(crate) const fn for_recording(mut self) -> Self {
-        self.showing = Showing::Recording;
+        self.visibility = Visibility::Recording;
         self
     }
 
     /// Whether the newest object is of a share.
     pub fn is_share(&self) -> bool {
-        self.showing == Showing::Share
+        self.visibility == Visibility::Share
     }
 
     /// The epoch of the newest object.
@@ -164,8 +164,8 @@ impl Source {
 
     /// The next object or notice. Cancel-safe.
     pub async fn next(&mut self) -> SourceEvent {
-        if self.showing == Showing::TakingBack {
-            self.showing = Showing::TakenBack;
+        if self.visibility == Visibility::Withdrawing {
+            self.visibility = Visibility::Withdrawn;
             return self.clear();
         }
         loop {
@@ -202,14 +202,16 @@ impl Source {
                         }
                         _ => {}
                     }
-                    if self.showing == Showing::Stream && is_share(&payload) {
-                        self.showing = Showing::Share;
+                    if self.visibility == Visibility::Stream && is_share(&payload) {
+                        self.visibility = Visibility::Share;
                     }
-                    match self.showing {
-                        Showing::Recording | Showing::Stream => {}
-                        Showing::Share if self.subscriber.lacks_publisher() => return self.take_back(),
-                        Showing::TakenBack if self.subscriber.lacks_publisher() => continue,
-                        Showing::Share | Showing::TakingBack | Showing::TakenBack => self.showing = Showing::Share,
+                    match self.visibility {
+                        Visibility::Recording | Visibility::Stream => {}
+                        Visibility::Share if self.subscriber.lacks_publisher() => return self.withdraw(),
+                        Visibility::Withdrawn if self.subscriber.lacks_publisher() => continue,
+                        Visibility::Share | Visibility::Withdrawing | Visibility::Withdrawn => {
+                            self.visibility = Visibility::Share
+                        }
                     }
                     self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                     self.has_new_objects = true;
@@ -222,15 +224,15 @@ impl Source {
                 }
                 Item::Epoch { .. } => {
                     self.publisher_lost_at = None;
-                    if self.showing != Showing::Recording {
-                        self.showing = Showing::Stream;
+                    if self.visibility != Visibility::Recording {
+                        self.visibility = Visibility::Stream;
                     }
                     return SourceEvent::Restart;
                 }
                 Item::OriginLost(lost) => {
                     self.publisher_lost_at = lost.then(Instant::now);
-                    if lost && self.showing == Showing::Share {
-                        return self.take_back();
+                    if lost && self.visibility == Visibility::Share {
+                        return self.withdraw();
                     }
                 }
                 Item::End(end) => {
@@ -243,8 +245,8 @@ impl Source {
     }
 
     /// The restart empties the demuxers, so that no picture of theirs comes after the clearing.
-    const fn take_back(&mut self) -> SourceEvent {
-        self.showing = Showing::TakingBack;
+    const fn withdraw(&mut self) -> SourceEvent {
+        self.visibility = Visibility::Withdrawing;
         SourceEvent::Restart
     }
 
@@ -255,7 +257,7 @@ impl Source {
     }
 }
 
-/// The newest publication of `track`, if that has ended with the [mark of a lost source](crate::ingest::cutting::Parting::Lost).
+/// The newest publication of `track`, if that has ended with the [mark of a lost source](crate::ingest::live_track::PauseReason::Lost).
 async fn failed_epoch(node: &Node, track: TrackName) -> Option<u64> {
     let tracks = node.known_tracks().await.ok()?.tracks;
     let known = tracks.iter().find(|known| known.track == track.as_str())?;

@@ -106,9 +106,9 @@ async fn live(
         return Err(ApiError::too_many_connections());
     }
     let viewer = query_value(&uri, "viewer");
-    let seated =
+    let viewer_guard =
         audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video().add_viewer(track.clone()));
-    let progressive = Progressive::begin(&shared.node, track, form, seated, viewer.is_some(), only_epoch).await?;
+    let progressive = Progressive::begin(&shared.node, track, form, viewer_guard, viewer.is_some(), only_epoch).await?;
     let left_out = progressive.left_out();
     let mut response =
         with_left_out_header(media_response(progressive.content_type(), body(progressive, shared.stopping)), &left_out);

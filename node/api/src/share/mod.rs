@@ -35,7 +35,7 @@ use banyan_proto::views::View;
 use banyan_runtime::Node;
 use banyan_system::{guessing::WRONG_SECRET_DELAY, text::percent_decode};
 use banyan_video::{
-    ingest::cutting::Parting,
+    ingest::live_track::PauseReason,
     live::{
         balancer::{Origins, public_origins},
         invitation::Code,
@@ -185,8 +185,8 @@ fn number(uri: &Uri, name: &str) -> Result<u64, ApiError> {
 async fn take(State(desk): State<ShareState>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
     let track = track_of(&uri)?;
     if method == Method::DELETE {
-        let parting = if query_value(&uri, "lost").is_some() { Parting::Lost } else { Parting::Meant };
-        desk.sessions.end(&track, number(&uri, "session")?, parting).await;
+        let reason = if query_value(&uri, "lost").is_some() { PauseReason::Lost } else { PauseReason::Stopped };
+        desk.sessions.end(&track, number(&uri, "session")?, reason).await;
     } else {
         let (session, number) = (number(&uri, "session")?, number(&uri, "number")?);
         let too_large = || {

@@ -16,13 +16,13 @@ use super::input::{CHUNKS, Input};
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Plays `file` in real time, and with `repeats` again and again. A file that cannot be played fails here.
-pub fn play(file: File, repeats: bool, say: fn(&str)) -> Result<Input, PlaybackError> {
+pub fn play(file: File, repeats: bool, warn_user: fn(&str)) -> Result<Input, PlaybackError> {
     let mut playback = Playback::new(file)?;
     let first = playback.next_part()?;
     let ((parts, mut due), (chunks, queue)) = (mpsc::channel(CHUNKS), mpsc::channel(CHUNKS));
     let (failed, failure) = oneshot::channel();
     spawn_blocking(move || {
-        if let Err(error) = read(playback, first, repeats, &parts, say) {
+        if let Err(error) = read(playback, first, repeats, &parts, warn_user) {
             let _ = failed.send(io::Error::other(error));
         }
     });
@@ -48,13 +48,13 @@ fn read(
     mut next: Option<(Duration, Bytes)>,
     repeats: bool,
     parts: &mpsc::Sender<(Duration, Bytes)>,
-    say: fn(&str),
+    warn_user: fn(&str),
 ) -> Result<(), PlaybackError> {
-    let mut said = 0;
+    let mut reported = 0;
     loop {
-        for name in playback.left_out().iter().skip(said) {
-            say(&format!("left out: {name}"));
-            said += 1;
+        for name in playback.left_out().iter().skip(reported) {
+            warn_user(&format!("left out: {name}"));
+            reported += 1;
         }
         match next.map(|part| parts.blocking_send(part)) {
             Some(Ok(())) => {}

@@ -12,7 +12,7 @@ use banyan_system::logging;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::cutting::{LiveTrack, Parting};
+use super::live_track::{LiveTrack, PauseReason};
 
 /// The maximum wait for the end of a screen share to reach its receivers, before the clearing publication replaces it.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,10 +69,10 @@ impl Publication {
     }
 
     /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
-    pub async fn end(mut self, parting: Parting) {
+    pub async fn end(mut self, reason: PauseReason) {
         // The last frames may have arrived together with the end of the stream.
         let _ = self.flush().await;
-        let _ = self.live.pause(parting).await;
+        let _ = self.live.pause(reason).await;
     }
 
     /// Like [`Self::end`], and clears what was shown: another publication follows, of one empty object. It replaces the stored
@@ -80,15 +80,15 @@ impl Publication {
     ///
     /// # Errors
     /// [`NodeError`], above all if another source has the track by now.
-    pub async fn end_and_clear(mut self, node: &Node, parting: Parting) -> Result<(), NodeError> {
+    pub async fn end_and_clear(mut self, node: &Node, reason: PauseReason) -> Result<(), NodeError> {
         // Recorders want the last frames.
         self.flush().await?;
         // Screens do not wait for this: each node clears a screen share as soon as it has paused.
-        let ending = self.live.close(parting).await?.deliver_within(END_TIMEOUT, true);
+        let ending = self.live.close(reason).await?.deliver_within(END_TIMEOUT, true);
         if let Ok(Err(error)) = timeout(END_TIMEOUT, ending).await {
             return Err(error);
         }
-        let mut clearing = node.publish(self.track, super::cutting::live()).await?;
+        let mut clearing = node.publish(self.track, super::live_track::live()).await?;
         clearing.send(Bytes::new()).await?;
         clearing.pause().await
     }

@@ -79,14 +79,14 @@ pub async fn udp(address: SocketAddr) -> io::Result<Input> {
 }
 
 /// Plays the camera at `address`. Notices for the user are passed to `say`.
-pub fn camera(address: RtspAddress, say: fn(&str)) -> Input {
+pub fn camera(address: RtspAddress, warn_user: fn(&str)) -> Input {
     spawn_input(CHUNKS, move |chunks| async move {
         let mut camera = Camera::open(&address).await.map_err(camera_error)?;
-        let mut said = 0;
+        let mut reported = 0;
         loop {
-            if let Some(names @ [_, ..]) = camera.left_out().get(said..) {
-                say(&format!("{address} also has {}, which is left out", names.join(" and ")));
-                said += names.len();
+            if let Some(names @ [_, ..]) = camera.left_out().get(reported..) {
+                warn_user(&format!("{address} also has {}, which is left out", names.join(" and ")));
+                reported += names.len();
             }
             if chunks.send(camera.next().await.map_err(camera_error)?).await.is_err() {
                 return Ok(());
@@ -137,15 +137,15 @@ pub fn service(input: Input, number: u16) -> Input {
 }
 
 /// Passes `input` through, and warns once if viewers would not get all of its streams.
-pub fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
+pub fn with_playback_warnings(input: Input, warn_user: fn(&str)) -> Input {
     let mut inspector = Inspector::default();
     map_chunks(input, move |chunk| {
         match inspector.push(&chunk) {
-            Some(PlaybackWarning::WholeMp4) => say(
+            Some(PlaybackWarning::WholeMp4) => warn_user(
                 "this MP4 is not in fragments and goes out as a file; to show it to viewers: banyan publish TRACK FILE --play",
             ),
             Some(PlaybackWarning::LeftOut(names)) => {
-                say(&format!("left out for browsers and HLS: {}", names.join(", ")))
+                warn_user(&format!("left out for browsers and HLS: {}", names.join(", ")))
             }
             None => {}
         }

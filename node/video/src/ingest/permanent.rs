@@ -13,9 +13,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    cutting::{LiveTrack, Parting},
     input::{self, Input},
-    restart::{FailedRun, News, Restart, RestartPauses, keep_running},
+    live_track::{LiveTrack, PauseReason},
+    restart::{ErrorChange, FailedRun, Restart, RestartPauses, keep_running},
 };
 use crate::rtsp::RtspAddress;
 
@@ -66,16 +66,16 @@ impl PermanentSource {
     }
 
     async fn open(&self) -> io::Result<Input> {
-        let say: fn(&str) = |text| logging::warn!("{text}");
+        let warn_user: fn(&str) = |text| logging::warn!("{text}");
         let input = match &self.address {
-            Address::Rtsp(address) => input::camera(address.clone(), say),
+            Address::Rtsp(address) => input::camera(address.clone(), warn_user),
             Address::Udp(address) => match input::udp(*address).await {
                 Ok(input) => input,
                 // The kind is left out, so that no failure to bind counts as permanent.
                 Err(error) => return Err(io::Error::other(format!("cannot read udp://{address}: {error}"))),
             },
         };
-        Ok(input::with_playback_warnings(input, say))
+        Ok(input::with_playback_warnings(input, warn_user))
     }
 }
 
@@ -102,11 +102,11 @@ impl Restart for Runs<'_> {
     async fn rest(
         &mut self,
         FailedRun { error, had_begun }: FailedRun,
-        news: News,
+        change: ErrorChange,
         pause: Duration,
     ) -> ControlFlow<()> {
         let what = if had_begun { "the source has gone" } else { "the source does not come" };
-        if had_begun || news == News::First {
+        if had_begun || change == ErrorChange::First {
             logging::info!(track = %self.source.track, "{what}: {error}");
         }
         self.camera.set_down(format!("{what}: {error}"));
@@ -153,6 +153,6 @@ impl Runs<'_> {
         while let Some(Ok(Some(chunk))) = self.stop.run_until_cancelled(timeout(SILENCE_TIMEOUT, chunks.recv())).await {
             live.push(chunk).await?;
         }
-        live.pause(if self.stop.is_cancelled() { Parting::Meant } else { Parting::Lost }).await
+        live.pause(if self.stop.is_cancelled() { PauseReason::Stopped } else { PauseReason::Lost }).await
     }
 }

@@ -28,7 +28,7 @@ pub trait Restart {
     fn rest(
         &mut self,
         failed: FailedRun,
-        news: News,
+        change: ErrorChange,
         pause: Duration,
     ) -> impl Future<Output = ControlFlow<Self::Output>>;
 }
@@ -44,7 +44,7 @@ pub struct FailedRun {
 
 /// How an error compares with that of the run before. Retries are frequent, so an error is not reported twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum News {
+pub enum ErrorChange {
     /// There was no run before.
     First,
     /// The error reads differently.
@@ -64,13 +64,13 @@ pub async fn keep_running<R: Restart>(mut source: R, mut pauses: RestartPauses) 
         };
         let pause = pauses.after_run(begun.elapsed(), &failed.error);
         let text = failed.error.to_string();
-        let news = match last_error {
-            None => News::First,
-            Some(last) if last == text => News::Repeated,
-            Some(_) => News::Changed,
+        let change = match last_error {
+            None => ErrorChange::First,
+            Some(last) if last == text => ErrorChange::Repeated,
+            Some(_) => ErrorChange::Changed,
         };
         last_error = Some(text);
-        if let ControlFlow::Break(output) = source.rest(failed, news, pause).await {
+        if let ControlFlow::Break(output) = source.rest(failed, change, pause).await {
             return output;
         }
     }

@@ -1,6 +1,6 @@
 //! The viewers of one HTTP port, and the *seats* (viewer capacity) that it offers to the load balancers of other nodes.
 //!
-//! A node with seats has the tag [`TAG`], and answers the request [`QUESTION`] with an [`Offer`]. The [balancer](super::balancer)
+//! A node with seats has the tag [`TAG`], and answers the request [`REQUEST`] with an [`Offer`]. The [balancer](super::balancer)
 //! of another node gives its viewers a *pass* for the offer. A request with a pass may read one track, from a page of any origin.
 //! The pass is a keyed hash of the offer's nonce and the track. Its key comes from the port's password, so the passes of a node
 //! with another password are invalid, and the password never travels between nodes. A guest gets no pass, which would outlast the
@@ -16,11 +16,11 @@ use banyan_runtime::{Node, video::Watching};
 use banyan_system::{lock, ports::Clients, random};
 use serde::{Deserialize, Serialize};
 
-use super::{balancer::Balancer, invitation::Invitations, reach};
+use super::{addresses, balancer::Balancer, invitation::Invitations};
 
 /// The tag of nodes with seats. Its value is their number.
 pub const TAG: &str = "http-seats";
-pub(super) const QUESTION: &str = "banyan/seats";
+pub(super) const REQUEST: &str = "banyan/seats";
 /// Maximum number of addresses in an offer.
 pub(super) const ADDRESSES_MAX: usize = 8;
 /// Maximum number of viewers of a port. Its other connections are left for pages, so that a viewer beyond this is told why.
@@ -59,7 +59,7 @@ pub(super) struct Offer {
 
 /// Counts a viewer until it is dropped.
 #[derive(Debug)]
-pub struct Seated {
+pub struct ViewerGuard {
     audience: Audience,
     viewer: Option<u32>,
     pub(super) watching: Watching,
@@ -100,9 +100,9 @@ impl Audience {
     }
 
     /// Counts a viewer, with the id that its page has given, until the result is dropped.
-    pub fn seat(&self, viewer: Option<u32>, watching: Watching) -> Seated {
+    pub fn seat(&self, viewer: Option<u32>, watching: Watching) -> ViewerGuard {
         lock(&self.0.viewers).push(viewer);
-        Seated { audience: self.clone(), viewer, watching }
+        ViewerGuard { audience: self.clone(), viewer, watching }
     }
 
     pub(super) fn pass(&self, nonce: &str, track: &TrackName) -> blake3::Hash {
@@ -121,10 +121,10 @@ impl Audience {
             let known = node.status().await.map(|status| status.addresses).unwrap_or_default();
             let ips = ips_of(&known).filter(|ip| ip.is_ipv4() || bound.is_ipv6());
             addresses.extend(ips.map(|ip| SocketAddr::new(ip, bound.port())));
-            reach::sort(&mut addresses);
+            addresses::sort(&mut addresses);
             addresses.dedup();
         }
-        reach::retain_connected(&mut addresses);
+        addresses::retain_connected(&mut addresses);
         addresses.truncate(ADDRESSES_MAX);
         Offer {
             addresses,
@@ -137,16 +137,16 @@ impl Audience {
 
     /// Answers the balancers of other nodes until the node has left. Returns at once if the port has no seats.
     pub async fn answer_balancers(self, node: Node) {
-        let Some(Ok(mut responder)) = self.has_seats().then(|| node.answer(QUESTION)) else { return };
-        while let Some(question) = responder.next().await {
+        let Some(Ok(mut responder)) = self.has_seats().then(|| node.answer(REQUEST)) else { return };
+        while let Some(request) = responder.next().await {
             let offer = serde_json::to_vec(&self.offer(&node).await).expect("an offer has no maps");
             // The requester may have given up.
-            let _ = responder.reply(&question, offer);
+            let _ = responder.reply(&request, offer);
         }
     }
 }
 
-impl Drop for Seated {
+impl Drop for ViewerGuard {
     fn drop(&mut self) {
         let mut viewers = lock(&self.audience.0.viewers);
         if let Some(at) = viewers.iter().position(|viewer| *viewer == self.viewer) {

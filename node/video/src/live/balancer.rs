@@ -22,9 +22,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
-    audience::{ADDRESSES_MAX, Audience, Offer, QUESTION, TAG, ips_of},
+    addresses,
+    audience::{ADDRESSES_MAX, Audience, Offer, REQUEST, TAG, ips_of},
     invitation::Code,
-    reach,
 };
 
 /// Maximum number of nodes asked for one viewer: the nearest ones.
@@ -124,7 +124,7 @@ pub async fn public_origins(node: &Node, audience: &Audience) -> Origins {
     if found.is_empty() {
         let own = node.status().await.map(|status| status.addresses).unwrap_or_default();
         let mut own: Vec<SocketAddr> = ips_of(&own).map(|ip| SocketAddr::new(ip, 0)).collect();
-        reach::sort(&mut own);
+        addresses::sort(&mut own);
         if let Some(ip) = own.iter().map(SocketAddr::ip).find(|ip| !ip.is_loopback()) {
             let (mut balancer, viewer) =
                 (audience.balancer().lock().await, Viewer { id: None, ip, avoids: Vec::new(), invitation: None });
@@ -136,7 +136,7 @@ pub async fn public_origins(node: &Node, audience: &Audience) -> Origins {
         }
     }
     let addresses = found.iter().map(|address| format!("http://{address}")).collect();
-    Origins { addresses, wants_invitation, has_network: reach::has_network() }
+    Origins { addresses, wants_invitation, has_network: addresses::has_network() }
 }
 
 impl Balancer {
@@ -159,7 +159,7 @@ impl Balancer {
         let options = due
             .iter()
             .fold(AskOptions::default().timeout(ASK_TIMEOUT), |options, peer| options.to(Target::Peer(*peer)));
-        let Ok(mut answers) = node.ask_peers(QUESTION, "", options).await else { return };
+        let Ok(mut answers) = node.ask_peers(REQUEST, "", options).await else { return };
         while let Some(answer) = answers.next().await {
             match answer.outcome {
                 Outcome::Answered(offer) => {

@@ -75,22 +75,22 @@ struct Voucher {
     hash: [u8; 32],
 }
 
-fn question(track: &TrackName) -> String {
+fn request_name(track: &TrackName) -> String {
     format!("banyan/lesson/{track}")
 }
 
 /// Tells all who ask that `code` opens the publication `epoch` of `track`, until the future is dropped.
 pub(crate) async fn vouch(node: Node, track: TrackName, epoch: u64, code: Code) {
-    let mut responder = match node.answer(&question(&track)) {
+    let mut responder = match node.answer(&request_name(&track)) {
         Ok(responder) => responder,
         Err(error) => {
             return logging::warn!(%track, %error, "the invitation to this lesson opens no port");
         }
     };
     let voucher = serde_json::to_vec(&Voucher { epoch, hash: code.hash() }).expect("it has no maps");
-    while let Some(question) = responder.next().await {
+    while let Some(request) = responder.next().await {
         // The requester may have given up.
-        let _ = responder.reply(&question, voucher.clone());
+        let _ = responder.reply(&request, voucher.clone());
     }
 }
 
@@ -139,7 +139,7 @@ impl Invitations {
 /// The hash of the code for which `origin` vouches.
 async fn ask(node: &Node, origin: PeerId, track: &TrackName, epoch: u64) -> Option<blake3::Hash> {
     let options = AskOptions::default().timeout(ASK_TIMEOUT).to(Target::Peer(origin));
-    let mut answers = node.ask_peers(&question(track), "", options).await.ok()?;
+    let mut answers = node.ask_peers(&request_name(track), "", options).await.ok()?;
     let Outcome::Answered(answer) = answers.next().await?.outcome else { return None };
     let voucher: Voucher = serde_json::from_slice(&answer).ok()?;
     (voucher.epoch == epoch).then(|| voucher.hash.into())

@@ -1,11 +1,11 @@
 //! Serves live tracks to players and web pages over HTTP. The routes are in `banyan-api`.
 
+mod addresses;
 pub mod audience;
 pub mod balancer;
 pub mod hls;
 pub mod invitation;
 pub mod progressive;
-mod reach;
 pub mod viewer_count;
 
 use banyan_gossip::TrackName;

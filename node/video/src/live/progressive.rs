@@ -8,7 +8,7 @@ use banyan_runtime::{Node, Start};
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::{PlayError, audience::Seated};
+use super::{PlayError, audience::ViewerGuard};
 use crate::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
 
 /// A page gets the newest picture after the source has been silent for this long.
@@ -56,7 +56,7 @@ pub struct Progressive {
     may_hold_picture: bool,
     /// Whether the page has been told that the current publication is a share.
     has_share_mark: bool,
-    seated: Seated,
+    viewer_guard: ViewerGuard,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Progressive {
         node: &Node,
         track: TrackName,
         form: Form,
-        seated: Seated,
+        viewer_guard: ViewerGuard,
         is_page: bool,
         only_epoch: Option<u64>,
     ) -> Result<Self, PlayError> {
@@ -89,7 +89,7 @@ impl Progressive {
             is_page,
             may_hold_picture: false,
             has_share_mark: false,
-            seated,
+            viewer_guard,
         };
         match timeout(FIRST_PICTURE_TIMEOUT, progressive.wait_for_output()).await {
             Ok(Ok(true)) => Ok(progressive),
@@ -118,9 +118,9 @@ impl Progressive {
     /// The next part of the response; `None` at its end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Unplayable> {
         // The server asks for the next part only when the connection has taken the earlier ones.
-        self.seated.watching.set_waiting(false);
+        self.viewer_guard.watching.set_waiting(false);
         let has_more = self.wait_for_output().await?;
-        self.seated.watching.set_waiting(true);
+        self.viewer_guard.watching.set_waiting(true);
         Ok(has_more.then(|| std::mem::take(&mut self.ready).into()))
     }
 

@@ -1,6 +1,6 @@
 //! Counts a track's viewers and recorders in the whole mesh, for the screen sharing page.
 //!
-//! The sharing node sends the members of the track's tree the request [`QUESTION`], whose payload is the track's name.
+//! The sharing node sends the members of the track's tree the request [`REQUEST`], whose payload is the track's name.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use banyan_runtime::{
 use banyan_topics::Outcome;
 use serde::{Deserialize, Serialize};
 
-const QUESTION: &str = "banyan/turnout";
+const REQUEST: &str = "banyan/turnout";
 /// Maximum number of members that are asked.
 const MEMBERS_MAX: usize = 64;
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,11 +61,11 @@ impl ViewerCount {
 /// Answers other nodes, from this node's first viewer or recorder until it has left.
 pub async fn answer(node: Node) {
     node.video().used().await;
-    let Ok(mut responder) = node.answer(QUESTION) else { return };
-    while let Some(question) = responder.next().await {
-        let count = ViewerCount::here(&node, str::from_utf8(&question.payload).unwrap_or_default()).await;
+    let Ok(mut responder) = node.answer(REQUEST) else { return };
+    while let Some(request) = responder.next().await {
+        let count = ViewerCount::here(&node, str::from_utf8(&request.payload).unwrap_or_default()).await;
         // The requester may have given up.
-        let _ = responder.reply(&question, serde_json::to_vec(&count).expect("it has no maps"));
+        let _ = responder.reply(&request, serde_json::to_vec(&count).expect("it has no maps"));
     }
 }
 
@@ -83,7 +83,7 @@ pub async fn survey(node: &Node, track: &TrackName) -> ViewerCount {
     count.unknown = members.len();
     let options =
         members.into_iter().take(MEMBERS_MAX).fold(AskOptions::default().timeout(ASK_TIMEOUT), AskOptions::to);
-    let Ok(mut answers) = node.ask_peers(QUESTION, track.to_string(), options).await else { return count };
+    let Ok(mut answers) = node.ask_peers(REQUEST, track.to_string(), options).await else { return count };
     while let Some(answer) = answers.next().await {
         match answer.outcome {
             Outcome::Answered(theirs) => count.add(&serde_json::from_slice(&theirs).unwrap_or_default()),

@@ -20,7 +20,7 @@ pub(super) enum Notice {
     /// The publisher was lost before the end of its publication arrived. Nobody knows for how long the publication went on.
     LostEnd,
     /// The publication has ended gracefully, so nothing is missing until the next one begins.
-    MeantEnd,
+    GracefulEnd,
     /// The next object begins another stream.
     Restart,
     /// The number of the first recording that begins in a second. A name shows every number but 1.

@@ -112,7 +112,8 @@ impl Recorders {
         for pattern in &self.patterns {
             match pattern {
                 Pattern::Track(track) => {
-                    let broke_off = lock(&self.archive).left_off(track).is_some_and(|left_off| !left_off.is_meant);
+                    let broke_off =
+                        lock(&self.archive).checkpoint(track).is_some_and(|checkpoint| !checkpoint.ended_gracefully);
                     named.push((track.clone(), if broke_off { Start::Oldest } else { Start::Latest }));
                 }
                 Pattern::Prefix(prefix) => prefixes.push((prefix.clone(), node.video().add_recorder(pattern))),
@@ -135,7 +136,7 @@ impl Recorders {
         }
         while !prefixes.is_empty() && !stop.is_cancelled() {
             self.search(&node, &prefixes, &stop).await;
-            self.release_those_that_are_off();
+            self.release_idle();
             stop.run_until_cancelled(sleep(SEARCH_INTERVAL)).await;
         }
         for running in self.running.into_values() {
@@ -178,7 +179,7 @@ impl Recorders {
     }
 
     /// Gives up the tracks of patterns that have had no publisher for longer than a short outage lasts.
-    fn release_those_that_are_off(&mut self) {
+    fn release_idle(&mut self) {
         self.running.retain(|_, running| {
             if running.seen.is_some_and(|seen| seen.elapsed() > SHORT_OUTAGE) {
                 running.release.cancel();

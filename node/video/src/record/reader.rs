@@ -70,16 +70,16 @@ impl Reader {
                 }
                 SourceEvent::Pause => {
                     self.backlog.notify(Notice::Pause, now_ms());
-                    self.tell_end(last, !source.lacks_end());
+                    self.report_end(last, !source.lacks_end());
                 }
                 SourceEvent::Restart => {
                     if std::mem::replace(&mut cut_short, source.cut_short()) < cut_short {
                         // The file is still open, and gets its gap.
-                        self.tell_end(last, false);
+                        self.report_end(last, false);
                         self.backlog.notify(Notice::Restart, now_ms());
                     } else {
                         self.backlog.notify(Notice::Restart, now_ms());
-                        self.tell_end(last, true);
+                        self.report_end(last, true);
                     }
                     last = Last::Nothing;
                 }
@@ -87,7 +87,7 @@ impl Reader {
                 SourceEvent::Clear => has_objects = true,
                 SourceEvent::End => {
                     self.backlog.notify(Notice::Restart, now_ms());
-                    self.tell_end(last, !source.lacks_end());
+                    self.report_end(last, !source.lacks_end());
                     return if has_objects { Ok(()) } else { Err(format!("its end is `{}`", source.end)) };
                 }
             }
@@ -95,7 +95,7 @@ impl Reader {
         self.backlog.notify(Notice::Restart, now_ms());
         // The source may have been stopped just before this node.
         if !source.lacks_end() {
-            self.tell_end(last, true);
+            self.report_end(last, true);
         }
         Ok(())
     }
@@ -112,9 +112,9 @@ impl Reader {
     }
 
     /// Reports how the publication has ended. `has_end`: whether its end has arrived.
-    fn tell_end(&mut self, last: Last, has_end: bool) {
+    fn report_end(&mut self, last: Last, has_end: bool) {
         match (last, has_end) {
-            (Last::Media, true) => self.backlog.notify(Notice::MeantEnd, now_ms()),
+            (Last::Media, true) => self.backlog.notify(Notice::GracefulEnd, now_ms()),
             (Last::Media | Last::Trouble, false) => self.backlog.notify(Notice::LostEnd, now_ms()),
             (Last::Trouble, true) | (Last::Nothing, _) => {}
         }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Archive,
-    archive::LeftOff,
+    archive::Checkpoint,
     backlog::{Item, Notice, ObjectId, Timed},
     entry::utc,
     outages::Outages,
@@ -75,7 +75,7 @@ pub(super) struct Writer {
     is_lesson: bool,
     outages: Outages,
     /// Set from an end of the source or a stop of this node until the next object that is not recorded yet.
-    left_off: Option<LeftOff>,
+    checkpoint: Option<Checkpoint>,
     /// See [`Notice::Numbering`].
     first_number: usize,
 }
@@ -106,7 +106,7 @@ impl Writer {
             title: None,
             is_lesson: false,
             outages: Outages::default(),
-            left_off: None,
+            checkpoint: None,
             first_number: 1,
         }
     }
@@ -114,7 +114,7 @@ impl Writer {
     /// Writes until the queue is closed and empty.
     pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Timed>) {
         // This also passes on what the archive has found when it opened.
-        self.left_off = self.with_archive(|archive, track| Ok(archive.left_off(track))).await.unwrap_or_default();
+        self.checkpoint = self.with_archive(|archive, track| Ok(archive.checkpoint(track))).await.unwrap_or_default();
         while let Some((item, at_ms)) = queue.recv().await {
             match item {
                 Item::Object(payload, object, _room) => {
@@ -123,9 +123,9 @@ impl Writer {
                         self.key_id = None;
                         // The time between two lessons is not a gap in either, however the first one ended.
                         if self.has_other_title(&payload)
-                            && let Some(left_off) = &mut self.left_off
+                            && let Some(checkpoint) = &mut self.checkpoint
                         {
-                            left_off.is_meant = true;
+                            checkpoint.ended_gracefully = true;
                         }
                     }
                     self.newest = object;
@@ -140,7 +140,7 @@ impl Writer {
                 }
                 Item::Notice(Notice::Gap(reason)) => self.on_gap(reason, at_ms).await,
                 Item::Notice(Notice::LostEnd) => self.on_lost_end(at_ms).await,
-                Item::Notice(Notice::MeantEnd) => self.on_meant_end().await,
+                Item::Notice(Notice::GracefulEnd) => self.on_graceful_end().await,
                 Item::Notice(Notice::Numbering(first)) => self.first_number = first,
                 Item::Notice(Notice::Pause) => self.on_pause(at_ms).await,
                 Item::Notice(Notice::Restart) => {
@@ -159,13 +159,13 @@ impl Writer {
 
     async fn on_object(&mut self, payload: &[u8], at_ms: u64) {
         let object = self.newest;
-        let resumes = self.left_off.is_some();
-        if let Some(left_off) = self.left_off {
+        let resumes = self.checkpoint.is_some();
+        if let Some(checkpoint) = self.checkpoint {
             self.status.set_away(false);
-            if left_off.epoch == object.epoch && left_off.next_id.is_some_and(|next| object.id < next) {
-                return self.pass_over(payload);
+            if checkpoint.epoch == object.epoch && checkpoint.next_id.is_some_and(|next| object.id < next) {
+                return self.skip_recorded(payload);
             }
-            self.go_on(left_off, at_ms);
+            self.resume(checkpoint, at_ms);
         }
         let recorded_ms = *self.recorded_ms.get_or_insert(at_ms);
         // A key frame that a pause has released belongs to no object.
@@ -190,32 +190,32 @@ impl Writer {
     }
 
     /// Reads an object that is recorded already. The demuxer needs its headers, and the beginning of the next key frame.
-    fn pass_over(&mut self, payload: &[u8]) {
+    fn skip_recorded(&mut self, payload: &[u8]) {
         // What did not arrive before this object is recorded too.
         self.gap = None;
         let _ = self.demuxer.push(payload);
         self.segmenter.take_from(&mut self.demuxer, &mut Vec::new());
     }
 
-    /// Resumes recording with the newest object. If that is not where recording has `left_off`, there may be a gap.
-    fn go_on(&mut self, left_off: LeftOff, at_ms: u64) {
-        self.left_off = None;
+    /// Resumes recording with the newest object. If that is not the one of the `checkpoint`, there may be a gap.
+    fn resume(&mut self, checkpoint: Checkpoint, at_ms: u64) {
+        self.checkpoint = None;
         let is_first = self.segmenter.played().is_zero();
         // What was skipped goes into no file.
         self.segmenter.take_from(&mut self.demuxer, &mut Vec::new());
         self.segmenter.end(&mut Vec::new());
         self.segmenter.take_dropped();
-        let is_same = left_off.epoch == self.newest.epoch;
-        let is_next_lesson = self.is_lesson && !is_same && at_ms.saturating_sub(left_off.at_ms) >= SHORT_OUTAGE_MS;
-        if left_off.is_meant || is_next_lesson {
+        let is_same = checkpoint.epoch == self.newest.epoch;
+        let is_next_lesson = self.is_lesson && !is_same && at_ms.saturating_sub(checkpoint.at_ms) >= SHORT_OUTAGE_MS;
+        if checkpoint.ended_gracefully || is_next_lesson {
             return self.status.begin_run();
         }
         self.status.clear_early_end();
-        if is_same && left_off.next_id == Some(self.newest.id) {
+        if is_same && checkpoint.next_id == Some(self.newest.id) {
             self.gap = None;
-            self.begins_ms = Some(left_off.at_ms.min(at_ms));
+            self.begins_ms = Some(checkpoint.at_ms.min(at_ms));
         } else {
-            let (from_ms, is_outage) = (Some(left_off.at_ms), !is_same && !self.is_lesson);
+            let (from_ms, is_outage) = (Some(checkpoint.at_ms), !is_same && !self.is_lesson);
             self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms, until_ms: None, is_first, is_outage });
         }
     }
@@ -226,11 +226,11 @@ impl Writer {
         self.segmenter.handle_loss();
         self.begin_gap(reason.to_owned());
         // Soon after a pause, the gap reaches back to the last recorded object.
-        if let (Some(gap), Some(left_off)) = (&mut self.gap, self.left_off)
-            && !left_off.is_meant
-            && at_ms.saturating_sub(left_off.at_ms) < SHORT_OUTAGE_MS
+        if let (Some(gap), Some(checkpoint)) = (&mut self.gap, self.checkpoint)
+            && !checkpoint.ended_gracefully
+            && at_ms.saturating_sub(checkpoint.at_ms) < SHORT_OUTAGE_MS
         {
-            gap.from_ms.get_or_insert(left_off.at_ms);
+            gap.from_ms.get_or_insert(checkpoint.at_ms);
         }
     }
 
@@ -243,14 +243,14 @@ impl Writer {
         }
     }
 
-    async fn on_meant_end(&mut self) {
+    async fn on_graceful_end(&mut self) {
         self.status.set_away(false);
         let next = ObjectId { id: self.newest.id.saturating_add(1), ..self.newest };
-        if let Some(left_off) = &mut self.left_off {
-            left_off.next_id = Some(next.id);
-            left_off.is_meant = true;
+        if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint.next_id = Some(next.id);
+            checkpoint.ended_gracefully = true;
         }
-        self.note(move |archive, track| archive.note_meant_end(track, next)).await;
+        self.note(move |archive, track| archive.note_graceful_end(track, next)).await;
     }
 
     async fn on_recorded(&mut self, at_ms: u64) {
@@ -285,14 +285,18 @@ impl Writer {
             self.fail(UNREADABLE.to_owned());
         }
         let recorded_ms = self.recorded_ms.unwrap_or(at_ms);
-        let told_ms = match (&self.gap, self.silence_ms.take()) {
+        let reported_ms = match (&self.gap, self.silence_ms.take()) {
             // An open gap is reported up to now.
             (Some(Gap { until_ms: None, .. }), _) => at_ms,
             (_, Some(silence_ms)) if recorded_ms.saturating_sub(silence_ms.end) < SILENCE_MS => silence_ms.start,
             _ => recorded_ms,
         };
-        self.left_off =
-            Some(LeftOff { epoch: self.newest.epoch, next_id: self.key_id, at_ms: told_ms, is_meant: false });
+        self.checkpoint = Some(Checkpoint {
+            epoch: self.newest.epoch,
+            next_id: self.key_id,
+            at_ms: reported_ms,
+            ended_gracefully: false,
+        });
         self.begins_ms = None;
         // A graceful end clears this long before it is listed as a problem.
         self.status.set_away(!self.is_lesson);
@@ -549,7 +553,7 @@ mod tests {
     #[tokio::test]
     async fn time_between_two_files_is_a_gap_unless_the_source_was_stopped() {
         for restarts in [false, true] {
-            for (epoch, away_s, is_meant, is_gap) in
+            for (epoch, away_s, ended_gracefully, is_gap) in
                 [(2, 10, false, true), (2, 10, true, false), (2, 600, false, true), (1, 600, false, true)]
             {
                 let folder = tempfile::tempdir().expect("a temporary folder");
@@ -559,8 +563,8 @@ mod tests {
                 let mut writing = tokio::spawn(writing);
                 backlog.push(FILM, later(1), now_ms);
                 backlog.notify(Notice::Restart, now_ms);
-                if is_meant {
-                    backlog.notify(Notice::MeantEnd, now_ms);
+                if ended_gracefully {
+                    backlog.notify(Notice::GracefulEnd, now_ms);
                 }
                 let mut back_ms = now_ms + away_s * 1000;
                 if restarts {
@@ -569,7 +573,7 @@ mod tests {
                     let archive =
                         Archive::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
                     let track = TrackName::new("t").expect("a name");
-                    back_ms = archive.left_off(&track).map_or(now_ms, |left_off| left_off.at_ms) + away_s * 1000;
+                    back_ms = archive.checkpoint(&track).map_or(now_ms, |checkpoint| checkpoint.at_ms) + away_s * 1000;
                     let restarted = start(folder.path(), &video);
                     backlog = restarted.0;
                     writing = tokio::spawn(restarted.1);
@@ -581,7 +585,10 @@ mod tests {
                 let missing_s = if is_gap { away_s } else { 0 };
                 // To a recorder that starts, three seconds that come at once have waited in a ring.
                 let expected = if is_gap && restarts { missing_s - 3..=missing_s - 2 } else { missing_s..=missing_s };
-                assert!(expected.contains(&video.recorders()[0].missing_s), "{restarts} {epoch} {away_s} {is_meant}");
+                assert!(
+                    expected.contains(&video.recorders()[0].missing_s),
+                    "{restarts} {epoch} {away_s} {ended_gracefully}"
+                );
             }
         }
     }
@@ -623,7 +630,7 @@ mod tests {
             assert_eq!(kinds(), while_away, "{away_s} {has_end}");
             backlog.push(stream, later(2), away_s * 1000);
             backlog.notify(Notice::Restart, away_s * 1000);
-            backlog.notify(Notice::MeantEnd, away_s * 1000);
+            backlog.notify(Notice::GracefulEnd, away_s * 1000);
             drop(backlog);
             writing.await.expect("it ends");
             assert_eq!(kinds(), afterwards, "{away_s} {has_end}");
@@ -638,7 +645,7 @@ mod tests {
             let (mut backlog, writing) = start(folder.path(), &video);
             for (epoch, at_ms) in [(1, 0), (2, 26_000), (3, 45_000)] {
                 if epoch == 3 && is_last_another {
-                    backlog.notify(Notice::MeantEnd, 26_000);
+                    backlog.notify(Notice::GracefulEnd, 26_000);
                 }
                 backlog.push(&lesson(), later(epoch), at_ms);
                 backlog.notify(Notice::Restart, at_ms);
@@ -684,12 +691,12 @@ mod tests {
     #[tokio::test]
     async fn recorder_that_starts_again_repeats_no_more_than_the_pictures_since_its_last_key_frame() {
         let objects: Vec<&[u8]> = FILM.chunks(188 * 7).collect();
-        for (stop, is_meant) in
+        for (stop, ended_gracefully) in
             (objects.len() / 2..objects.len()).map(|stop| (stop, false)).chain([(objects.len(), true)])
         {
             let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
             let mut pictures = Vec::new();
-            for (end, has_end) in [(stop, is_meant), (objects.len(), true)] {
+            for (end, has_end) in [(stop, ended_gracefully), (objects.len(), true)] {
                 let (mut backlog, writing) = start(folder.path(), &video);
                 // A reliable track tells a late reader of what it no longer has.
                 if !pictures.is_empty() {
@@ -700,7 +707,7 @@ mod tests {
                 }
                 backlog.notify(Notice::Restart, banyan_system::now_ms());
                 if has_end {
-                    backlog.notify(Notice::MeantEnd, banyan_system::now_ms());
+                    backlog.notify(Notice::GracefulEnd, banyan_system::now_ms());
                 }
                 drop(backlog);
                 writing.await;
@@ -712,7 +719,7 @@ mod tests {
                 }
                 pictures.push(count);
             }
-            let expected = if is_meant { 30..=30 } else { 30..=41 };
+            let expected = if ended_gracefully { 30..=30 } else { 30..=41 };
             assert!(expected.contains(&(pictures[0] + pictures[1])), "{stop}: {pictures:?}");
             let recorder = &video.recorders()[0];
             assert_eq!((recorder.gaps, &recorder.trouble), (0, &None), "{stop}");
@@ -737,7 +744,8 @@ mod tests {
                 if !has_beginning {
                     let archive =
                         Archive::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
-                    let next_id = archive.left_off(&track).and_then(|left_off| left_off.next_id).expect("it is noted");
+                    let next_id =
+                        archive.checkpoint(&track).and_then(|checkpoint| checkpoint.next_id).expect("it is noted");
                     first = usize::try_from(next_id).expect("it is small");
                 }
             }

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use super::claims::{Claim, Claims};
 use crate::{
     accept::accept_all,
-    ingest::{cutting::Parting, flv::Publication},
+    ingest::{flv::Publication, live_track::PauseReason},
 };
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
@@ -168,7 +168,7 @@ impl Encoder {
         let result = self.run().await;
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
         // An encoder that stops gracefully ends its stream first, so this is a lost source.
-        self.unpublish(Parting::Lost).await;
+        self.unpublish(PauseReason::Lost).await;
         let Err(error) = result else { return };
         if self.has_ended_stream && track.is_none() && !matches!(error, SessionError::Refused(..)) {
             return;
@@ -192,9 +192,9 @@ impl Encoder {
         }
     }
 
-    async fn unpublish(&mut self, parting: Parting) {
+    async fn unpublish(&mut self, reason: PauseReason) {
         if let Some(publication) = self.publication.take() {
-            publication.end(parting).await;
+            publication.end(reason).await;
         }
         self.claim = None;
     }
@@ -203,7 +203,7 @@ impl Encoder {
     async fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SessionError> {
         let reading = timeout(SILENCE_TIMEOUT, self.stream.read(buffer));
         let read = match &self.claim {
-            Some(claim) => claim.hear(reading).await.ok_or(SessionError::Replaced)?,
+            Some(claim) => claim.read(reading).await.ok_or(SessionError::Replaced)?,
             None => reading.await,
         };
         Ok(read.map_err(|_| SessionError::Silent)??)
@@ -236,7 +236,7 @@ impl Encoder {
                         }
                     }
                     EncoderEvent::End if self.publication.is_some() => {
-                        self.unpublish(Parting::Meant).await;
+                        self.unpublish(PauseReason::Stopped).await;
                         (self.has_ended_stream, idle_since) = (true, Instant::now());
                     }
                     EncoderEvent::End => {}
@@ -267,7 +267,7 @@ impl Encoder {
                 format!("the stream key {:?} is not a valid track name", error.name),
             )
         })?;
-        self.claims.oust_if_silent(&track).await;
+        self.claims.evict_if_silent(&track).await;
         self.publication = Some(Publication::begin(&self.node, track.clone()).await?);
         logging::info!(from = %self.from, %track, "an encoder publishes");
         self.session.accept();

@@ -208,7 +208,7 @@ impl Camera {
     }
 
     async fn play(&mut self) -> Result<(), Refusal> {
-        self.ports.knock(true);
+        self.ports.punch_holes(true);
         let mut early = Vec::new();
         let keep = |packet| early.extend((early.len() < EARLY_PACKETS_MAX).then_some(packet));
         let response = self.connection.send_request("PLAY", &self.url, "Range: npt=0.000-\r\n", keep).await?;
@@ -242,7 +242,7 @@ impl Camera {
                 // Pending packets take priority over the deadlines, however long the caller has paused.
                 biased;
                 () = sleep_until(self.report_due), if !self.ports.is_empty() => {
-                    self.ports.knock(self.arrivals.is_none());
+                    self.ports.punch_holes(self.arrivals.is_none());
                     self.report_due = Instant::now() + REPORT_INTERVAL;
                     continue;
                 }

@@ -77,7 +77,7 @@ impl Ports {
 
     /// Sends a receiver report to each RTCP port, and with `also_rtp` an empty packet to each RTP port. After that, firewalls and
     /// NAT treat the camera's datagrams as replies (hole punching). Some cameras also end a session that sends no reports.
-    pub(super) fn knock(&self, also_rtp: bool) {
+    pub(super) fn punch_holes(&self, also_rtp: bool) {
         let packets = [[[0x80, 0, 0, 0], [0; 4], self.source.to_be_bytes()].concat(), receiver_report(self.source)];
         for (channel, (socket, remote)) in self.sockets.iter().zip(&self.remotes).enumerate() {
             if let Some(remote) = remote.filter(|_| also_rtp || channel % 2 == 1) {

@@ -26,7 +26,7 @@ use banyan_system::{
     state_file::{Loss, StateFile},
 };
 
-pub(super) use self::positions::LeftOff;
+pub(super) use self::positions::Checkpoint;
 use self::{
     positions::Positions,
     shares::{Choice, Limit},
@@ -44,7 +44,7 @@ const LEDGER: &str = "recordings.json";
 /// Maximum size of the ledger, in bytes; enough for a full one with paths of 4 KiB.
 const LEDGER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of recordings with the same name and second.
-const NAMESAKES_MAX: usize = 100;
+const SAME_NAME_MAX: usize = 100;
 /// The interval at which an open file is flushed to the disk, against power cuts.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// Deleting stops when a disk stays full after this many bytes were deleted: snapshots or another program take the room.
@@ -187,7 +187,7 @@ impl Archive {
     }
 
     /// How far `track` is recorded.
-    pub(super) fn left_off(&self, track: &TrackName) -> Option<LeftOff> {
+    pub(super) fn checkpoint(&self, track: &TrackName) -> Option<Checkpoint> {
         self.positions.of(track)
     }
 
@@ -217,7 +217,7 @@ impl Archive {
         self.review();
         self.make_room(track, 0)?;
         let name = entry::name(track, now_s);
-        let numbers = number..number + NAMESAKES_MAX;
+        let numbers = number..number + SAME_NAME_MAX;
         let names = numbers.map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
         let is_free = |folder: &PathBuf| {
             fs::symlink_metadata(folder).is_err() && self.entries.iter().all(|entry| entry.folder != *folder)
@@ -269,17 +269,17 @@ impl Archive {
     }
 
     /// Notes that a publication of `track` has ended gracefully, before the object `next`.
-    pub(super) fn note_meant_end(&mut self, track: &TrackName, next: ObjectId) {
+    pub(super) fn note_graceful_end(&mut self, track: &TrackName, next: ObjectId) {
         self.positions.advance(track, next, true);
         self.positions.save(&mut self.warning);
     }
 
     /// Deletes the recording in `folder` at the user's wish. Returns `false` if that is not an untouched recording of this node.
     pub(super) fn remove(&mut self, folder: &Path) -> io::Result<bool> {
-        let is_meant = |entry: &Entry| {
+        let is_target = |entry: &Entry| {
             entry.folder.file_name() == folder.file_name() && canonical(&entry.folder).ok() == canonical(folder).ok()
         };
-        let Some(at) = self.entries.iter().position(is_meant) else { return Ok(false) };
+        let Some(at) = self.entries.iter().position(is_target) else { return Ok(false) };
         if !self.entries[at].is_intact() {
             return Ok(false);
         }

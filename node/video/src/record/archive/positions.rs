@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Where the recording of a track has left off.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(in crate::record) struct LeftOff {
+pub(in crate::record) struct Checkpoint {
     pub(in crate::record) epoch: u64,
     /// The object with which recording resumes: the one that has completed the last key frame, since a file must begin with one.
     /// After a graceful end, it is the first id after that end.
@@ -24,13 +24,14 @@ pub(in crate::record) struct LeftOff {
     /// A Unix time.
     pub(in crate::record) at_ms: u64,
     /// Whether the publication has ended there gracefully.
-    pub(in crate::record) is_meant: bool,
+    #[serde(rename = "is_meant")]
+    pub(in crate::record) ended_gracefully: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Positions {
     file: StateFile,
-    by_track: BTreeMap<String, LeftOff>,
+    by_track: BTreeMap<String, Checkpoint>,
     pub(super) saved: Instant,
     has_unsaved: bool,
 }
@@ -43,20 +44,20 @@ impl Positions {
         Self { file, by_track, saved: Instant::now(), has_unsaved: false }
     }
 
-    pub(super) fn of(&self, track: &TrackName) -> Option<LeftOff> {
+    pub(super) fn of(&self, track: &TrackName) -> Option<Checkpoint> {
         self.by_track.get(track.as_str()).copied()
     }
 
     /// Notes that all of `track` before `next` is on the disk.
-    pub(super) fn advance(&mut self, track: &TrackName, next: ObjectId, is_meant: bool) {
-        let left_off = LeftOff { epoch: next.epoch, next_id: Some(next.id), at_ms: now_ms(), is_meant };
+    pub(super) fn advance(&mut self, track: &TrackName, next: ObjectId, ended_gracefully: bool) {
+        let checkpoint = Checkpoint { epoch: next.epoch, next_id: Some(next.id), at_ms: now_ms(), ended_gracefully };
         self.by_track.remove(track.as_str());
         if self.by_track.len() >= POSITIONS_MAX
-            && let Some((oldest, _)) = self.by_track.iter().min_by_key(|(_, left_off)| left_off.at_ms)
+            && let Some((oldest, _)) = self.by_track.iter().min_by_key(|(_, checkpoint)| checkpoint.at_ms)
         {
             self.by_track.remove(&oldest.clone());
         }
-        self.by_track.insert(track.to_string(), left_off);
+        self.by_track.insert(track.to_string(), checkpoint);
         self.has_unsaved = true;
     }
 

@@ -1,4 +1,4 @@
-//! Publishes the objects that a cutter splits off a byte stream, and builds live media tracks on that.
+//! Publishes a byte stream of video or audio as a live track, split into objects at the points where a player can start.
 
 use banyan_gossip::TrackName;
 use banyan_media::{Cutter, Piece};
@@ -16,16 +16,16 @@ pub(super) fn live() -> PublishOptions {
 
 /// Why live media pauses. Players wait for its return in both cases, but only a lost source leaves a gap in a recording.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Parting {
+pub enum PauseReason {
     /// Somebody has stopped the source.
-    Meant,
+    Stopped,
     /// The source has failed, or fallen silent.
     Lost,
 }
 
-/// A publisher that takes its objects from a cutter.
+/// A publisher that counts the objects that it sends.
 #[derive(Debug)]
-pub struct Inlet {
+pub struct CountingPublisher {
     /// The publisher, by which the owner ends the publication.
     pub publisher: Publisher,
     /// The number of objects published.
@@ -34,8 +34,8 @@ pub struct Inlet {
     pub bytes: u64,
 }
 
-impl Inlet {
-    /// An inlet that has published nothing yet.
+impl CountingPublisher {
+    /// Wraps `publisher`, and counts from zero.
     pub const fn new(publisher: Publisher) -> Self {
         Self { publisher, objects: 0, bytes: 0 }
     }
@@ -49,7 +49,7 @@ impl Inlet {
         Ok(())
     }
 
-    /// Says that the coming pause of live media is [`Parting::Lost`], by an empty last object. Players skip it.
+    /// Says that the coming pause of live media is [`PauseReason::Lost`], by an empty last object. Players skip it.
     pub async fn mark_source_lost(&mut self) -> Result<(), NodeError> {
         // An empty first object would clear the viewers' screens.
         if self.objects > 0 {
@@ -62,43 +62,43 @@ impl Inlet {
 /// A live track of video or sound, cut at its start points. Dropping it interrupts the publication.
 #[derive(Debug)]
 pub(super) struct LiveTrack {
-    inlet: Inlet,
+    output: CountingPublisher,
     cutter: Cutter,
 }
 
 impl LiveTrack {
     pub(super) async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
         let publisher = node.publish(track, live()).await?.interrupt_on_drop();
-        Ok(Self { inlet: Inlet::new(publisher), cutter: Cutter::new(OBJECT_BYTES) })
+        Ok(Self { output: CountingPublisher::new(publisher), cutter: Cutter::new(OBJECT_BYTES) })
     }
 
     /// Adds the next bytes of the stream, and publishes the objects that are whole.
     pub(super) async fn push(&mut self, chunk: Bytes) -> Result<(), NodeError> {
         self.cutter.push(chunk);
         while let Some(piece) = self.cutter.next_piece() {
-            self.inlet.send(piece).await?;
+            self.output.send(piece).await?;
         }
         Ok(())
     }
 
     /// The publication's epoch.
     pub(super) fn epoch(&self) -> u64 {
-        self.inlet.publisher.epoch()
+        self.output.publisher.epoch()
     }
 
     /// Publishes the rest, and returns the publisher for its end.
-    pub(super) async fn close(mut self, parting: Parting) -> Result<Publisher, NodeError> {
+    pub(super) async fn close(mut self, reason: PauseReason) -> Result<Publisher, NodeError> {
         while let Some(piece) = self.cutter.finish() {
-            self.inlet.send(piece).await?;
+            self.output.send(piece).await?;
         }
-        if parting == Parting::Lost {
-            self.inlet.mark_source_lost().await?;
+        if reason == PauseReason::Lost {
+            self.output.mark_source_lost().await?;
         }
-        Ok(self.inlet.publisher)
+        Ok(self.output.publisher)
     }
 
     /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
-    pub(super) async fn pause(self, parting: Parting) -> Result<(), NodeError> {
-        self.close(parting).await?.pause().await
+    pub(super) async fn pause(self, reason: PauseReason) -> Result<(), NodeError> {
+        self.close(reason).await?.pause().await
     }
 }
