@@ -1,6 +1,6 @@
 //! `GET /v1/topics`: last values and messages, with gaps and other conditions between them.
 //!
-//! The stream is JSON lines, or [server-sent events](super::sse) whose ids are [bookmarks](super::bookmark).
+//! The stream is JSON lines, or [server-sent events](super::sse) whose ids are [resume tokens](super::resume_token).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,9 +28,10 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     Shared,
     access::Right,
-    bookmark::{MARGIN_MS, ResumeToken},
     error::ApiError,
-    query, sse,
+    query,
+    resume_token::{MARGIN_MS, ResumeToken},
+    sse,
     topics::{
         Ids, Labels, arguments, invalid, json_line, json_lines_response, parse_duration, parse_flag, payload_view,
         until_stopped, write_json_line,
@@ -39,7 +40,7 @@ use super::{
 
 /// Pending lines are batched into one chunk up to this size, in bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// The interval at which the time of a bookmark is advanced.
+/// The interval at which the time of a token is advanced.
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// An older position is clamped to this age, which is the most that any log holds.
 const SINCE_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -73,11 +74,11 @@ pub(super) async fn listen(
     if lost {
         return Ok(lost_writers(&shared, &filters, since).await);
     }
-    let mut bookmark = ResumeToken::new(now_ms().saturating_sub(since.as_millis() as u64));
+    let mut token = ResumeToken::new(now_ms().saturating_sub(since.as_millis() as u64));
     let mut resumption = None;
     if let Some(text) = sse::last_id(&headers).or(position.as_deref()) {
-        bookmark = text.parse().map_err(|()| invalid("position", text, "the id of an event of these topics"))?;
-        since = Duration::from_millis(now_ms().saturating_sub(bookmark.since_ms)).min(SINCE_MAX);
+        token = text.parse().map_err(|()| invalid("position", text, "the id of an event of these topics"))?;
+        since = Duration::from_millis(now_ms().saturating_sub(token.since_ms)).min(SINCE_MAX);
         resumption = Some(Resumption::default());
     }
     let has_events = sse::is_wanted(&headers);
@@ -89,7 +90,7 @@ pub(super) async fn listen(
         Err(error) => return Err(error.into()),
     };
     let mut opening = Vec::new();
-    sse::write_id(&mut opening, &bookmark.to_string());
+    sse::write_id(&mut opening, &token.to_string());
     let reading = Listening {
         node: shared.node.clone(),
         listener,
@@ -98,8 +99,8 @@ pub(super) async fn listen(
         labels: Labels::default(),
         has_events,
         once,
-        earlier: bookmark.clone(),
-        bookmark,
+        earlier: token.clone(),
+        token,
         resumption,
         began,
         recent_values: BTreeMap::new(),
@@ -137,7 +138,7 @@ async fn lost_writers(shared: &Shared, filters: &[Filter], time: Duration) -> Re
 /// The state of a reconnected listener until it is synced.
 #[derive(Default)]
 struct Resumption {
-    /// The writers whose logs no longer reach back to the bookmark's time. Their next message shows whether anything is lost.
+    /// The writers whose logs no longer reach back to the token's time. Their next message shows whether anything is lost.
     expired: BTreeSet<PeerId>,
     /// The topics that have got a retained message on this connection. A value that follows corrects it.
     changed: BTreeSet<Topic>,
@@ -152,19 +153,19 @@ struct Listening {
     labels: Labels,
     has_events: bool,
     once: bool,
-    bookmark: ResumeToken,
+    token: ResumeToken,
     /// What the listener received before this connection.
     earlier: ResumeToken,
     resumption: Option<Resumption>,
     /// A moment just before the subscription was made.
     began: Instant,
-    /// Until `synced`: of each writer, the newest last value that the bookmark's time is too inexact to cover.
+    /// Until `synced`: of each writer, the newest last value that the token's time is too inexact to cover.
     recent_values: BTreeMap<PeerId, MessageId>,
-    /// The writers that `synced` has named, and that are not back. The bookmark stays before what they may have saved.
+    /// The writers that `synced` has named, and that are not back. The token stays before what they may have saved.
     missed: Vec<PeerId>,
-    /// The last message since the bookmark's time was advanced, with the time of its delivery.
+    /// The last message since the token's time was advanced, with the time of its delivery.
     newest: Option<(Arc<Message>, Instant)>,
-    /// When to advance the bookmark next; `None` for JSON lines, and before the listener is synced.
+    /// When to advance the token next; `None` for JSON lines, and before the listener is synced.
     advance_at: Option<Instant>,
     has_ended: bool,
     batch: Vec<u8>,
@@ -176,7 +177,7 @@ impl Listening {
         while !self.has_ended && self.batch.len() < BATCH_BYTES {
             let mut item = self.listener.try_next();
             if item.is_none() {
-                self.advance_bookmark();
+                self.advance_token();
                 if !self.batch.is_empty() {
                     break;
                 }
@@ -207,11 +208,11 @@ impl Listening {
                 for writer in self.resumption.take().unwrap_or_default().expired {
                     self.write_gap(writer, None, GapReason::Expired, false).await;
                 }
-                self.bookmark.has_values |= unreached.is_empty();
+                self.token.has_values |= unreached.is_empty();
                 // Recording a message also covers its writer's earlier ones, so that must wait until the replay is complete.
                 for id in std::mem::take(&mut self.recent_values).into_values() {
-                    if unreached.is_empty() && !self.bookmark.has(id) {
-                        self.bookmark.take(id, now_ms());
+                    if unreached.is_empty() && !self.token.has(id) {
+                        self.token.record(id, now_ms());
                     }
                 }
                 self.missed = unreached.iter().copied().filter(|writer| *writer != self.node.peer_id()).collect();
@@ -229,7 +230,7 @@ impl Listening {
                 self.write("synced", Heard::Synced { unreached, missing });
             }
             Some(Item::Gap(gap)) => match &mut self.resumption {
-                Some(resumption) if gap.reason == GapReason::Expired && self.bookmark.knows(&gap.writer) => {
+                Some(resumption) if gap.reason == GapReason::Expired && self.token.knows(&gap.writer) => {
                     resumption.expired.insert(gap.writer);
                 }
                 _ => self.handle_gap(gap).await,
@@ -250,14 +251,14 @@ impl Listening {
     async fn handle_gap(&mut self, gap: Gap) {
         let mut is_certain = gap.is_certain;
         if let Some(epoch) = gap.ended_epoch {
-            if self.earlier.was_told(&gap.writer, epoch) {
+            if self.earlier.has_reported_gap(&gap.writer, epoch) {
                 return;
             }
-            // The writer knows that it has written since the bookmark's time, but the listener may have received all of that.
+            // The writer knows that it has written since the token's time, but the listener may have received all of that.
             if gap.is_of_past && self.earlier.has_read(&gap.writer, epoch) {
                 is_certain = false;
             }
-            self.bookmark.tell(&gap.writer, epoch, now_ms());
+            self.token.record_gap(&gap.writer, epoch, now_ms());
         }
         self.write_gap(gap.writer, gap.count, gap.reason, is_certain).await;
     }
@@ -265,11 +266,11 @@ impl Listening {
     async fn handle_message(&mut self, message: Arc<Message>) {
         let id = message.id();
         let had_expired = self.resumption.as_mut().is_some_and(|resumption| resumption.expired.remove(&id.writer));
-        if had_expired && !self.bookmark.reaches(id) {
+        if had_expired && !self.token.reaches(id) {
             // The gap's count includes what the listener had on its earlier connection.
             self.write_gap(id.writer, None, GapReason::Expired, false).await;
         }
-        if self.bookmark.has(id) {
+        if self.token.has(id) {
             return;
         }
         if let Some(resumption) = &mut self.resumption
@@ -278,7 +279,7 @@ impl Listening {
             resumption.changed.insert(message.topic().clone());
         }
         if self.has_events {
-            self.bookmark.take(id, now_ms());
+            self.token.record(id, now_ms());
         }
         self.write_message(&message, false);
         if self.has_events {
@@ -286,11 +287,11 @@ impl Listening {
         }
     }
 
-    /// Remembers a last value that was written within the margin of the bookmark's time. One that is newer than this connection
+    /// Remembers a last value that was written within the margin of the token's time. One that is newer than this connection
     /// is left out: it also comes as a message, and its writer's earlier messages may follow `synced`.
     fn note_if_recent(&mut self, value: &Message) {
         let is_syncing = self.has_events && self.advance_at.is_none();
-        if !is_syncing || self.written_ms(value) + MARGIN_MS <= self.bookmark.since_ms {
+        if !is_syncing || self.written_ms(value) + MARGIN_MS <= self.token.since_ms {
             return;
         }
         if self.node.hub().with(|topics, _| topics.age(value)) >= self.began.elapsed() {
@@ -303,29 +304,29 @@ impl Listening {
     /// Whether a reconnected listener has already received this last value.
     fn has_had(&self, value: &Message) -> bool {
         let Some(resumption) = &self.resumption else { return false };
-        let is_old = self.bookmark.has(value.id()) || self.written_ms(value) < self.bookmark.since_ms;
-        self.bookmark.has_values && is_old && !resumption.changed.contains(value.topic())
+        let is_old = self.token.has(value.id()) || self.written_ms(value) < self.token.since_ms;
+        self.token.has_values && is_old && !resumption.changed.contains(value.topic())
     }
 
-    /// Advances the bookmark's time if that is due. The listener's queue must be empty.
-    fn advance_bookmark(&mut self) {
+    /// Advances the token's time if that is due. The listener's queue must be empty.
+    fn advance_token(&mut self) {
         if self.advance_at.is_none_or(|due| Instant::now() < due) {
             return;
         }
         self.advance_at = Some(Instant::now() + ADVANCE_INTERVAL);
-        let before = self.bookmark.since_ms;
+        let before = self.token.since_ms;
         let time = Duration::from_millis(now_ms().saturating_sub(before));
         let newest = self.newest.take();
-        let is_calm = self.node.hub().with(|topics, now| {
+        let is_in_sync = self.node.hub().with(|topics, now| {
             let delay = newest.map(|(message, at)| topics.age(&message).saturating_sub(at.elapsed()));
             self.missed.retain(|writer| !topics.has_live_row(writer));
             self.missed.is_empty()
                 && topics.lost_writers(now, &self.filters, time).is_empty()
                 && delay < Some(Duration::from_millis(MARGIN_MS / 3))
         });
-        self.bookmark.advance(now_ms(), is_calm);
-        if self.bookmark.since_ms != before {
-            sse::write_id(&mut self.batch, &self.bookmark.to_string());
+        self.token.advance(now_ms(), is_in_sync);
+        if self.token.since_ms != before {
+            sse::write_id(&mut self.batch, &self.token.to_string());
         }
     }
 
@@ -335,7 +336,7 @@ impl Listening {
     }
 
     fn write_message(&mut self, message: &Message, last_value: bool) {
-        let heard = Heard::Message {
+        let line = Heard::Message {
             topic: message.topic().to_string(),
             id: self.ids.text(message.id()),
             content: payload_view(message.payload()),
@@ -344,7 +345,7 @@ impl Listening {
             // The timestamp of an MQTT last will only orders it among other values: it is the time at which its client connected.
             unix_ms: if message.is_will() { self.written_ms(message) } else { message.unix_us() / 1000 },
         };
-        self.write("message", heard);
+        self.write("message", line);
     }
 
     async fn write_gap(&mut self, writer: PeerId, count: Option<u64>, reason: GapReason, is_certain: bool) {
@@ -352,11 +353,11 @@ impl Listening {
         self.write("gap", Heard::Gap { writer, count, reason: reason.as_str().to_owned(), doubt: !is_certain });
     }
 
-    fn write(&mut self, name: &str, heard: Heard) {
+    fn write(&mut self, name: &str, line: Heard) {
         if self.has_events {
-            sse::write(&mut self.batch, name, Some(&self.bookmark.to_string()), &heard.enveloped());
+            sse::write(&mut self.batch, name, Some(&self.token.to_string()), &line.enveloped());
         } else {
-            write_json_line(heard, &mut self.batch);
+            write_json_line(line, &mut self.batch);
         }
     }
 }
