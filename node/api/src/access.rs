@@ -40,7 +40,7 @@ impl Right {
     }
 
     /// The same for the name of a request. Names below `banyan/` are reserved, because they admit viewers.
-    pub(crate) fn check_question(self, name: &str) -> Result<(), ApiError> {
+    pub(crate) fn check_request_name(self, name: &str) -> Result<(), ApiError> {
         self.check_topic(name)?;
         self.check_name(name, "banyan/")
     }

@@ -37,7 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     error::ApiError,
-    follow::{self, Feed, Receipts, Records},
+    follow::{self, Output, Receipts, Records},
     framing,
     pace::Pace,
     query,
@@ -197,7 +197,7 @@ impl Session {
             };
             let Some(Ok(frame)) = frame else { return };
             buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
-            if let Err(error) = self.obey_lines(&mut buffer) {
+            if let Err(error) = self.execute_lines(&mut buffer) {
                 self.tasks.shutdown().await;
                 return self.shared.report(&Report::Closed { channel: REPORTS, error: error.view }).await;
             }
@@ -205,18 +205,18 @@ impl Session {
     }
 
     /// Executes the complete lines in `buffer`, and removes them.
-    fn obey_lines(&mut self, buffer: &mut BytesMut) -> Result<(), ApiError> {
+    fn execute_lines(&mut self, buffer: &mut BytesMut) -> Result<(), ApiError> {
         while let Some(end) = buffer.iter().take(COMMAND_BYTES_MAX).position(|byte| *byte == b'\n') {
             let line = buffer.split_to(end + 1);
             if !line.trim_ascii().is_empty() {
-                self.obey(serde_json::from_slice(&line).map_err(|error| bad_command(&error.to_string()))?)?;
+                self.execute(serde_json::from_slice(&line).map_err(|error| bad_command(&error.to_string()))?)?;
             }
         }
         if buffer.len() < COMMAND_BYTES_MAX { Ok(()) } else { Err(bad_command("it is too long")) }
     }
 
     /// A command for a channel that is not open is ignored: the node may just have closed it.
-    fn obey(&mut self, command: Command) -> Result<(), ApiError> {
+    fn execute(&mut self, command: Command) -> Result<(), ApiError> {
         match command {
             Command::Follow { channel, request } => return self.open(channel, request),
             Command::Written { channel, objects } => {
@@ -329,15 +329,15 @@ impl Shared {
             follower.begin_in_store();
         }
         let fed = follower.until_fed();
-        let feed = Feed::new(Records, follower, name, digest, Pace::new(None), confirmations);
-        let receipts = feed.receipts();
+        let output = Output::new(Records, follower, name, digest, Pace::new(None), confirmations);
+        let receipts = output.receipts();
         let start = async {
             let _ = timeout(start_time, fed).await;
             drop(starting);
         };
         tokio::select! {
-            _ = join(start, enter_receipts(receipts, written.clone())) => {}
-            _ = self.send_batches(channel, feed, written) => {}
+            _ = join(start, record_receipts(receipts, written.clone())) => {}
+            _ = self.send_batches(channel, output, written) => {}
         }
         Err(banyan_runtime::NodeError::Shutdown.into())
     }
@@ -346,15 +346,15 @@ impl Shared {
     async fn send_batches(
         &self,
         channel: u64,
-        mut feed: Feed<Records>,
+        mut output: Output<Records>,
         mut written: watch::Receiver<u64>,
     ) -> Option<Infallible> {
         // For each unwritten batch: the number of objects at its end, and its permit.
         let mut unwritten: VecDeque<(u64, Option<OwnedSemaphorePermit>)> = VecDeque::new();
         loop {
             // The backlog of a live track must stay in the ring, where it can be skipped.
-            let may_send_ahead = feed.batch.is_full() && !feed.may_skip();
-            for chunk in feed.batch.by_ref() {
+            let may_send_ahead = output.batch.is_full() && !output.may_skip();
+            for chunk in output.batch.by_ref() {
                 self.send(channel, chunk).await;
             }
             let mut permit = loop {
@@ -372,7 +372,7 @@ impl Shared {
                 written.changed().await.ok()?;
             };
             {
-                let mut filling = pin!(feed.fill_batch());
+                let mut filling = pin!(output.fill_batch());
                 match poll_immediate(&mut filling).await {
                     Some(filled) => filled?,
                     // A quiet track keeps no permits.
@@ -385,12 +385,12 @@ impl Shared {
                     }
                 }
             }
-            unwritten.push_back((feed.given(), permit));
+            unwritten.push_back((output.given(), permit));
         }
     }
 }
 
-async fn enter_receipts(receipts: Receipts, mut written: watch::Receiver<u64>) {
+async fn record_receipts(receipts: Receipts, mut written: watch::Receiver<u64>) {
     while written.changed().await.is_ok() {
         let objects = *written.borrow_and_update();
         receipts.set_written(objects);

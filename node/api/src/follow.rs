@@ -114,10 +114,10 @@ pub(super) async fn chunks<F: Format>(
         follower.begin_in_store();
     }
     let (confirm, confirmations) = mpsc::channel(1);
-    let feed = Feed::new(format, follower, name, digest, pace, confirmations);
-    let gone = feed.gone.clone();
-    banyan_system::spawn(read_confirmations(request, feed.receipts(), confirm, gone.clone()));
-    let chunks = stream::unfold(feed, async |mut feed| Some((feed.next_chunk().await?, feed)));
+    let output = Output::new(format, follower, name, digest, pace, confirmations);
+    let gone = output.gone.clone();
+    banyan_system::spawn(read_confirmations(request, output.receipts(), confirm, gone.clone()));
+    let chunks = stream::unfold(output, async |mut output| Some((output.next_chunk().await?, output)));
     Ok(chunks.take_until(gone.cancelled_owned()))
 }
 
@@ -152,7 +152,7 @@ pub(super) struct Receipts {
 }
 
 impl Receipts {
-    /// Records that the client has written so many objects of this feed.
+    /// Records that the client has written so many objects of this response.
     pub(super) fn set_written(&self, objects: u64) {
         self.written.set(objects);
         self.advance(objects);
@@ -191,7 +191,7 @@ impl Progress {
 }
 
 /// The output for one durable subscriber.
-pub(super) struct Feed<F> {
+pub(super) struct Output<F> {
     format: F,
     pub(super) batch: Batch,
     follower: Follower,
@@ -213,8 +213,8 @@ pub(super) struct Feed<F> {
     source_framing: Option<Framing>,
 }
 
-impl<F: Format> Feed<F> {
-    /// A feed whose batch has the start. `digest` covers what a durable subscriber with a `name` has got in earlier requests.
+impl<F: Format> Output<F> {
+    /// An output whose batch has the start. `digest` covers what a durable subscriber with a `name` has got in earlier requests.
     pub(super) fn new(
         mut format: F,
         mut follower: Follower,

@@ -35,12 +35,12 @@ use super::live::{
 };
 use super::{
     Shared, access,
+    cors::AllowedOrigins,
     error::ApiError,
     listener::Listener,
     names,
     password::{Credentials, Password, without_parameter},
-    sites::Sites,
-    tokens::{self, Shown, Tokens},
+    tokens::{self, TokenCheck, Tokens},
 };
 
 /// TCP keep-alive: the idle time before the first probe, and the interval between probes.
@@ -65,7 +65,7 @@ pub struct Http {
     listener: TcpListener,
     address: SocketAddr,
     hosts: Vec<String>,
-    sites: Sites,
+    origins: AllowedOrigins,
     password: Option<Password>,
     tokens: Option<Tokens>,
     is_anonymous: bool,
@@ -90,7 +90,7 @@ impl Http {
             listener,
             address,
             hosts: Vec::new(),
-            sites: Sites::default(),
+            origins: AllowedOrigins::default(),
             password: None,
             tokens: None,
             is_anonymous: false,
@@ -109,7 +109,7 @@ impl Http {
     /// token these origins can access no other routes.
     #[must_use]
     pub fn origins(mut self, origins: Vec<String>) -> Self {
-        self.sites = Sites(origins);
+        self.origins = AllowedOrigins(origins);
         self
     }
 
@@ -181,12 +181,12 @@ impl Listener for Http {
         }
         let (address, clients) = (self.address, self.clients());
         clients.log_restriction("http", address, "http-password");
-        let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
+        let (hosts, origins) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.origins));
         let guard = Guard {
             bound: address.ip(),
             clients,
             hosts,
-            sites,
+            origins,
             password: self.password.take(),
             tokens: self.tokens.take(),
         };
@@ -203,7 +203,7 @@ struct Guard {
     bound: IpAddr,
     clients: Clients,
     hosts: Vec<String>,
-    sites: Sites,
+    origins: AllowedOrigins,
     password: Option<Password>,
     tokens: Option<Tokens>,
 }
@@ -241,27 +241,28 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
     // Without a password, any node with seats can create a pass, so a pass must not admit anyone who is otherwise refused.
     let trusts_passes = needs_no_secret || guard.password.is_some();
     let has_pass = guests::has_pass(&mut request, trusts_passes).await;
-    let shown = guard.tokens.as_ref().map_or(Shown::Nothing, |tokens| tokens.find(request.headers(), request.uri()));
+    let token =
+        guard.tokens.as_ref().map_or(TokenCheck::Nothing, |tokens| tokens.find(request.headers(), request.uri()));
     // Before a page of another site sends a header or a write, the browser sends a CORS preflight without the token.
     let is_preflight = request.method() == Method::OPTIONS;
-    let site = match shown {
-        Shown::Nothing if has_pass => Some(HeaderValue::from_static("*")),
-        Shown::Nothing if !is_preflight || guard.tokens.is_none() => guard.sites.admit(&request),
-        _ => guard.sites.admit_anywhere(&request),
+    let site = match token {
+        TokenCheck::Nothing if has_pass => Some(HeaderValue::from_static("*")),
+        TokenCheck::Nothing if !is_preflight || guard.tokens.is_none() => guard.origins.admit(&request),
+        _ => guard.origins.admit_anywhere(&request),
     };
-    let mut response = match shown {
+    let mut response = match token {
         _ if is_preflight && site.is_some() => preflight(),
         // A page that has rebound a name to this machine has no token, so any `Host` will do.
-        Shown::Valid(grant) => match check_origin(site.is_some(), request.headers()) {
+        TokenCheck::Valid(grant) => match check_origin(site.is_some(), request.headers()) {
             Ok(()) => grant.run(request, next).await,
             Err(error) => error.into_response(),
         },
-        Shown::Wrong => {
+        TokenCheck::Wrong => {
             tokio::time::sleep(WRONG_SECRET_DELAY).await;
             tokens::refusal("the token is not valid on this node")
         }
-        Shown::Nothing if guard.needs_token() => tokens::refusal("this node requires a token"),
-        Shown::Nothing => match check_request(&guard, site.is_some(), &request) {
+        TokenCheck::Nothing if guard.needs_token() => tokens::refusal("this node requires a token"),
+        TokenCheck::Nothing => match check_request(&guard, site.is_some(), &request) {
             Ok(is_open) => {
                 let route = is_open.then_some(next);
                 match &guard.password {
@@ -331,13 +332,13 @@ async fn require_invitation(
 ) -> Response {
     let invited = guests::admit(&mut request).await;
     // An invalid invitation must not make guessing the password any faster.
-    if has_wrong_password && matches!(invited, Invited::InVain | Invited::No) {
+    if has_wrong_password && matches!(invited, Invited::Invalid | Invited::No) {
         tokio::time::sleep(WRONG_SECRET_DELAY).await;
     }
     match invited {
         Invited::Url(cookie) => ([(header::SET_COOKIE, cookie)], forward(route, request).await).into_response(),
         Invited::Cookie => forward(route, request).await,
-        Invited::InVain => guests::refusal(request.headers()),
+        Invited::Invalid => guests::refusal(request.headers()),
         Invited::No => refusal,
     }
 }
@@ -444,7 +445,7 @@ mod tests {
             bound: bound.parse().expect("an address"),
             clients: Clients::of(password.is_some(), false),
             hosts: Vec::new(),
-            sites: Sites::default(),
+            origins: AllowedOrigins::default(),
             password,
             tokens: None,
         }

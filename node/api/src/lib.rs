@@ -66,13 +66,14 @@
 
 #![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
+mod abort;
 mod access;
 mod batch;
 pub mod below;
 mod body;
 pub mod clients;
 pub mod control;
-mod cut;
+pub mod cors;
 pub mod cutter;
 mod diagnostics;
 mod error;
@@ -109,7 +110,6 @@ mod routes;
 pub mod send;
 mod server;
 pub mod share;
-pub mod sites;
 pub mod socket;
 mod sse;
 pub mod store;
@@ -138,7 +138,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     control::Controls,
     error::ApiError,
-    pace::{Outlet, Pace},
+    pace::{DrainHandle, Pace},
     query::NoQuery,
     streaming::Heartbeat,
     track_path::Action,
@@ -197,7 +197,11 @@ async fn peers(State(shared): State<Shared>, _: NoQuery) -> Result<Response, Api
 }
 
 async fn tracks(State(shared): State<Shared>, _: NoQuery, headers: HeaderMap) -> Result<Response, ApiError> {
-    Ok(json_view(if asks_nobody(&headers) { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
+    Ok(json_view(if is_cache_only(&headers) {
+        shared.node.known_tracks().await?
+    } else {
+        shared.node.tracks().await?
+    }))
 }
 
 async fn stream_events(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
@@ -215,11 +219,11 @@ async fn track(
     uri: Uri,
     version: Version,
     headers: HeaderMap,
-    outlet: Option<Extension<Outlet>>,
+    drain_handle: Option<Extension<DrainHandle>>,
     body: Body,
 ) -> Result<Response, ApiError> {
     let (track, action) = track_path::parse(uri.path())?;
-    let pace = Pace::new(outlet.map(|outlet| outlet.0));
+    let pace = Pace::new(drain_handle.map(|drain_handle| drain_handle.0));
     let heartbeat = Heartbeat::NOTICE.if_preferred(&headers);
     match (action, method) {
         (Action::Tree, Method::GET | Method::HEAD) => {
@@ -233,7 +237,7 @@ async fn track(
         (Action::Lag, Method::GET | Method::HEAD) => {
             query::expect_none(&uri)?;
             let node = &shared.node;
-            Ok(json_view(if asks_nobody(&headers) {
+            Ok(json_view(if is_cache_only(&headers) {
                 node.known_holders(&track).await?
             } else {
                 node.lag(&track).await?
@@ -245,7 +249,7 @@ async fn track(
         }
         (Action::Subscribe, Method::GET) => {
             let form = subscribe::Form {
-                aborts_on_loss: cut::is_needed(version, &headers),
+                aborts_on_loss: abort::is_needed(version, &headers),
                 has_records: header_contains(&headers, header::ACCEPT, records::MEDIA_TYPE),
                 heartbeat,
             };
@@ -283,7 +287,7 @@ pub fn framing_failure(error: framing::FramingError) -> banyan_proto::views::Err
 }
 
 /// Whether the client wants only what the node knows already, without a query to the mesh.
-fn asks_nobody(headers: &HeaderMap) -> bool {
+fn is_cache_only(headers: &HeaderMap) -> bool {
     headers.get(header::CACHE_CONTROL).is_some_and(|value| value == "only-if-cached")
 }
 

@@ -10,7 +10,7 @@ use super::{
     LocalApi, Shared,
     access::{self, Right},
     open::{Sharing, resume_sharing},
-    pace::Watched,
+    pace::DrainingStream,
     socket::Socket,
 };
 
@@ -35,18 +35,18 @@ pub(super) trait Listener {
 }
 
 impl Listener for Socket {
-    type Stream = Watched;
+    type Stream = DrainingStream;
     /// Each publication and subscription through the API uses one connection.
     const CONNECTIONS_MAX: usize = 1280;
 
-    async fn accept(&self) -> io::Result<Watched> {
-        platform::accept(self).await.map(Watched::new)
+    async fn accept(&self) -> io::Result<DrainingStream> {
+        platform::accept(self).await.map(DrainingStream::new)
     }
 
-    fn describe(&self, connection: &Watched) -> Extensions {
+    fn describe(&self, connection: &DrainingStream) -> Extensions {
         let mut known = Extensions::new();
         known.insert(if local::is_owner(self, &connection.stream) { Right::Administer } else { Right::Use });
-        known.insert(connection.outlet.clone());
+        known.insert(connection.drain_handle.clone());
         known
     }
 
@@ -56,14 +56,14 @@ impl Listener for Socket {
 }
 
 impl Listener for LocalApi {
-    type Stream = Watched;
+    type Stream = DrainingStream;
     const CONNECTIONS_MAX: usize = Socket::CONNECTIONS_MAX;
 
-    async fn accept(&self) -> io::Result<Watched> {
+    async fn accept(&self) -> io::Result<DrainingStream> {
         self.socket.accept().await
     }
 
-    fn describe(&self, connection: &Watched) -> Extensions {
+    fn describe(&self, connection: &DrainingStream) -> Extensions {
         self.socket.describe(connection)
     }
 

@@ -28,9 +28,9 @@ const GROWTH_MAX: usize = 4;
 
 /// A response's handle on its connection.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Outlet(Arc<Mutex<Option<oneshot::Sender<()>>>>);
+pub(super) struct DrainHandle(Arc<Mutex<Option<oneshot::Sender<()>>>>);
 
-impl Outlet {
+impl DrainHandle {
     /// Waits until the client has read the response so far. Only the response's body may call this, since the server
     /// flushes the connection after polling it.
     async fn drained(&self) {
@@ -40,17 +40,17 @@ impl Outlet {
     }
 }
 
-/// A connection on the local socket, which reports to its [`Outlet`] when the client has read everything.
+/// A connection on the local socket, which reports to its [`DrainHandle`] when the client has read everything.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct DrainingStream {
     pub(super) stream: local::Stream,
-    pub(super) outlet: Outlet,
+    pub(super) drain_handle: DrainHandle,
     drain: Drain,
 }
 
-impl Watched {
+impl DrainingStream {
     pub(super) fn new(stream: local::Stream) -> Self {
-        Self { stream, outlet: Outlet::default(), drain: Drain::default() }
+        Self { stream, drain_handle: DrainHandle::default(), drain: Drain::default() }
     }
 
     fn for_writing(&mut self) -> Pin<&mut local::Stream> {
@@ -59,13 +59,13 @@ impl Watched {
     }
 }
 
-impl AsyncRead for Watched {
+impl AsyncRead for DrainingStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Watched {
+impl AsyncWrite for DrainingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.for_writing().poll_write(cx, bytes)
     }
@@ -83,9 +83,9 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, outlet, drain } = self.get_mut();
+        let Self { stream, drain_handle, drain } = self.get_mut();
         ready!(Pin::new(&mut *stream).poll_flush(cx))?;
-        let mut waiter = lock(&outlet.0);
+        let mut waiter = lock(&drain_handle.0);
         if let Some(drained) = waiter.take_if(|_| drain.poll(stream, cx).is_ready()) {
             let _ = drained.send(());
         }
@@ -100,9 +100,9 @@ impl AsyncWrite for Watched {
 /// The rounds of one response.
 #[derive(Debug)]
 pub(super) struct Pace {
-    outlet: Option<Outlet>,
+    drain_handle: Option<DrainHandle>,
     /// Whether the publication is known to let no reader skip, so that there are no rounds.
-    is_free: bool,
+    is_unlimited: bool,
     /// The size of a full round, and of this round so far, in objects.
     allowed: usize,
     sent: usize,
@@ -112,10 +112,10 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(outlet: Option<Outlet>) -> Self {
+    pub(super) fn new(drain_handle: Option<DrainHandle>) -> Self {
         Self {
-            is_free: outlet.is_none(),
-            outlet,
+            is_unlimited: drain_handle.is_none(),
+            drain_handle,
             allowed: 1,
             sent: 0,
             began: Instant::now(),
@@ -125,15 +125,15 @@ impl Pace {
 
     /// Waits until the next batch may be taken from the ring. `max_delay` is that of the publication that is being read.
     pub(super) async fn wait(&mut self, max_delay: Option<Duration>) {
-        let Some(outlet) = &self.outlet else { return };
+        let Some(drain_handle) = &self.drain_handle else { return };
         // Before the first object there is no publication, and its first batch must not be large.
-        self.is_free = max_delay.is_none() && self.sent > 0;
+        self.is_unlimited = max_delay.is_none() && self.sent > 0;
         let Some(max_delay) = max_delay else { return };
         if self.sent == 0 || self.sent < self.allowed && self.began.elapsed() < ROUND_TIME {
             return;
         }
         let since = Instant::now();
-        outlet.drained().await;
+        drain_handle.drained().await;
         self.end_round(since.elapsed(), max_delay.mul_f64(0.75));
         self.began = Instant::now();
     }
@@ -159,7 +159,7 @@ impl Pace {
 
     /// Whether the batch may have another object.
     pub(super) const fn has_room(&self) -> bool {
-        self.is_free || self.sent < self.allowed
+        self.is_unlimited || self.sent < self.allowed
     }
 }
 

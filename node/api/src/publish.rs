@@ -233,7 +233,7 @@ async fn begin(
     };
     if let Some(resume) = &arguments.resume {
         let mut ring = node.resumed_track(arguments.mode, arguments.keep, resume.first()).await?;
-        for &(first, count) in &resume.stretches {
+        for &(first, count) in &resume.ranges {
             for id in first..first + count {
                 let Some(Piece { payload, mark }) = source.next_object().await? else {
                     return Err(ApiError::bad_argument("the body ends within the replay", "send what `replay` names"));

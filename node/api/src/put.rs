@@ -40,7 +40,7 @@ struct Writing {
     right: Right,
     /// The number of other nodes that must confirm each message, and the time that they have.
     wait: usize,
-    patience: Duration,
+    time_limit: Duration,
     ids: Ids,
     written: Vec<Written>,
     receipts: Vec<Receipts>,
@@ -121,7 +121,7 @@ impl Writing {
             node,
             right,
             wait: 0,
-            patience: RECEIPTS_TIMEOUT,
+            time_limit: RECEIPTS_TIMEOUT,
             ids: Ids::default(),
             written: Vec::new(),
             receipts: Vec::new(),
@@ -133,7 +133,7 @@ impl Writing {
     fn set(&mut self, key: &str, value: &str, known: &str) -> Result<(), ApiError> {
         match key {
             "wait" => self.wait = value.parse().map_err(|_| invalid(key, value, "wait=2, for two other nodes"))?,
-            "timeout" => self.patience = parse_duration(key, value)?,
+            "timeout" => self.time_limit = parse_duration(key, value)?,
             _ => return Err(query::unknown_parameter(key, known)),
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Writing {
 
     /// Waits for the receipts of all messages. Fails with the first that has too few.
     async fn confirm(&mut self) -> Result<(), ApiError> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.time_limit;
         let mut labels = Labels::default();
         for (written, receipts) in self.written.iter_mut().zip(&mut self.receipts) {
             while written.receipts.len() < self.wait {

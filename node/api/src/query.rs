@@ -62,18 +62,18 @@ pub(super) struct Resume {
     /// The time since the publication began.
     pub(super) age: Duration,
     /// The objects at the beginning of the body that earlier nodes received: `(first id, count)` of each range, ascending.
-    pub(super) stretches: Vec<(u64, u64)>,
+    pub(super) ranges: Vec<(u64, u64)>,
 }
 
 impl Resume {
     /// The id of the body's first object.
     pub(super) fn first(&self) -> u64 {
-        self.stretches.first().map_or(0, |(first, _)| *first)
+        self.ranges.first().map_or(0, |(first, _)| *first)
     }
 
     /// The id of the first object after the replay.
     pub(super) fn end(&self) -> u64 {
-        self.stretches.last().map_or(0, |(first, count)| first + count)
+        self.ranges.last().map_or(0, |(first, count)| first + count)
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Subscribe {
 pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
     let mut publish = Publish::default();
     let mut epoch = None;
-    let mut stretches = None;
+    let mut ranges = None;
     let mut age = RESUMED_AGE;
     let mut is_stored = false;
     let mut mode = None;
@@ -129,7 +129,7 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             "resume" => epoch = Some(typed(&value, "an epoch", "the banyan-epoch of the answer")?),
             "replay" => {
                 let wrong = || invalid_value(format!("{} is not a replay", quoted(&value)), "replay=FIRST_ID:COUNT");
-                stretches = Some(parse_stretches(&value).ok_or_else(wrong)?);
+                ranges = Some(parse_ranges(&value).ok_or_else(wrong)?);
             }
             "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
             _ => {
@@ -143,8 +143,8 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
     // The client of an upload may wait for the publication's beginning before it sends anything.
     publish.detects_mode =
         mode.is_none() && publish.framing == Framing::Bytes && publish.receivers.is_none() && !publish.in_parts;
-    publish.resume = match (epoch, stretches) {
-        (Some(epoch), Some(stretches)) => Some(Resume { epoch, age, stretches }),
+    publish.resume = match (epoch, ranges) {
+        (Some(epoch), Some(ranges)) => Some(Resume { epoch, age, ranges }),
         (None, None) => None,
         _ => {
             return Err(ApiError::bad_argument("resume and replay belong together", "write resume=EPOCH&replay=0:100"));
@@ -194,20 +194,20 @@ fn check_reconnect(publish: &Publish) -> Result<(), ApiError> {
 }
 
 /// Parses `FIRST:COUNT`, or two such ranges with a comma: a header, and the objects after a gap.
-fn parse_stretches(text: &str) -> Option<Vec<(u64, u64)>> {
-    let mut stretches = Vec::new();
+fn parse_ranges(text: &str) -> Option<Vec<(u64, u64)>> {
+    let mut ranges = Vec::new();
     let mut end = 0;
-    for stretch in text.splitn(2, ',') {
-        let (first, count) = stretch.split_once(':')?;
+    for range in text.splitn(2, ',') {
+        let (first, count) = range.split_once(':')?;
         let first: u64 = first.parse().ok()?;
         let count: u64 = count.parse().ok()?;
         if first < end || count == 0 && text.contains(',') {
             return None;
         }
         end = first.checked_add(count).filter(|end| *end <= ID_MAX)?;
-        stretches.push((first, count));
+        ranges.push((first, count));
     }
-    Some(stretches)
+    Some(ranges)
 }
 
 /// Parses where a durable subscriber begins, and its name if it `may_have_name`. A position overrides `from`.

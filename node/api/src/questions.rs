@@ -32,7 +32,7 @@ use super::{
 
 pub(super) fn routes() -> Router<Shared> {
     Router::new()
-        .route("/v1/questions/{*name}", get(stream_questions).post(ask).fallback(async || not_allowed("GET, POST")))
+        .route("/v1/questions/{*name}", get(stream_requests).post(ask).fallback(async || not_allowed("GET, POST")))
         .route("/v1/answers/{id}", post(reply).fallback(async || not_allowed("POST")))
 }
 
@@ -51,7 +51,7 @@ async fn ask(
             _ => return Err(query::unknown_parameter(&key, "to and timeout")),
         };
     }
-    right.check_question(&name)?;
+    right.check_request_name(&name)?;
     let payload = body::payload(body).await?;
     let asked = Instant::now();
     let answers = shared.node.ask_peers(&name, payload, options).await?;
@@ -75,7 +75,7 @@ async fn ask(
     Ok(json_lines_response(&shared, &headers, views))
 }
 
-async fn stream_questions(
+async fn stream_requests(
     State(shared): State<Shared>,
     Extension(right): Extension<Right>,
     uri: Uri,
@@ -83,7 +83,7 @@ async fn stream_questions(
 ) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
     let name = name_in(&uri, "/v1/questions/")?;
-    right.check_question(&name)?;
+    right.check_request_name(&name)?;
     let responder = shared.node.answer(&name)?;
     let views = stream::unfold(responder, async |mut responder| {
         let question = responder.next().await?;
@@ -116,7 +116,7 @@ async fn reply(
     let payload = body::payload(body).await;
     shared.node.hub().with(|topics, now| -> Result<(), ApiError> {
         if let Some(name) = topics.name_of_question(id) {
-            right.check_question(name.as_str())?;
+            right.check_request_name(name.as_str())?;
         }
         match &payload {
             Ok(reason) if failed => topics.reply(now, id, Err(&String::from_utf8_lossy(reason)))?,

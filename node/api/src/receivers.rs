@@ -79,13 +79,13 @@ impl Report {
 
     /// Ends the publication, and returns the delivery report if one was requested. Set `pauses` if the source may restart.
     pub(super) async fn end(self, publisher: Publisher, pauses: bool) -> Result<Option<Delivery>, ApiError> {
-        let patience = match self {
+        let time_limit = match self {
             Self::None if pauses => return Ok(publisher.pause().await.map(|()| None)?),
             Self::None => return Ok(publisher.finish_unrivalled().await.map(|()| None)?),
-            Self::List(patience) => patience,
+            Self::List(time_limit) => time_limit,
             Self::RequireComplete => DELIVERY_PATIENCE,
         };
-        let delivery = publisher.deliver_within(patience, pauses).await?;
+        let delivery = publisher.deliver_within(time_limit, pauses).await?;
         match shortfall(&delivery.receivers).filter(|_| matches!(self, Self::RequireComplete)) {
             Some(message) => {
                 let hint = "publish it again; with the header `Prefer: receivers` the answer lists all receivers";

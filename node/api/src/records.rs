@@ -91,7 +91,7 @@ impl NoticeKind {
 
 /// A notice as it is sent.
 #[derive(Serialize)]
-struct Judged<'a> {
+struct WithSeverity<'a> {
     #[serde(flatten)]
     notice: &'a Notice,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,7 +101,7 @@ struct Judged<'a> {
 impl Notice {
     /// Appends the notice's record to `out`.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let json = serde_json::to_vec(&Judged { notice: self, severity: self.kind.severity() })
+        let json = serde_json::to_vec(&WithSeverity { notice: self, severity: self.kind.severity() })
             .expect("a notice has text keys");
         out.put_slice(&framing::head(NOTICE_ID, json.len()));
         out.put_slice(&json);

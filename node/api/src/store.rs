@@ -43,12 +43,12 @@ pub(super) async fn serve(
     let [epoch] = query::all_of(uri, ["store"])?;
     let epoch = epoch.parse().map_err(|_| ApiError::bad_argument("the epoch is a number", "write store=EPOCH"))?;
     let store = node.attach_store(track, epoch).await?;
-    let dialogue = Dialogue { store, body, buffer: BytesMut::new(), wanted: None };
-    let questions = stream::unfold(dialogue, async |mut dialogue| Some((dialogue.next_question().await?, dialogue)));
-    Ok(streaming::response("text/plain", None, streaming::body(questions.take_until(stopping.cancelled_owned()))))
+    let session = StoreSession { store, body, buffer: BytesMut::new(), wanted: None };
+    let requests = stream::unfold(session, async |mut session| Some((session.next_request().await?, session)));
+    Ok(streaming::response("text/plain", None, streaming::body(requests.take_until(stopping.cancelled_owned()))))
 }
 
-struct Dialogue {
+struct StoreSession {
     store: Store,
     body: Body,
     buffer: BytesMut,
@@ -56,10 +56,10 @@ struct Dialogue {
     wanted: Option<u64>,
 }
 
-impl Dialogue {
+impl StoreSession {
     /// Reads the answer to the last request for lines, and waits for the next request. `None` if the client has gone or its
     /// answer is malformed.
-    async fn next_question(&mut self) -> Option<Bytes> {
+    async fn next_request(&mut self) -> Option<Bytes> {
         if let Some(wanted) = self.wanted.take() {
             let (first, lines) = self.read_answer().await?;
             // An answer without progress would cause the same request again at once, for ever.

@@ -64,7 +64,7 @@ pub(super) fn response(media_type: &'static str, heartbeat: Option<Heartbeat>, b
     let Some(heartbeat) = heartbeat else { return (headers, body).into_response() };
     let seconds = heartbeat.interval.as_secs_f64().to_string();
     headers.insert(HEARTBEAT_HEADER, seconds.parse().expect("a number is ASCII"));
-    let body = Beating { body, heartbeat, due: Box::pin(sleep(heartbeat.interval)), is_quiet: false };
+    let body = HeartbeatBody { body, heartbeat, due: Box::pin(sleep(heartbeat.interval)), is_quiet: false };
     (headers, Body::new(body)).into_response()
 }
 
@@ -100,7 +100,7 @@ pub(super) fn late_document(
 }
 
 /// A body with heartbeats in its pauses.
-struct Beating {
+struct HeartbeatBody {
     body: Body,
     heartbeat: Heartbeat,
     due: Pin<Box<Sleep>>,
@@ -108,7 +108,7 @@ struct Beating {
     is_quiet: bool,
 }
 
-impl hyper::body::Body for Beating {
+impl hyper::body::Body for HeartbeatBody {
     type Data = Bytes;
     type Error = axum::Error;
 

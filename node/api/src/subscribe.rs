@@ -35,8 +35,8 @@ use tokio::{sync::oneshot, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    abort,
     batch::Batch,
-    cut,
     error::ApiError,
     framing::{Delimiter, Framing},
     pace::Pace,
@@ -94,7 +94,7 @@ pub(super) async fn subscribe(
     subscriber.need_confirmation();
     let (gone, (account_sender, account)) = (CancellationToken::new(), oneshot::channel());
     banyan_system::spawn(confirm(request, subscriber.written(), account, gone.clone()));
-    let feed = Feed {
+    let output = Output {
         subscriber,
         pace,
         from,
@@ -111,14 +111,15 @@ pub(super) async fn subscribe(
         awaits_first_item: from.unwrap_or_default() == Start::Latest,
         batch: Batch::default(),
         publisher_lost_at: None,
-        has_told_loss: false,
+        has_reported_loss: false,
         missing: 0,
         end: None,
     };
     let media_type = if has_records { records::MEDIA_TYPE } else { "application/octet-stream" };
     let trailers = [(header::TRAILER, "banyan-end, banyan-missing, banyan-skipped, banyan-broken")];
-    let parts = feed.into_stream().take_until(gone.cancelled_owned());
-    let body = if aborts_on_loss { cut::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
+    let parts = output.into_stream().take_until(gone.cancelled_owned());
+    let body =
+        if aborts_on_loss { abort::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
     Ok((trailers, streaming::response(media_type, heartbeat.filter(|_| has_records), body)).into_response())
 }
 
@@ -161,7 +162,7 @@ impl Part {
 }
 
 /// A subscription that fills a response body.
-struct Feed {
+struct Output {
     subscriber: Subscriber,
     pace: Pace,
     /// The start, if the client has named one.
@@ -190,18 +191,18 @@ struct Feed {
     /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
     /// Whether the client's last notice about the publisher was that it is gone.
-    has_told_loss: bool,
+    has_reported_loss: bool,
     missing: u64,
     end: Option<&'static str>,
 }
 
-impl Feed {
+impl Output {
     fn into_stream(self) -> impl Stream<Item = Part> {
-        stream::unfold(Some(self), |feed| async move {
-            let mut feed = feed?;
-            match feed.next_chunk().await {
-                Some(chunk) => Some((Part::Data(chunk), Some(feed))),
-                None => Some((feed.finish(), None)),
+        stream::unfold(Some(self), |output| async move {
+            let mut output = output?;
+            match output.next_chunk().await {
+                Some(chunk) => Some((Part::Data(chunk), Some(output))),
+                None => Some((output.finish(), None)),
             }
         })
     }
@@ -284,7 +285,7 @@ impl Feed {
                 self.publisher_lost_at = lost.then(Instant::now);
                 // A subscription waits without a deadline for a publisher that has left within its publication.
                 let is_missed = lost && self.subscriber.lacks_end();
-                if std::mem::replace(&mut self.has_told_loss, is_missed) != is_missed {
+                if std::mem::replace(&mut self.has_reported_loss, is_missed) != is_missed {
                     self.notify(if is_missed { NoticeKind::OriginLost } else { NoticeKind::OriginBack });
                 }
             }

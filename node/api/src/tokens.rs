@@ -76,7 +76,7 @@ pub(super) struct Grant {
 
 /// The token of a request.
 #[derive(Debug)]
-pub(super) enum Shown {
+pub(super) enum TokenCheck {
     Nothing,
     Wrong,
     Valid(Grant),
@@ -129,16 +129,16 @@ impl Tokens {
     }
 
     /// Finds the token in a request's headers or URL.
-    pub(super) fn find(&self, headers: &HeaderMap, uri: &Uri) -> Shown {
+    pub(super) fn find(&self, headers: &HeaderMap, uri: &Uri) -> TokenCheck {
         let token = match (bearer(headers), parameter(uri)) {
             (Some(token), _) => token.to_owned(),
             (None, Some(pair)) => percent_decode(&pair[PARAMETER.len()..]).unwrap_or_default(),
-            (None, None) => return Shown::Nothing,
+            (None, None) => return TokenCheck::Nothing,
         };
         let hash = blake3::hash(token.as_bytes());
         match lock(&self.state).grants.iter().find(|grant| grant.hash == hash) {
-            Some(grant) => Shown::Valid(grant.clone()),
-            None => Shown::Wrong,
+            Some(grant) => TokenCheck::Valid(grant.clone()),
+            None => TokenCheck::Wrong,
         }
     }
 }

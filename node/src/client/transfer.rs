@@ -3,7 +3,7 @@
 
 use std::{fs::File, sync::Arc};
 
-use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, Retire, Said, UNREAD, decode, encode, frame};
+use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, NodeMessage, Retire, UNREAD, decode, encode, frame};
 use banyan_files::library::{Listing, Order, Unread};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -33,11 +33,11 @@ pub(crate) async fn retire(client: &Client, choices: Vec<String>) -> Outcome<Vec
     drop(request);
     let mut response = client.converse("/v1/send", body).await?;
     match Frames::new(&mut response.body).next(FRAME_BYTES_MAX).await.and_then(|bytes| decode(&bytes)) {
-        Some(Said::Retired(names)) => Ok(names),
-        Some(Said::Refused(error)) if error.code == "not_found" => {
+        Some(NodeMessage::Retired(names)) => Ok(names),
+        Some(NodeMessage::Refused(error)) if error.code == "not_found" => {
             Err(Failure::new(Exit::NotFound, error.message, "give a node that a transfer lists as gone"))
         }
-        Some(Said::Refused(error)) => Err(error.into()),
+        Some(NodeMessage::Refused(error)) => Err(error.into()),
         _ => Err(gone()),
     }
 }
@@ -56,10 +56,10 @@ async fn answer(
     let (mut frames, mut begun, mut open) = (Frames::new(&mut response.body), Some(begun), None);
     loop {
         match decode(&frames.next(FRAME_BYTES_MAX).await?)? {
-            Said::Begun(job) => begun.take()?.send(Ok(*job)).ok()?,
-            Said::Refused(error) => begun.take()?.send(Err(error.into())).ok()?,
-            Said::Retired(_) => return None,
-            Said::Read { file, offset, bytes } => {
+            NodeMessage::Begun(job) => begun.take()?.send(Ok(*job)).ok()?,
+            NodeMessage::Refused(error) => begun.take()?.send(Err(error.into())).ok()?,
+            NodeMessage::Retired(_) => return None,
+            NodeMessage::Read { file, offset, bytes } => {
                 let (listing, mut last) = (Arc::clone(&listing), open.take());
                 let read = move || (read(&listing, &mut last, (file, offset), bytes.min(FRAME_BYTES_MAX)), last);
                 let (read, last) = banyan_system::spawn_blocking(read).await.ok()?;

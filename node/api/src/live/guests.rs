@@ -102,19 +102,19 @@ pub(in super::super) enum Invited {
     /// A cookie admits it.
     Cookie,
     /// Its URL has an invalid invitation.
-    InVain,
+    Invalid,
     No,
 }
 
 /// Checks the invitation of a request of the viewers' page.
 pub(in super::super) async fn admit(request: &mut Request) -> Invited {
     if query_value(request.uri(), "only").is_some_and(|code| !code.is_empty()) {
-        let Some(invitation) = Invitation::in_url(request.uri(), "only") else { return Invited::InVain };
+        let Some(invitation) = Invitation::in_url(request.uri(), "only") else { return Invited::Invalid };
         if !invitation.admit(request).await {
             // The pause slows guessing, and lets the news of a lesson that has just begun arrive.
             tokio::time::sleep(WRONG_SECRET_DELAY).await;
             if !invitation.admit(request).await {
-                return Invited::InVain;
+                return Invited::Invalid;
             }
         }
         return Invited::Url(invitation.cookie());

@@ -72,16 +72,16 @@ const RESUME_AGE_MAX: std::time::Duration = std::time::Duration::from_hours(12);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sharing {
     pub(super) audience: super::live::Audience,
-    /// The file in which the page is [`Kept`].
+    /// The file with the [`SavedPage`].
     pub(super) file: Option<PathBuf>,
 }
 
-/// Maximum size of the file of a [`Kept`] page, in bytes.
-const KEPT_BYTES_MAX: u64 = 1024 * 1024;
+/// Maximum size of the file of a [`SavedPage`], in bytes.
+const SAVED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An open page, as its file holds it.
 #[derive(Debug, Serialize, Deserialize)]
-struct Kept {
+struct SavedPage {
     port: u16,
     admitted: Admitted,
 }
@@ -146,9 +146,9 @@ pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
     let mut opened = shared.pages.0.lock().await;
     let Some(file) = &sharing.file else { return };
     let Ok(modified) = tokio::fs::metadata(file).await.and_then(|about| about.modified()) else { return };
-    let file = StateFile::new(file.clone(), KEPT_BYTES_MAX);
+    let file = StateFile::new(file.clone(), SAVED_BYTES_MAX);
     let read = banyan_system::spawn_blocking(move || file.read(|bytes| serde_json::from_slice(bytes))).await;
-    let Ok(Ok(Some(Kept { port, admitted }))) = read else { return };
+    let Ok(Ok(Some(SavedPage { port, admitted }))) = read else { return };
     let purpose = Purpose::Sharing(sharing);
     let name = purpose.name();
     if modified.elapsed().unwrap_or_default() > RESUME_AGE_MAX || opened.contains_key(name) {
@@ -281,9 +281,9 @@ async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiErro
         return Err(guard::unauthorized());
     }
     if let Some(file) = page.file.clone() {
-        let kept = Kept { port: page.address.port(), admitted: lock(&page.gate).admitted() };
-        let file = StateFile::new(file, KEPT_BYTES_MAX);
-        let written = banyan_system::spawn_blocking(move || file.write(&serde_json::to_vec(&kept)?)).await;
+        let saved = SavedPage { port: page.address.port(), admitted: lock(&page.gate).admitted() };
+        let file = StateFile::new(file, SAVED_BYTES_MAX);
+        let written = banyan_system::spawn_blocking(move || file.write(&serde_json::to_vec(&saved)?)).await;
         if let Ok(Err(error)) = written {
             logging::warn!(%error, "the page will not survive a restart of the node");
         }

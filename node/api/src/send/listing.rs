@@ -20,7 +20,7 @@ const RECORD_BYTES_MAX: u64 = 1024;
 
 /// Why a path cannot be sent.
 #[derive(Debug)]
-pub struct Unlisted {
+pub struct ListError {
     /// Whether nothing is at the path.
     pub is_missing: bool,
     /// What is wrong.
@@ -49,10 +49,10 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 
 /// Lists the file or folder `given`. Without a `new_name` it is sent under the name that it is given by, also if that is a
 /// link. Blocks.
-pub fn list(given: &Path, new_name: Option<&str>, how: (Links, &Excludes)) -> Result<Listing, Unlisted> {
+pub fn list(given: &Path, new_name: Option<&str>, how: (Links, &Excludes)) -> Result<Listing, ListError> {
     let path = given.display();
-    let unfit = |message, hint| Unlisted { is_missing: false, message, hint };
-    let source = canonical(given).map_err(|error| Unlisted {
+    let unfit = |message, hint| ListError { is_missing: false, message, hint };
+    let source = canonical(given).map_err(|error| ListError {
         is_missing: error.kind() == io::ErrorKind::NotFound,
         message: format!("{path}: {error}"),
         hint: "give a file or folder that you can read",

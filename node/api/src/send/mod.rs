@@ -1,8 +1,8 @@
 //! `POST /v1/send`: the bidirectional protocol between `banyan send` and its node.
 //!
 //! Both bodies are open at the same time, and consist of frames: a length (u32 BE), then that many bytes. The request
-//! begins with an [`Order`] as CBOR. The response has a [`Said`] as CBOR in each frame. The command answers each
-//! [`Said::Read`] with a frame: [`DATA`] and the bytes, or [`UNREAD`] and an [`Unread`] as CBOR. So a node that runs as a
+//! begins with an [`Order`] as CBOR. The response has a [`NodeMessage`] as CBOR in each frame. The command answers each
+//! [`NodeMessage::Read`] with a frame: [`DATA`] and the bytes, or [`UNREAD`] and an [`Unread`] as CBOR. So a node that runs as a
 //! service sends files that only the command's user can read, and no copy is made.
 //!
 //! Programs use the simpler [request] instead. Both share the syntax of [targets], and the [listing] of a source.
@@ -47,7 +47,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A message from the node to the command.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Said {
+pub enum NodeMessage {
     /// Asks for `bytes` bytes from `offset` of the listing's file with the index `file`.
     Read {
         /// The file's index in the listing.
@@ -123,16 +123,16 @@ pub(super) async fn send(State(shared): State<Shared>, _: NoQuery, body: Body) -
     let short = order.as_ref().filter(|bytes| bytes.len() <= FRAME_BYTES_MAX);
     if let Some(Retire { retire }) = short.and_then(|bytes| decode(bytes)) {
         check_choices(&retire)?;
-        let said = match shared.node.sender().offline_nodes(&retire).await {
+        let message = match shared.node.sender().offline_nodes(&retire).await {
             Ok(nodes) => {
                 let names =
                     nodes.iter().map(|(peer, label)| label.clone().unwrap_or_else(|| peer.to_string())).collect();
                 shared.node.forget_peers(nodes).await?;
-                Said::Retired(names)
+                NodeMessage::Retired(names)
             }
-            Err(error) => Said::Refused(error.view()),
+            Err(error) => NodeMessage::Refused(error.view()),
         };
-        let bytes = frame(&[&encode(&said).unwrap_or_default()]);
+        let bytes = frame(&[&encode(&message).unwrap_or_default()]);
         return Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response());
     }
     let order = banyan_system::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
@@ -143,14 +143,14 @@ pub(super) async fn send(State(shared): State<Shared>, _: NoQuery, body: Body) -
         )
     })?;
     check_choices(&order.to)?;
-    let (say, said) = mpsc::channel(1);
+    let (messages, outbox) = mpsc::channel(1);
     let library = shared.node.sender();
-    banyan_system::spawn(
-        async move { shared.stopping.run_until_cancelled(converse(library, order, answers, say)).await },
-    );
-    let frames = stream::unfold(said, async |mut said| {
-        let bytes = encode(&said.recv().await?)?;
-        Some((frame(&[&bytes]), said))
+    banyan_system::spawn(async move {
+        shared.stopping.run_until_cancelled(run_transfer(library, order, answers, messages)).await
+    });
+    let frames = stream::unfold(outbox, async |mut outbox| {
+        let bytes = encode(&outbox.recv().await?)?;
+        Some((frame(&[&bytes]), outbox))
     });
     Ok(streaming::response("application/octet-stream", None, streaming::body(frames)))
 }
@@ -166,19 +166,24 @@ fn check_choices(choices: &[String]) -> Result<(), ApiError> {
 }
 
 /// Begins the transfer, and passes the node's reads on to the command. Ends when the command or the transfer does.
-async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say: mpsc::Sender<Said>) -> Option<()> {
-    let (command, mut errands) = mpsc::channel(1);
+async fn run_transfer(
+    library: Library,
+    order: Order,
+    mut answers: Frames<Body>,
+    messages: mpsc::Sender<NodeMessage>,
+) -> Option<()> {
+    let (command, mut reads) = mpsc::channel(1);
     let (mut beginning, mut has_begun) = (pin!(library.send(order, Some(command))), false);
     loop {
         tokio::select! {
             begun = &mut beginning, if !has_begun => {
                 has_begun = true;
-                let said = begun.map_or_else(|error| Said::Refused(error.view()), |job| Said::Begun(Box::new(job)));
-                say.send(said).await.ok()?;
+                let message = begun.map_or_else(|error| NodeMessage::Refused(error.view()), |job| NodeMessage::Begun(Box::new(job)));
+                messages.send(message).await.ok()?;
             }
-            errand = errands.recv(), if has_begun || !errands.is_closed() => match errand {
+            request = reads.recv(), if has_begun || !reads.is_closed() => match request {
                 Some(ReadRequest { file, offset, bytes, answer }) => {
-                    say.send(Said::Read { file, offset, bytes }).await.ok()?;
+                    messages.send(NodeMessage::Read { file, offset, bytes }).await.ok()?;
                     let frame = timeout(ANSWER_TIMEOUT, answers.next(FRAME_BYTES_MAX)).await.ok()??;
                     let read = match frame.split_first()? {
                         (&DATA, bytes) => Ok(bytes.to_vec()),

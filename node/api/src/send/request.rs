@@ -13,7 +13,7 @@ use banyan_system::spawn_blocking;
 
 use super::{
     RATE_MIN,
-    listing::{self, Unlisted},
+    listing::{self, ListError},
     targets::{Targets, parts},
 };
 use crate::{Shared, body, error::ApiError, json_view, streaming};
@@ -122,8 +122,8 @@ fn with_copies(order: Order, links: Links) -> Order {
     Order { listing: copied.unwrap_or(order.listing), can_copy_links: false, ..order }
 }
 
-impl From<Unlisted> for ApiError {
-    fn from(Unlisted { is_missing, message, hint }: Unlisted) -> Self {
+impl From<ListError> for ApiError {
+    fn from(ListError { is_missing, message, hint }: ListError) -> Self {
         if is_missing {
             let hint = "the node reads the path itself, and a service may see other files than you; `banyan send` reads for it";
             return Self::not_found(message, hint);

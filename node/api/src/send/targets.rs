@@ -24,7 +24,7 @@ const NO_RANGE: &str = "write a range as in pc[01-12], pc[1,3,5-7], pc[01:12] or
 const TOO_MANY: &str = "there may be 4096 names of 256 bytes each; use a pattern or a tag";
 
 /// A part of a line, or the hint for one that is not understood.
-type Understood<T> = Result<T, &'static str>;
+type Parsed<T> = Result<T, &'static str>;
 
 /// A word or line that is not understood.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl Targets {
     }
 
     /// Adds the choices of `line`. In a list, a host may be followed by variables such as `slots=8`, which end the line.
-    fn add_line(&mut self, mut line: &str, is_in_list: bool) -> Understood<()> {
+    fn add_line(&mut self, mut line: &str, is_in_list: bool) -> Parsed<()> {
         loop {
             line = line.trim_start_matches(|letter: char| letter.is_whitespace() || SEPARATORS.contains(&letter));
             if line.is_empty() {
@@ -117,7 +117,7 @@ impl Targets {
     }
 
     /// Adds what `word` stands for: `label=PATTERN` or `[USER@]HOST[:NUMBER]`, either with ranges.
-    fn add_hosts(&mut self, word: &str) -> Understood<()> {
+    fn add_hosts(&mut self, word: &str) -> Parsed<()> {
         if word.len() > WORD_BYTES_MAX {
             return Err(TOO_MANY);
         }
@@ -146,7 +146,7 @@ impl Targets {
         Ok(())
     }
 
-    fn add(&mut self, choice: String) -> Understood<()> {
+    fn add(&mut self, choice: String) -> Parsed<()> {
         if choice.len() > WORD_BYTES_MAX {
             return Err(TOO_MANY);
         }
@@ -191,7 +191,7 @@ fn split_outside_brackets(text: &str, is_end: impl Fn(char) -> bool) -> (&str, &
 }
 
 /// Checks a word that begins with `tag:` or `site=`.
-fn checked_group(word: &str) -> Understood<&str> {
+fn checked_group(word: &str) -> Parsed<&str> {
     let is_valid = match word.strip_prefix("tag:") {
         Some(tag) => {
             let (key, value) = tag.split_once('=').unwrap_or((tag, ""));
@@ -230,7 +230,7 @@ fn is_pattern(text: &str) -> bool {
 }
 
 /// The names that `word` stands for: one for each combination of the members of its brackets.
-fn expand(word: &str) -> Understood<Vec<String>> {
+fn expand(word: &str) -> Parsed<Vec<String>> {
     let mut names = vec![String::new()];
     let mut rest = word;
     while let Some((before, after)) = rest.split_once('[') {
@@ -251,7 +251,7 @@ fn expand(word: &str) -> Understood<Vec<String>> {
 }
 
 /// The members of `7`, `01-12`, `01:12`, `1:9:2` or `a:f`. Numbers have at least as many digits as the first.
-fn members(range: &str) -> Understood<Vec<String>> {
+fn members(range: &str) -> Parsed<Vec<String>> {
     let separator = if range.contains(':') { ':' } else { '-' };
     let parts: Vec<&str> = range.split(separator).collect();
     let (first, last, step) = match parts[..] {

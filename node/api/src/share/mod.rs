@@ -145,28 +145,28 @@ async fn guard_request(allows: Allows, request: Request, next: Next) -> Response
     response
 }
 
-async fn describe(State(desk): State<ShareState>, uri: Uri) -> Result<Response, ApiError> {
-    let track = match (query_value(&uri, "track"), desk.node.status().await?.label) {
+async fn describe(State(state): State<ShareState>, uri: Uri) -> Result<Response, ApiError> {
+    let track = match (query_value(&uri, "track"), state.node.status().await?.label) {
         (Some(track), _) => TrackName::new(&track)?.into(),
         (None, Some(label)) => format!("screen/{label}"),
         (None, None) => "screen".to_owned(),
     };
     let is_taken =
-        desk.node.known_tracks().await?.tracks.iter().any(|known| known.track == track && known.state == "live");
-    let origins = public_origins(&desk.node, &desk.audience).await;
+        state.node.known_tracks().await?.tracks.iter().any(|known| known.track == track && known.state == "live");
+    let origins = public_origins(&state.node, &state.audience).await;
     let address = origins.addresses.first().cloned();
-    Ok(json_view(Sharing { track, is_taken, address, origins, has_port: desk.audience.has_port() }))
+    Ok(json_view(Sharing { track, is_taken, address, origins, has_port: state.audience.has_port() }))
 }
 
 /// Answers only for a running session, so that the key for sharing opens nobody else's track.
-async fn report(State(desk): State<ShareState>, uri: Uri) -> Result<Response, ApiError> {
+async fn report(State(state): State<ShareState>, uri: Uri) -> Result<Response, ApiError> {
     let track = track_of(&uri)?;
     let session = number(&uri, "session")?;
     if query_value(&uri, "picture").is_none() {
-        let invitation = desk.sessions.code(&track, session)?.to_string();
-        return Ok(json_view(Report { viewer_count: viewer_count::survey(&desk.node, &track).await, invitation }));
+        let invitation = state.sessions.code(&track, session)?.to_string();
+        return Ok(json_view(Report { viewer_count: viewer_count::survey(&state.node, &track).await, invitation }));
     }
-    let Some((config, picture)) = desk.sessions.key_frame(&track, session)? else {
+    let Some((config, picture)) = state.sessions.key_frame(&track, session)? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
     Ok([&(config.len() as u32).to_be_bytes()[..], &config, &picture].concat().into_response())
@@ -182,11 +182,11 @@ fn number(uri: &Uri, name: &str) -> Result<u64, ApiError> {
         .ok_or_else(|| ApiError::bad_argument(format!("{name} is missing, or no number"), "write ?session=7&number=0"))
 }
 
-async fn take(State(desk): State<ShareState>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
+async fn take(State(state): State<ShareState>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
     let track = track_of(&uri)?;
     if method == Method::DELETE {
         let reason = if query_value(&uri, "lost").is_some() { PauseReason::Lost } else { PauseReason::Stopped };
-        desk.sessions.end(&track, number(&uri, "session")?, reason).await;
+        state.sessions.end(&track, number(&uri, "session")?, reason).await;
     } else {
         let (session, number) = (number(&uri, "session")?, number(&uri, "number")?);
         let too_large = || {
@@ -195,9 +195,9 @@ async fn take(State(desk): State<ShareState>, method: Method, uri: Uri, body: Bo
         };
         let tags = collect(body, BODY_BYTES_MAX, too_large).await?;
         if number == 0 {
-            desk.sessions.begin(&desk.node, track.clone(), session, lesson_of(&uri)?)?;
+            state.sessions.begin(&state.node, track.clone(), session, lesson_of(&uri)?)?;
         }
-        desk.sessions.take(&track, session, number, tags).await?;
+        state.sessions.take(&track, session, number, tags).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

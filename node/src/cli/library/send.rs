@@ -12,7 +12,7 @@ use banyan_api::{
     query::parse_timeout,
     send::{
         RATE_MIN,
-        listing::{self, Unlisted, list, parse_name},
+        listing::{self, ListError, list, parse_name},
     },
 };
 use banyan_files::library::{LibraryError, Links, Listing, Order};
@@ -284,8 +284,8 @@ fn list_all(
     Ok(listings)
 }
 
-impl From<Unlisted> for Failure {
-    fn from(Unlisted { is_missing, message, hint }: Unlisted) -> Self {
+impl From<ListError> for Failure {
+    fn from(ListError { is_missing, message, hint }: ListError) -> Self {
         Self::new(if is_missing { Exit::NotFound } else { Exit::Usage }, message, hint)
     }
 }

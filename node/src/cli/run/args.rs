@@ -141,7 +141,7 @@ pub(crate) struct Run {
     pub(crate) http_host: Vec<String>,
     /// A web origin whose pages may play and read tracks from --http, and use a token (CORS):
     /// `https://intranet.example`, or * for all; may be repeated
-    #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = banyan_api::sites::parse_origin, help_heading = HTTP)]
+    #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = banyan_api::cors::parse_origin, help_heading = HTTP)]
     pub(crate) http_origin: Vec<String>,
     /// The password for --http, given by HTTP Basic authentication with any user name, or as ?key=PASSWORD in the URL.
     /// Set it in the environment or a file [default: none, and only the node's user is served]

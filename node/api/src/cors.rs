@@ -6,9 +6,9 @@ use super::track_path::{self, Action};
 
 /// The allowed web origins, such as `https://intranet.example`, or `*` for all.
 #[derive(Debug, Default)]
-pub(super) struct Sites(pub(super) Vec<String>);
+pub(super) struct AllowedOrigins(pub(super) Vec<String>);
 
-impl Sites {
+impl AllowedOrigins {
     /// The value of `Access-Control-Allow-Origin` for `request`. `None` unless an allowed origin requests a stream.
     pub(super) fn admit<T>(&self, request: &Request<T>) -> Option<HeaderValue> {
         let path = request.uri().path();
@@ -19,7 +19,7 @@ impl Sites {
         if is_stream { self.admit_anywhere(request) } else { None }
     }
 
-    /// As [`Sites::admit`], for any route. That is for requests whose token decides what they may do.
+    /// As [`AllowedOrigins::admit`], for any route. That is for requests whose token decides what they may do.
     pub(super) fn admit_anywhere<T>(&self, request: &Request<T>) -> Option<HeaderValue> {
         if self.0.iter().any(|site| site == "*") {
             return Some(HeaderValue::from_static("*"));
@@ -54,7 +54,7 @@ mod tests {
 
     fn admitted(site: &str, path: &str, (name, value): (&str, &str)) -> bool {
         let request = Request::builder().uri(path).header(name, value).body(()).expect("it is a request");
-        Sites(Vec::from_iter(parse_origin(site).ok())).admit(&request).is_some()
+        AllowedOrigins(Vec::from_iter(parse_origin(site).ok())).admit(&request).is_some()
     }
 
     #[test]
