@@ -39,7 +39,7 @@ impl Right {
         self.check_name(name, banyan_topics::RECORDS)
     }
 
-    /// The same for the name of a request. Names below `banyan/` are reserved, because they admit viewers.
+    /// The same for the name of a request. Names below `banyan/` are reserved, because nodes admit viewers by them.
     pub(crate) fn check_request_name(self, name: &str) -> Result<(), ApiError> {
         self.check_topic(name)?;
         self.check_name(name, "banyan/")

@@ -55,7 +55,7 @@ const SHARED_BATCHES: usize = 256;
 const RECORD_BYTES_MAX: usize = 1024 * 1024;
 /// The number of records that may wait for the connection.
 const QUEUED_MAX: usize = 64;
-/// Maximum number of channels that have subscribed and are not fed yet. If thousands of tracks sought a parent at once, their
+/// Maximum number of channels that have subscribed and have no parent yet. If thousands of tracks sought one at once, their
 /// requests would time out in the queues of the nodes.
 const STARTING_MAX: usize = 384;
 /// For how long a channel counts as starting: if its track has a publisher, and if none is known.
@@ -352,7 +352,7 @@ impl Shared {
         // For each unwritten batch: the number of objects at its end, and its permit.
         let mut unwritten: VecDeque<(u64, Option<OwnedSemaphorePermit>)> = VecDeque::new();
         loop {
-            // The backlog of a live track must stay in the ring, where it can be skipped.
+            // The backlog of a live track must stay in the ring buffer, where it can be skipped.
             let may_send_ahead = output.batch.is_full() && !output.may_skip();
             for chunk in output.batch.by_ref() {
                 self.send(channel, chunk).await;

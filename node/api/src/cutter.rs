@@ -25,7 +25,7 @@ impl Cutter {
         }
     }
 
-    /// The same cutter for a feed, which must survive any input: a line that is too long for an object is truncated.
+    /// The same cutter for a long-running source such as a log, which must survive any input: overlong lines are truncated.
     #[must_use]
     pub fn for_feed(mut self) -> Self {
         if let Self::Framed(cutter) = &mut self {

@@ -1,4 +1,7 @@
 //! Routes by which a feed's client reports what only it knows: `POST /v1/tracks/{track}/problem` and `…/pause`.
+//!
+//! A *feed* is a long-running publication, such as the lines of a log file. Its client reads the files, so the node cannot see
+//! their errors.
 
 use std::time::Duration;
 

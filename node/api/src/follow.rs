@@ -7,6 +7,9 @@
 //! chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written. A
 //! named subscriber's position advances only that far. Its node also reports a digest of what it was given, so that a fork is
 //! detected.
+//!
+//! A *publication* is one run of a track's publisher, and its *epoch* is its number. A *position* is an epoch and an object id.
+//! A publication has *forked* if two nodes hold different objects under the same ids.
 
 use std::sync::{Arc, Mutex};
 
@@ -61,7 +64,7 @@ impl Format for Records {
     }
 }
 
-/// Whether a durable subscriber has a name. That leaves a trace in the mesh, so reading alone gives no right to it.
+/// Whether a durable subscriber has a name. The publisher's node remembers a name, so the right to read is not enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Naming {
     Nameless,
@@ -130,7 +133,7 @@ pub(super) async fn default_name(node: &Node) -> Result<Label, ApiError> {
 /// Passes on each chunk of `request` as a confirmation. Cancels `gone` if the body breaks off.
 async fn read_confirmations(mut request: Body, receipts: Receipts, confirm: mpsc::Sender<()>, gone: CancellationToken) {
     if request.is_end_stream() {
-        // Such a client has a whole publication even if it leaves before the notice of its end.
+        // A client without a body never confirms, so all that it is sent counts as written, even if it leaves early.
         return receipts.set_written(u64::MAX);
     }
     while let Some(frame) = request.frame().await {
@@ -325,8 +328,8 @@ impl<F: Format> Output<F> {
         }
     }
 
-    /// Announces the framing of the object that was just taken, if it has changed. A publication's notice may come before its
-    /// ring.
+    /// Announces the framing of the object that was just taken, if it has changed. The notice of a publication is too early for
+    /// that: the node may not know the framing yet.
     fn put_framing(&mut self) {
         let framing = self.follower.framing();
         if std::mem::replace(&mut self.source_framing, framing) != framing {

@@ -1,6 +1,9 @@
 //! `GET /v1/topics`: last values and messages, with gaps and other conditions between them.
 //!
 //! The stream is JSON lines, or [server-sent events](super::sse) whose ids are [resume tokens](super::resume_token).
+//!
+//! A *writer* is a node that publishes messages, and its *epoch* grows when it restarts. *Last values* are retained messages.
+//! The line `synced` says that they and the replay are complete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Flow control for live tracks: keeps a slow reader's backlog in the ring, where it can be skipped.
+//! Flow control for live tracks: keeps a slow reader's backlog in the track's ring buffer, where it can be skipped.
 //!
 //! A socket holds minutes of small objects. So a response goes out in *rounds*, and after each the node waits until the client
 //! has read it. A round has as many objects as the client reads in most of the track's `max-delay`. Over TCP the node cannot see
@@ -123,7 +123,7 @@ impl Pace {
         }
     }
 
-    /// Waits until the next batch may be taken from the ring. `max_delay` is that of the publication that is being read.
+    /// Waits until the next batch may be taken from the ring buffer. `max_delay` is that of the current publication.
     pub(super) async fn wait(&mut self, max_delay: Option<Duration>) {
         let Some(drain_handle) = &self.drain_handle else { return };
         // Before the first object there is no publication, and its first batch must not be large.

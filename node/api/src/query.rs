@@ -58,6 +58,7 @@ pub(super) struct Publish {
 /// The publication that a request continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Resume {
+    /// The publication's number.
     pub(super) epoch: u64,
     /// The time since the publication began.
     pub(super) age: Duration,

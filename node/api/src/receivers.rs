@@ -21,7 +21,7 @@ pub const PREFER_RECEIVERS: &str = "receivers";
 
 /// The default timeout for receivers to subscribe. The server may not notice if the client disconnects during this wait.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for a receiver that makes no progress. Applies to a feed, whose receivers can catch up later.
+/// How long to wait for a receiver that makes no progress. Applies if the track is retained, so that it can catch up later.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of receivers named in a message.
 const NAMES_MAX: usize = 10;

@@ -2,6 +2,8 @@
 //!
 //! A record is `[id: u64 BE][length: u32 BE][payload]`, as an object in `length` framing. If the id is [`NOTICE_ID`], the
 //! payload is a [`Notice`] in JSON. So a client learns of a gap at the place and at the time where it happens.
+//!
+//! A *publication* is one run of the track's publisher, and its *epoch* is its number. A *position* is `EPOCH:ID`.
 
 use banyan_proto::{relay::OBJECT_BYTES_MAX, views::problems::Severity};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

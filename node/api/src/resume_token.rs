@@ -6,6 +6,9 @@
 //!
 //! Its text is `TIME`, then `v` if the listener has received the last values, then `_WRITER-EPOCH-NUMBER` for each such writer,
 //! then `_WRITER-EPOCH` for each writer whose crash the listener was told of since.
+//!
+//! A *writer* is a node that publishes messages. Its *epoch* numbers its runs, and grows when it restarts. *Last values* are
+//! retained messages.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 

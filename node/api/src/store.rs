@@ -2,6 +2,8 @@
 //!
 //! Each line of the response is an id. The client answers each in the request's body: with a line `FIRST LENGTH`, and that many
 //! bytes of whole lines, which begin with the line `FIRST`. That is the wanted one, unless the lines before it are gone.
+//!
+//! The *store* is the log's files, which only the publishing client can read. `EPOCH` is the number of its publication.
 
 use axum::{
     body::Body,

@@ -80,7 +80,7 @@ pub(super) fn view(node: &Node) -> TopicsView {
     }
 }
 
-/// Writes the ids of messages. It keeps the text of the last writer, whose Base58 costs a third of all work on a small message.
+/// Formats message ids. It caches the last writer's peer id, since Base58 takes a third of the time for a small message.
 #[derive(Default)]
 pub(super) struct Ids {
     writer: Option<PeerId>,

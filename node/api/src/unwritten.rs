@@ -1,5 +1,8 @@
 //! Tracks the objects that a durable subscriber's client has not confirmed, to convert its count of written objects into a
 //! position.
+//!
+//! A *position* is the number of a publication (its epoch) and an object id. Gaps and restarts break the sequence of ids, so it
+//! is stored as runs of consecutive objects.
 
 use std::collections::VecDeque;
 

@@ -130,7 +130,7 @@ impl Segments {
         self.open.begin = None;
     }
 
-    /// Deletes all segments, because the source has taken back what it has shown. The numbering goes on.
+    /// Deletes all segments, because the source has withdrawn its pictures. The numbering goes on.
     pub fn clear(&mut self) {
         self.is_discontinuity |= self.is_ready();
         self.discontinuities +=

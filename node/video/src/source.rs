@@ -4,6 +4,8 @@
 //! be gone or cut off. So every other node clears them too.
 //!
 //! The last pictures of a source that has failed are not shown to a new viewer, who would mistake them for live video.
+//!
+//! An *epoch* is the number of a publication, which grows when the publisher restarts.
 
 use std::time::Duration;
 

@@ -44,7 +44,7 @@ struct Invitation {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Guest {
     pub(super) code: Code,
-    /// The one publication that the guest may see.
+    /// The number of the one publication that the guest may see.
     pub(super) epoch: u64,
 }
 

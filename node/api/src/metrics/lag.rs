@@ -1,4 +1,6 @@
 //! Lag metrics. Each node shows its own figures, so a scrape sends nothing to the mesh.
+//!
+//! A *member* is a node that subscribes to a track or relays it. *Below* means in this node's subtree of the relay tree.
 
 use std::sync::atomic::AtomicU64;
 

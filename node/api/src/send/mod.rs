@@ -6,6 +6,8 @@
 //! service sends files that only the command's user can read, and no copy is made.
 //!
 //! Programs use the simpler [request] instead. Both share the syntax of [targets], and the [listing] of a source.
+//!
+//! An *order* describes a transfer: its files, receivers and options.
 
 pub mod listing;
 pub(super) mod request;
@@ -65,7 +67,7 @@ pub enum NodeMessage {
     Refused(ErrorView),
 }
 
-/// A request in place of an order: to forget the nodes that these choices select, and that are off.
+/// Sent in place of an [`Order`]: asks the node to forget the selected nodes that are offline.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Retire {
     /// The choices, as in `send --to`.

@@ -15,6 +15,8 @@
 //!
 //! The routes of `/sharing` need a secret in the header `Authorization`. No browser adds that header by itself, so other
 //! sites can do nothing here, whatever host name they use.
+//!
+//! A *lesson* is one screen share, from Share to Stop. After an interruption the page continues it in a new *session*.
 
 #[cfg(feature = "video")]
 pub mod https;

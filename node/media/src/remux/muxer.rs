@@ -2,9 +2,9 @@
 
 use super::{super::psi, Event, Timeline, TsWriter};
 
-/// The private descriptor that comes first in the program map of a share.
+/// The private descriptor that comes first in the program map of a share (a screen or camera that a browser sends).
 const SHARE: &[u8] = b"\xBB\x09BNYNshare";
-/// The tag of the private descriptor that follows it, and holds the lesson's title in UTF-8.
+/// The tag of the private descriptor that follows it, and holds the share's title in UTF-8.
 const TITLE_TAG: u8 = 0xBC;
 /// Longest title of a share, in bytes. The program map has to fit one packet.
 pub(super) const TITLE_BYTES_MAX: usize = 112;

@@ -1,4 +1,4 @@
-//! Reading a track as samples on one time line, whatever its container, and across restarts of its source.
+//! A demuxer for a track: yields samples on one time line, whatever the container, and across restarts of the source.
 
 use std::collections::VecDeque;
 
@@ -74,7 +74,8 @@ impl TrackDemuxer {
     /// Restarts, and emits a second of black video, which replaces the last picture on a player's screen. Emits nothing unless
     /// the video so far was H.264: few players follow a change of the codec.
     ///
-    /// The sound stream stays announced. A browser shows no picture beyond the end of the sound, so Opus, which shares have, goes on as silence.
+    /// The sound stream stays announced. A browser shows no picture beyond the end of the sound, so Opus (the codec of screen
+    /// shares) goes on as silence.
     pub fn black_out(&mut self) {
         self.restart();
         let Some(Streams { video: Some(video), sound }) = self.retimer.streams.clone() else { return };

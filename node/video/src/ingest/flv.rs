@@ -40,7 +40,7 @@ impl Publication {
         self
     }
 
-    /// The publication's epoch.
+    /// The publication's epoch: its number, which grows when the publisher restarts.
     pub fn epoch(&self) -> u64 {
         self.live.epoch()
     }

@@ -81,7 +81,7 @@ impl LiveTrack {
         Ok(())
     }
 
-    /// The publication's epoch.
+    /// The publication's epoch: its number, which grows when the publisher restarts.
     pub(super) fn epoch(&self) -> u64 {
         self.output.publisher.epoch()
     }

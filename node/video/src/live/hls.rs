@@ -67,7 +67,7 @@ struct Playlist {
 #[derive(Debug)]
 struct State {
     segments: Segments,
-    /// The publication of the last lesson (screen share). All earlier segments were dropped when it began.
+    /// The epoch (publication number) of the last lesson (screen share). All earlier segments were dropped when it began.
     lesson: Option<u64>,
     last_request: Instant,
     failed: Option<Unplayable>,

@@ -3,6 +3,8 @@
 //! An invitation is a random code that belongs to a running share. The sharing node [vouches](vouch) for it: it answers a request
 //! with its publication's epoch and a hash of the code. A port that is shown a code asks the track's publisher once, and then
 //! admits the code to that one publication. So the nodes need no common secret, nothing is stored, and nothing has to expire.
+//!
+//! An *epoch* is the number of a publication, which grows when the publisher restarts.
 
 use std::{
     collections::BTreeMap,

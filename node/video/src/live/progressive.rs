@@ -15,7 +15,7 @@ use crate::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
 const STILL_TIMEOUT: Duration = Duration::from_millis(700);
 /// Tells a page to clear its screen, also if its viewer has paused: two empty boxes of MP4 that players skip.
 const CLEAR_MARK: &[u8] = b"\0\0\0\x08skip\0\0\0\x08skip";
-/// Tells a page that a share follows. The page then clears its screen by itself if this node falls silent.
+/// Tells a page that a screen share follows. The page then clears its screen by itself if this node falls silent.
 const SHARE_MARK: &[u8] = b"\0\0\0\x08free\0\0\0\x08free";
 
 /// The container that a player asks for.
@@ -67,7 +67,7 @@ enum Writer {
 }
 
 impl Progressive {
-    /// Subscribes, and waits until there is something to play. A guest gets only the publication `only_epoch`.
+    /// Subscribes, and waits until there is something to play. A guest gets only the publication with the number `only_epoch`.
     pub async fn begin(
         node: &Node,
         track: TrackName,

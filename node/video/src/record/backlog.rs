@@ -27,7 +27,7 @@ pub(super) enum Notice {
     Numbering(usize),
 }
 
-/// An object's place in its track.
+/// An object's place in its track: the number of its publication (epoch), and its id in that.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ObjectId {
     pub(super) epoch: u64,

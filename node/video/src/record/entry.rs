@@ -1,4 +1,4 @@
-//! One recording: its name, its two files, and its line in the ledger. Every call blocks.
+//! One recording: its name, its two files, and its entry in the ledger (the list of what this node has recorded). Every call blocks.
 
 use std::{
     fs::{self, File},
@@ -27,7 +27,7 @@ pub(crate) struct Entry {
     pub(super) folder: PathBuf,
     /// The mount point of its disk. `None` only in [old ledgers](crate::legacy).
     pub(super) mount: Option<PathBuf>,
-    /// The track and its publication. `None` only in [old ledgers](crate::legacy).
+    /// The track, and the epoch (number) of its publication. `None` only in [old ledgers](crate::legacy).
     pub(crate) source: Option<(String, u64)>,
     /// The lesson's title, as the version file has it.
     title: Option<String>,

@@ -54,8 +54,8 @@ use self::{
 
 /// Maximum number of tracks that are recorded at a time.
 pub const TRACKS_MAX: usize = 64;
-/// The interval at which patterns are compared with the tracks that are being published. Rings hold a new track's beginning for
-/// much longer.
+/// The interval at which patterns are compared with the tracks that are being published. A new track's beginning stays in its
+/// ring buffer for much longer.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest time between two checks for recordings beyond their age.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Reads a track into its backlog, and reports how each publication has ended.
+//! Reads a track into its backlog (the queue for the disk), and reports how each publication (run of the source) has ended.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Writes the backlog of one track into files, and reports the gaps in them.
+//!
+//! The *backlog* is the queue of objects that wait for the disk. A *publication* is one run of the track's source, and its
+//! *epoch* is its number. A *lesson* is a screen share.
 
 use std::{
     io,
@@ -44,7 +47,7 @@ struct Gap {
     from_ms: Option<u64>,
     /// Since when recording works again.
     until_ms: Option<u64>,
-    /// Whether it lies before the writer's first object. That may have waited in a ring, and so be older than its arrival.
+    /// Whether it lies before the writer's first object. That may have waited in a ring buffer, and be older than its arrival.
     is_first: bool,
     /// Whether its only cause is that a source other than a lesson has failed.
     is_outage: bool,

@@ -196,7 +196,7 @@ impl Archive {
         self.warning.take()
     }
 
-    /// Begins a recording of the publication `epoch` of `track` at the Unix time `now_s`, and returns its name. The name
+    /// Begins a recording of publication number `epoch` of `track` at the Unix time `now_s`, and returns its name. The name
     /// has the first free number from `number` on.
     pub(super) fn begin(
         &mut self,
@@ -240,8 +240,8 @@ impl Archive {
     pub(super) fn write(&mut self, track: &TrackName, bytes: &[u8]) -> io::Result<()> {
         self.make_room(track, bytes.len() as u64)?;
         if let Err(error) = self.with_disk_space(track, |archive| archive.append(track, bytes)) {
-            // The file ends now. Deleting it would lose most of a lesson to record its remainder, so it stays as long as it would
-            // have been open.
+            // The file ends now. Deleting it would lose most of a recording to make room for its rest, so it stays as long as
+            // it would have been open.
             let length = self.length;
             if let Some((open, entry)) = self.open_recording(track) {
                 entry.spared_until = open.begun.checked_add(length);

@@ -17,6 +17,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Where the recording of a track has left off.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(in crate::record) struct Checkpoint {
+    /// The number of the publication.
     pub(in crate::record) epoch: u64,
     /// The object with which recording resumes: the one that has completed the last key frame, since a file must begin with one.
     /// After a graceful end, it is the first id after that end.
