@@ -188,7 +188,7 @@ mod tests {
                 for (message, _, has) in &mut written {
                     let is_cut_off = cut.contains(&second) && key(&message.writer) == 0;
                     if !*has && !is_cut_off {
-                        token.take(*message, now_ms);
+                        token.record(*message, now_ms);
                         *has = true;
                     }
                 }
